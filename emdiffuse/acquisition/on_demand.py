@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
+from math import prod
 from pathlib import Path
 from typing import Any, cast
 
@@ -32,6 +32,7 @@ from emdiffuse.acquisition.ranges import (
 from emdiffuse.acquisition.repair import correct_odd_slices, nearest_trusted, untrusted_slices
 from emdiffuse.acquisition.statistics import Statistics, measure, parts_of
 from emdiffuse.readers.base import EVERYTHING, Source
+from emdiffuse.runtime.memo import Memo
 from emdiffuse.runtime.threads import allowed
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeFacts
@@ -62,8 +63,9 @@ class SourceVolume:
         self.source, self.voxel_size, self.provenance = source, voxel_size, provenance
         self.images, self.thickness, self.positions = images, thickness, positions
         self._measured: dict[int, SliceStatistics] = {}
-        self._decoded: OrderedDict[int, NDArray[Any]] = OrderedDict()
-        self._lock = threading.Lock()
+        self._decoded: Memo[NDArray[Any]] = Memo(
+            CACHE_BYTES // (prod(source.shape[1:]) * source.dtype.itemsize)
+        )
         self._screening_lock = threading.Lock()
         self._corrected = source if images else None
         self.near = lru_cache(64)(self._near)
@@ -78,22 +80,9 @@ class SourceVolume:
 
     def read(self, zs: range, y: slice = EVERYTHING, x: slice = EVERYTHING) -> NDArray[Any]:
         """Return a part (z, y, x) of neighbouring slices."""
-        size = int(np.prod(self.source.shape[1:])) * self.source.dtype.itemsize
-        if self.source.block[1:] != self.source.shape[1:] or 4 * size > CACHE_BYTES:
+        if self.source.block[1:] != self.source.shape[1:] or self._decoded.capacity < 4:
             return self.corrected.read(zs.start, zs.stop, y, x)
-        return np.stack([self._cached_slice(z, CACHE_BYTES // size)[y, x] for z in zs])
-
-    def _cached_slice(self, z: int, capacity: int) -> NDArray[Any]:
-        """Return a whole slice (y, x) through the cache."""
-        with self._lock:
-            plane = self._decoded.pop(z, None)
-        if plane is None:
-            plane = self.corrected.read(z, z + 1)[0]
-        with self._lock:
-            self._decoded[z] = plane
-            while len(self._decoded) > capacity:
-                self._decoded.popitem(last=False)
-        return plane
+        return np.stack([self._decoded.get(z, partial(self.corrected.read, z, z + 1))[0, y, x] for z in zs])
 
     def measured(self, slices: Iterable[int]) -> list[SliceStatistics]:
         """Measure slices, several at a time; those that are decoded together are read together."""

@@ -190,7 +190,7 @@ def _report_thread_error(failure: threading.ExceptHookArgs) -> None:
 def main() -> None:
     """Run the command line."""
     # Imported objects live until exit; scanning PyTorch's for garbage would cost 0.4 s.
-    gc.set_threshold(10_000)
+    gc.set_threshold(100_000)
     atexit.register(gc.freeze)
     signal.signal(signal.SIGTERM, _terminate)
     threading.excepthook = _report_thread_error

@@ -7,9 +7,7 @@ depends on its own pixels alone, so it is the same however the work is divided.
 from __future__ import annotations
 
 import hashlib
-import threading
-from dataclasses import dataclass, field
-from functools import lru_cache, partial
+from functools import partial
 
 import numpy as np
 import torch
@@ -21,11 +19,12 @@ from emdiffuse.models.inference import RestorationModel, WhiteNoise
 from emdiffuse.models.processes import Batch
 from emdiffuse.neighbours.bands import Floats
 from emdiffuse.neighbours.fusion import fuse
+from emdiffuse.runtime.memo import Memo
 
-CACHED = 24
-"""Number of denoised tiles that are kept: each slice conditions four gaps."""
 Image = NDArray[np.float32]
-_LOCK = threading.Lock()
+_MODELS: Memo[RestorationModel] = Memo(1)
+_DENOISED: Memo[Image] = Memo(24)
+"""Recent tiles: each slice conditions four gaps, which threads restore at the same time."""
 
 
 def posterior_mean(model: RestorationModel, image: Floats, ensemble: int = 1) -> Image:
@@ -54,32 +53,14 @@ def restore_with_neighbours(
 
 def denoise_slices(name: str, slices: Image, device: torch.device) -> Image:
     """Return slices (n, y, x), each denoised by a shipped model; recent results are reused."""
+    model = _MODELS.get(
+        (name, device), partial(RestorationModel.load, model_folder(name), str(device), "float32")
+    )
     denoised = []
     for image in slices:
         key = (name, str(device), image.shape, hashlib.sha256(image.tobytes()).digest())
-        with _LOCK:
-            model, entry = _load(name, str(device)), _cache_entry(key)
-        with entry.lock:  # threads on neighbouring gaps need the same slices at the same time
-            if entry.image is None:
-                entry.image = posterior_mean(model, image)
-            denoised.append(entry.image)
+        denoised.append(_DENOISED.get(key, partial(posterior_mean, model, image)))
     return np.stack(denoised)
-
-
-@dataclass
-class _CacheEntry:
-    image: Image | None = None
-    lock: threading.Lock = field(default_factory=threading.Lock)
-
-
-@lru_cache(CACHED)
-def _cache_entry(key: object) -> _CacheEntry:
-    return _CacheEntry()
-
-
-@lru_cache(1)
-def _load(name: str, device: str) -> RestorationModel:
-    return RestorationModel.load(model_folder(name), device, "float32")
 
 
 def _run(model: RestorationModel, image: Floats, sampler: Sampler, white: WhiteNoise) -> tuple[Image, Image]:

@@ -12,12 +12,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+import cv2
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.stores.boxes import Box, shape_of
 from emdiffuse.stores.fill import RUN, fill
-from emdiffuse.stores.lettering import JPEG_TOLERANCE, MARGIN, Mask, dilate, find_lettering
+from emdiffuse.stores.lettering import JPEG_TOLERANCE, MARGIN, find_lettering
+from emdiffuse.stores.morphology import Mask, close, components, coverage, dilate
 
 MAX_PIXELS = 2**25
 """Largest slice that is searched, in pixels; scanning microscopes write annotations into smaller ones."""
@@ -44,32 +46,28 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     annotated = np.zeros(plane.shape, np.bool_)
     flat, margin = fill(plane), 0
     boxes = list(_boxes(flat, 1))
-    if flat.mean() >= MIN_FLAT:
+    if coverage(flat) >= MIN_FLAT:
         nearly_flat = _nearly_flat(plane)
-        if not boxes or nearly_flat.mean() > BLUR_RATIO * flat.mean():
+        if not boxes or coverage(nearly_flat) > BLUR_RATIO * coverage(flat):
             boxes, margin = [*boxes, *_boxes(nearly_flat, JPEG_BLOCK)], MARGIN
     for box, mask in boxes:
         annotated[box] |= mask
     annotated = dilate(annotated, margin)
     for box, mask in find_lettering(plane, annotated):
         annotated[box] |= mask
-    return annotated if 0 < annotated.mean() <= MAX_COVERAGE else None
+    return annotated if 0 < coverage(annotated) <= MAX_COVERAGE else None
 
 
 def _nearly_flat(plane: NDArray[Any]) -> Mask:
     """Return the mask of pixels in runs that differ by no more than the artefacts of a JPEG."""
-    from scipy.ndimage import maximum_filter1d, minimum_filter1d
-
     tolerance = JPEG_TOLERANCE * (float(plane.max()) - float(plane.min()))
     values, flat = plane.astype(np.float32), np.zeros(plane.shape, np.bool_)
-    for lines, mask in ((values, flat), (values.T, flat.T)):
+    for height, width in ((RUN, 1), (1, RUN)):
+        line = np.ones((height, width))
         # the window of a pixel begins at it, and is within the image
-        spans = [
-            extremum(lines, RUN, 0, origin=-(RUN // 2)) for extremum in (maximum_filter1d, minimum_filter1d)
-        ]
-        runs = (spans[0] - spans[1] <= tolerance).astype(np.uint8)
-        runs[len(runs) - RUN + 1 :] = 0
-        mask |= maximum_filter1d(runs, RUN, 0, origin=RUN // 2 - 1, mode="constant") > 0
+        runs = cv2.morphologyEx(values, cv2.MORPH_GRADIENT, line, anchor=(0, 0)) <= tolerance
+        runs[runs.shape[0] - height + 1 :] = runs[:, runs.shape[1] - width + 1 :] = False
+        flat |= cv2.dilate(runs.view(np.uint8), line, anchor=(width - 1, height - 1)) > 0
     return flat
 
 
@@ -80,14 +78,7 @@ def _boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bool_]]:
     """
     if not flat.any():
         return
-    from scipy import ndimage
-
-    # lettering on a flat background has runs around it
-    dilated = ndimage.maximum_filter(np.pad(flat, RUN, mode="edge"), RUN + 1)
-    closed = ndimage.minimum_filter(dilated, RUN + 1)[RUN:-RUN, RUN:-RUN]
-    labels, _ = ndimage.label(closed, np.ones((3, 3)))
-    for number, box in enumerate(ndimage.find_objects(labels), 1):
-        mask = labels[box] == number
+    for box, mask in components(close(flat, RUN // 2), 2 * RUN):  # text on a flat ground has runs around it
         if (frame := _frame(mask, box, flat.shape)) is not None:
             yield box, frame
         elif mask.mean() >= MIN_SOLIDITY:

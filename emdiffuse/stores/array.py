@@ -23,6 +23,7 @@ import numpy as np
 import tensorstore as ts
 from numpy.typing import DTypeLike, NDArray
 
+from emdiffuse.runtime.atomic import write_atomically
 from emdiffuse.runtime.disks import describe_failure, read_regular_file
 from emdiffuse.runtime.errors import AccessError, DamagedError, StoreError
 from emdiffuse.runtime.forks import require_threads
@@ -198,25 +199,42 @@ def create_array(
 
     `chunk` is the unit of reading; `shard`, a multiple of it, is the unit of writing.
     """
-    import zarr  # deferred: saves read-only stages 0.1 s
-    from zarr.codecs import BloscCodec, Crc32cCodec
-
     if path.exists():
         emptied(path)
-    path.parent.mkdir(parents=True, exist_ok=True)
-    zarr.create_array(
-        store=str(path),
-        shape=tuple(shape),
-        chunks=tuple(chunk),
-        shards=None if shard is None else tuple(shard),
-        dtype=np.dtype(dtype),
-        compressors=[BloscCodec(cname="zstd", clevel=3, shuffle="shuffle"), Crc32cCodec()],
-        fill_value=0,
-        dimension_names=axes,
-        attributes=attributes,
-        zarr_format=3,
-    )
+    path.mkdir(parents=True, exist_ok=True)
+    dtype = np.dtype(dtype)
+    # written here, as importing zarr-python would cost every job 0.3 s; a test compares the two
+    metadata = {
+        "shape": [int(n) for n in shape],
+        "data_type": dtype.name,
+        "chunk_grid": _named("regular", chunk_shape=[int(n) for n in shard or chunk]),
+        "chunk_key_encoding": _named("default", separator="/"),
+        "fill_value": dtype.type(0).item(),
+        "codecs": _codecs(dtype.itemsize, None if shard is None else [int(n) for n in chunk]),
+        "attributes": attributes or {},
+        **({"dimension_names": list(axes)} if axes else {}),
+        "zarr_format": 3,
+        "node_type": "array",
+        "storage_transformers": [],
+    }
+    write_atomically(path / "zarr.json", json.dumps(metadata, indent=2))
     return Array(path)
+
+
+def _codecs(itemsize: int, inner_chunk: list[int] | None) -> list[dict[str, Any]]:
+    """Return Zstandard with a checksum, within shards if they have an `inner_chunk`."""
+    little_endian, checksum = _named("bytes", endian="little"), _named("crc32c")
+    blosc = _named("blosc", typesize=itemsize, cname="zstd", clevel=3, shuffle="shuffle", blocksize=0)
+    codecs = [little_endian if itemsize > 1 else _named("bytes"), blosc, checksum]
+    if inner_chunk is None:
+        return codecs
+    index = {"index_codecs": [little_endian, checksum], "index_location": "end"}
+    return [_named("sharding_indexed", chunk_shape=inner_chunk, codecs=codecs, **index)]
+
+
+def _named(name: str, **configuration: Any) -> dict[str, Any]:
+    """Return an extension point of Zarr's metadata."""
+    return {"name": name, "configuration": configuration} if configuration else {"name": name}
 
 
 def shard_shape(

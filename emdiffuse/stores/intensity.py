@@ -189,11 +189,9 @@ def particles(plane: NDArray[Any], scaling: Scaling) -> NDArray[np.bool_]:
         outliers = np.abs(to_unit(plane, scaling)) > INPUT_LIMIT
     if not outliers.any():
         return outliers
-    from scipy.ndimage import binary_dilation, binary_opening  # as in `network_input`
+    from emdiffuse.stores.morphology import dilate, without_specks  # loads OpenCV
 
-    cores = binary_opening(outliers, np.ones((2, 2), np.bool_))
-    mask: NDArray[np.bool_] = binary_dilation(cores, np.ones((3, 3), np.bool_)) & outliers
-    return mask
+    return dilate(without_specks(outliers), 1) & outliers
 
 
 def network_input(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
@@ -225,11 +223,10 @@ def _medians(
     valid: NDArray[np.float32], hidden: NDArray[np.bool_]
 ) -> tuple[tuple[NDArray[np.int64], ...], NDArray[np.float32]]:
     """Return the indices of hidden pixels with valid (not NaN) neighbours, and the medians of these."""
-    # imported here: every stage imports this module, but few volumes need scipy
-    from scipy.ndimage import maximum_filter
+    from emdiffuse.stores.morphology import dilate  # loads OpenCV, which few stages need
 
     offsets = np.arange(2 * MEDIAN_RADIUS + 1)
-    near_valid = maximum_filter(~np.isnan(valid), (1, len(offsets), len(offsets)), mode="constant")
+    near_valid = np.stack([dilate(~np.isnan(plane), MEDIAN_RADIUS) for plane in valid])
     indices = np.nonzero(hidden & near_valid)
     medians = np.empty(len(indices[0]), np.float32)
     padded = np.pad(

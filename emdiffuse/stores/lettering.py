@@ -15,6 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.stores.boxes import Box, expand, relative_to, shape_of
+from emdiffuse.stores.morphology import Mask, components, dilate, widest_stroke
 
 JPEG_TOLERANCE = 0.03
 """Deviation of originally equal pixels in a JPEG, as a fraction of the image's range."""
@@ -32,7 +33,6 @@ CELL = 32
 """Side of the cells in which the tissue's extremes are measured, in pixels."""
 MARGIN = 2
 """Pixels of anti-aliasing around a glyph."""
-Mask = NDArray[np.bool_]
 
 
 class Glyph(NamedTuple):
@@ -60,69 +60,72 @@ class Glyph(NamedTuple):
         return aligned and 0 <= gap <= tall and short >= max(MIN_SIZE, tall / 2)
 
 
+class Ink(NamedTuple):
+    """The darkest or brightest value of a slice (y, x). Distances from it are 1 at the slice's median."""
+
+    plane: NDArray[Any]
+    value: float
+    median: float
+
+    def distance(self, box: Box) -> NDArray[np.float64]:
+        """Return the distances of the pixels in a box."""
+        return (self.plane[box].astype(np.float64) - self.value) / (self.median - self.value)
+
+    def within(self, distance: float) -> Mask:
+        """Return the mask of the pixels within a distance."""
+        limit = self.value + distance * (self.median - self.value)
+        return self.plane <= limit if self.value < self.median else self.plane >= limit
+
+    def headroom(self) -> float:
+        """Return how close the tissue comes, ignoring the fifth of the cells that comes closest."""
+        rows, columns = (side // CELL for side in self.plane.shape)
+        cells = self.plane[: rows * CELL, : columns * CELL].reshape(rows, CELL, columns, CELL)
+        closest = cells.min(1).min(-1) if self.value < self.median else cells.max(1).max(-1)
+        return float(np.quantile((closest - self.value) / (self.median - self.value), 0.2))
+
+
 def find_lettering(plane: NDArray[Any], covered: Mask) -> Iterator[tuple[Box, Mask]]:
     """Yield the box and mask of each line of text in a slice (y, x), outside the pixels `covered`."""
-    visible = plane[~covered]
+    visible = plane[~covered] if covered.any() else plane.ravel()
     if not visible.size:
         return
     low, high, median = float(visible.min()), float(visible.max()), float(np.median(visible[::16]))
-    for ink in {low, high} - {median}:
-        distance = np.abs(plane.astype(np.float32) - ink) / abs(median - ink)  # ink is 0, the median 1
-        distance[covered] = 1
-        tolerance, headroom = JPEG_TOLERANCE * (high - low) / abs(median - ink), _headroom(distance)
-        inked = distance <= tolerance
-        glyphs = [glyph for glyph in _glyphs(inked, distance) if _is_crisp(glyph, distance)]
+    if visible.size < plane.size:
+        plane = np.where(covered, np.float32(median), plane)
+    for ink in (Ink(plane, value, median) for value in {low, high} - {median}):
+        tolerance, headroom = JPEG_TOLERANCE * (high - low) / abs(median - ink.value), ink.headroom()
+        inked = ink.within(tolerance)
+        glyphs = [glyph for glyph in _glyphs(inked, ink) if _is_crisp(glyph, ink)]
         large = [g for g in glyphs if max(g.mask.shape) >= LARGE_SIZE and g.sharpness >= MIN_SHARPNESS[1]]
         text = _in_lines(glyphs) + [glyph for glyph in large if headroom > tolerance or glyph.is_bar]
         if headroom >= MIN_HEADROOM:
-            inked |= distance < min(0.8 * headroom, 0.5)
-            glyphs = [glyph for glyph in _glyphs(inked, distance) if glyph.sharpness >= MIN_SHARPNESS[1]]
+            inked |= ink.within(min(0.8 * headroom, 0.5))
+            glyphs = [glyph for glyph in _glyphs(inked, ink) if glyph.sharpness >= MIN_SHARPNESS[1]]
             text += _in_lines(glyphs) + [glyph for glyph in glyphs if glyph.is_bar]
         for glyph in text:
             line = _line_box(inked, glyph)
             yield line, dilate(inked[line], MARGIN)
 
 
-def dilate(mask: Mask, margin: int) -> Mask:
-    """Return a mask grown by `margin` pixels."""
-    from scipy.ndimage import maximum_filter  # slow to import, and every stage imports this module
-
-    return maximum_filter(mask, 2 * margin + 1) if margin and mask.any() else mask
-
-
-def _headroom(distance: NDArray[np.float32]) -> float:
-    """Return how close the tissue comes to the ink, ignoring the fifth of the cells that comes closest."""
-    rows, columns = (side // CELL for side in distance.shape)
-    cells = distance[: rows * CELL, : columns * CELL].reshape(rows, CELL, columns, CELL)
-    return float(np.quantile(cells.min(1).min(-1), 0.2))
-
-
-def _glyphs(inked: Mask, distance: NDArray[np.float32]) -> Iterator[Glyph]:
+def _glyphs(inked: Mask, ink: Ink) -> Iterator[Glyph]:
     """Yield the connected components that have the size and the thin strokes of a glyph."""
-    from scipy import ndimage
-
-    labels, _ = ndimage.label(inked, np.ones((3, 3)))
-    for number, box in enumerate(ndimage.find_objects(labels), 1):
-        height, width = shape_of(box)
-        if max(height, width) < MIN_SIZE or height > MAX_HEIGHT:
-            continue
-        glyph = Glyph(box, labels[box] == number)
-        if glyph.mask.mean() < MIN_DENSITY and not glyph.is_bar:
+    for box, pixels in components(inked, MIN_SIZE):
+        glyph = Glyph(box, pixels)
+        if glyph.height > MAX_HEIGHT or (pixels.mean() < MIN_DENSITY and not glyph.is_bar):
             continue
         padded = expand(box, 2 * MARGIN, inked.shape)
         mask = np.zeros(shape_of(padded), np.bool_)
         mask[relative_to(box, padded)] = glyph.mask
         ring = dilate(mask, MARGIN) & ~dilate(inked[padded], MARGIN - 1)
-        if not ring.any() or (sharpness := (distance[padded][ring] > 0.5).mean()) < MIN_SHARPNESS[0]:
+        if not ring.any() or (sharpness := (ink.distance(padded)[ring] > 0.5).mean()) < MIN_SHARPNESS[0]:
             continue
-        closed = ndimage.binary_closing(np.pad(mask, 1), np.ones((3, 3)))
-        if 2 * ndimage.distance_transform_edt(closed).max() - 1 <= MAX_STROKE * max(height, width):
+        if widest_stroke(pixels) <= MAX_STROKE * max(pixels.shape):
             yield glyph._replace(sharpness=float(sharpness))
 
 
-def _is_crisp(glyph: Glyph, distance: NDArray[np.float32]) -> bool:
+def _is_crisp(glyph: Glyph, ink: Ink) -> bool:
     """Return whether a glyph is uniform and sharp enough to be drawn rather than imaged."""
-    exact = (distance[glyph.box][glyph.mask] == 0).mean()
+    exact = (ink.distance(glyph.box)[glyph.mask] == 0).mean()
     return any(exact >= a and glyph.sharpness >= b for a, b in zip(MIN_EXACT, MIN_SHARPNESS, strict=True))
 
 

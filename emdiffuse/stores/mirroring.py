@@ -6,16 +6,15 @@ stated height. A slice is searched when it is first read.
 
 from __future__ import annotations
 
-import threading
-from collections import OrderedDict
 from collections.abc import Iterator
 from copy import copy
+from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.stores.annotations import MAX_PIXELS, find_annotations
+from emdiffuse.runtime.memo import Memo
 from emdiffuse.stores.array import Array, Box
 
 CACHED_SLICES = 16
@@ -38,8 +37,7 @@ class Annotations:
 
     def __init__(self, array: Array, valid: tuple[slice, slice]) -> None:
         self.array, self.valid = array, valid
-        self._patches: OrderedDict[int, list[Patch]] = OrderedDict()
-        self._lock = threading.Lock()
+        self._patches: Memo[list[Patch]] = Memo(CACHED_SLICES)
 
     def reading(self, array: Array) -> Annotations:
         """Return the annotations of another view of the same stack, which share this cache."""
@@ -49,15 +47,11 @@ class Annotations:
 
     def patches(self, z: int) -> list[Patch]:
         """Return the annotations of a slice."""
-        with self._lock:
-            if z not in self._patches:
-                self._patches[z] = self._find(z)
-            self._patches.move_to_end(z)
-            while len(self._patches) > CACHED_SLICES:
-                self._patches.popitem(last=False)
-            return self._patches[z]
+        return self._patches.get(z, partial(self._find, z))
 
     def _find(self, z: int) -> list[Patch]:
+        from emdiffuse.stores.annotations import MAX_PIXELS, find_annotations  # loads OpenCV
+
         _, height, width = self.array.shape
         rows, columns = self.valid
         uncropped = (rows.start, rows.stop, columns.start, columns.stop) == (0, height, 0, width)
@@ -83,6 +77,9 @@ class Annotations:
     def hide(self, values: NDArray[Any], box: Box) -> NDArray[Any]:
         """Return a box (z, y, x) of the image with tissue in place of annotations."""
         hidden = values
+        for z in range(box[0].start, box[0].stop):  # threads that need the same slices share the search
+            if z not in self._patches:
+                self.patches(z)
         for number, z in enumerate(range(box[0].start, box[0].stop)):
             for patch, in_patch, in_box in self._overlapping(z, box):
                 hidden = values.copy() if hidden is values else hidden

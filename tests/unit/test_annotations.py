@@ -126,7 +126,7 @@ def test_tissue_is_mirrored_in_place_of_a_bar_and_any_part_equals_the_whole():
 
 def test_a_slice_is_searched_once_while_the_user_steps_through_a_gap(medulla, monkeypatch):
     searched = []
-    monkeypatch.setattr("emdiffuse.stores.mirroring.find_annotations", searched.append)
+    monkeypatch.setattr("emdiffuse.stores.annotations.find_annotations", searched.append)
     restored = emdiffuse.restore(medulla[:7:6, :64, :64], "vemdiffuse", factor=6)
     for z in range(1, 6):
         restored[z]

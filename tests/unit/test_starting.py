@@ -24,7 +24,7 @@ json.dump([loaded, int(peak.split()[1]) / 1024], open(sys.argv[1], "w"))
 """
 HEAVY = {
     "cv2", "dask", "matplotlib", "ome_zarr", "pandas", "scipy", "skimage", "snakemake", "submitit",
-    "tensorboard", "torch", "torchvision",
+    "tensorboard", "torch", "torchvision", "zarr",
 }  # fmt: skip
 USED: dict[str, set[str]] = {
     "acquire": {"cv2", "scipy"},  # it compares neighbouring slices
@@ -33,6 +33,7 @@ USED: dict[str, set[str]] = {
     "patches": set(),
     "plan": set(),
     "restore": {"torch"},
+    "enhance": {"cv2", "torch"},
     "stitch": set(),
     "pyramid": set(),
     "verify": set(),
@@ -92,6 +93,8 @@ def started(medulla, small_model, tmp_path_factory) -> dict[str, tuple[set[str],
     run("baselines", thin, whole, "results/baselines.json", "--task", "vemdiffuse-i")
     run("evaluate", f"{place}/restored.ome.zarr", thin, whole, "results/evaluation/thin/small.json")
     run("report", "results", "experiments", "results/report.html", "--settings", json.dumps(config))
+    tifffile.imwrite(folder / "scan.tif", medulla[0])
+    run("enhance", "scan.tif")
     return found
 
 
