@@ -53,7 +53,8 @@ def query_slurm(*command: str) -> str | None:
 def is_preempted(job: str) -> bool:
     """Return whether a SLURM job has been preempted and is in its grace period."""
     state = query_slurm("scontrol", "--oneliner", "show", "job", job) or ""
-    return re.search(r" JobState=RUNNING .* PreemptTime=\d", state) is not None
+    # SLURM reports SIGNALING until all nodes have confirmed the signal
+    return re.search(r" JobState=(RUNNING|SIGNALING) .* PreemptTime=\d", state) is not None
 
 
 def requeue_if_preempted() -> None:

@@ -284,6 +284,7 @@ def test_a_job_that_was_cancelled_for_another_is_submitted_again(store, stand_in
 def test_a_grace_time_is_told_from_other_ends(stand_in):
     for state, more, preempted in (
         ("RUNNING", " PreemptTime=2026-01-01T00:00:00", True),
+        ("SIGNALING", " PreemptTime=2026-01-01T00:00:00", True),
         ("RUNNING", " PreemptTime=None", False),
         ("RUNNING", "", False),
         ("COMPLETING", " PreemptTime=2026-01-01T00:00:00", False),
