@@ -17,8 +17,6 @@ from emdiffuse.config.shipped import model_folder, offer, version_used
 from emdiffuse.models.card import CARD_FILE, write_card
 from emdiffuse.models.description import DESCRIPTION_FILE, WEIGHTS_FILE, read_description, training_sources
 from emdiffuse.models.kept import keep_model, kept_model, restore_backup
-from emdiffuse.models.networks.build import load_network
-from emdiffuse.models.networks.weights import import_published, require_model_folder, save_model
 from emdiffuse.runtime.atomic import write_atomically
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.progress import logger
@@ -31,6 +29,10 @@ def import_model(source: Path, task: str, out: Path, overwrite: bool = False) ->
     A folder that holds an earlier version of a shipped model keeps this version, unless another is given by
     its number.
     """
+    # the workflow reads this module, and must not wait for PyTorch
+    from emdiffuse.models.networks.build import load_network
+    from emdiffuse.models.networks.weights import import_published, require_model_folder, save_model
+
     version = imported_version(source, out)
     if notice := offer(version, "give `{}`"):
         logger.info("%s: %s", out, notice)

@@ -6,6 +6,7 @@ Conventions
   executed.
 * Its ``identity`` is the hash of its settings and data.
 * It is flushed to disk before it is renamed, so that a kill or a power cut leaves the previous one.
+* PyTorch is imported only when there is a file to read or write: every job of the workflow loads this module.
 """
 
 from __future__ import annotations
@@ -16,8 +17,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import torch
-
 from emdiffuse.runtime.atomic import replaced_file
 from emdiffuse.runtime.locks import lock
 from emdiffuse.runtime.progress import logger
@@ -25,6 +24,8 @@ from emdiffuse.runtime.progress import logger
 
 def write(path: Path, content: dict[str, Any]) -> None:
     """Write a checkpoint atomically."""
+    import torch
+
     with replaced_file(path) as temporary, temporary.open("wb") as file:
         torch.save(content, file)
         file.flush()
@@ -35,6 +36,8 @@ def read(path: Path, identity: str) -> dict[str, Any] | None:
     """Return a checkpoint, on the CPU, or None, with the reason in the log, if it cannot be used."""
     if not path.exists():
         return None
+    import torch
+
     try:
         saved: dict[str, Any] = torch.load(path, map_location="cpu", weights_only=True)
         saved_identity = saved["identity"]
@@ -49,6 +52,10 @@ def read(path: Path, identity: str) -> dict[str, Any] | None:
 
 def identity_of(path: Path) -> str | None:
     """Return the identity of a checkpoint, without reading its tensors; None if there is no readable one."""
+    if not path.exists():
+        return None
+    import torch
+
     try:
         return str(torch.load(path, map_location="cpu", weights_only=True, mmap=True)["identity"])
     except Exception:  # `read` reports the reason

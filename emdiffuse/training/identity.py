@@ -36,12 +36,13 @@ def training_link(model: Model, name: str, patches: Link) -> Link:
 
 def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> str | None:
     """Return the version of a shipped starting model with which the training in a folder began, if any."""
-    recorded = set(_recorded_hashes(experiment))
 
     def matches(version: Path) -> bool:
-        return training_link(starting_from(model, version), name, patches).hash in recorded
+        return training_link(starting_from(model, version), name, patches).hash in _recorded_hashes(
+            experiment
+        )
 
-    return version_used(model.training.init_from or "", matches) if recorded else None
+    return version_used(model.training.init_from or "", matches) if experiment.exists() else None
 
 
 def starting_from(model: Model, start: Path | str) -> Model:

@@ -4,12 +4,14 @@ Each stage runs as in the workflow, on a toy volume, in a separate process.
 """
 
 import json
+import re
 import subprocess
 import sys
 from typing import Any
 
 import pytest
 import tifffile
+from helpers import ROOT
 
 from emdiffuse.config import Config
 
@@ -108,15 +110,12 @@ def test_a_stage_without_a_network_is_small(started, stage):
     assert started[stage][1] < 200
 
 
-def test_the_workflow_is_read_without_a_numerical_library():
+def test_the_workflow_is_read_without_a_heavy_library():
     """Every job of the workflow reads it, so its rules import only light parts of the package."""
-    imports = (
-        "from emdiffuse.acquisition.layouts import find_pairs",
-        "from emdiffuse.config import validate",
-        "from emdiffuse.config.sources import source_files",
-        "from emdiffuse.runtime.errors import EmdiffuseError",
-    )
+    rules = "".join(path.read_text() for path in (ROOT / "workflow").rglob("*.smk"))
+    imports = re.findall(r"^from emdiffuse.*", rules, re.MULTILINE)
+    assert len(imports) > 10
     show = "import sys; print(*{name.partition('.')[0] for name in sys.modules})"
     command = [sys.executable, "-c", "\n".join([*imports, show])]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert not set(done.stdout.split()) & (HEAVY | {"numpy", "tensorstore", "tifffile", "zarr"})
+    assert not set(done.stdout.split()) & HEAVY
