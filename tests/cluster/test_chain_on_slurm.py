@@ -21,7 +21,7 @@ STAGES = {
     "evaluate",
     "report",
 }
-OFTEN = ("--slurm-init-seconds-before-status-checks", "3")
+OFTEN = ("--slurm-init-seconds-before-status-checks", "4")
 
 
 def content(folder):
@@ -30,11 +30,36 @@ def content(folder):
 
 @pytest.fixture(scope="module")
 def on_slurm(cluster, tmp_path_factory, medulla):
-    """A finished run of the small project with the slurm profile."""
+    """A finished run of the small project with the slurm profile, which lost a node while it restored."""
     project = Project(tmp_path_factory.mktemp("slurm") / "project", medulla)
     project.config["restorations"][0]["sampler"]["steps"] = 8  # long enough to lose a node meanwhile
-    project.log = project.run(*OFTEN, profile="slurm").stderr
+    log = project.folder.parent / "snakemake.log"
+    with log.open("w") as file:
+        command = project.command(*OFTEN, profile="slurm")
+        workflow = subprocess.Popen(command, cwd=project.folder, env=project.environment(), stderr=file)
+
+    def restoring():
+        assert workflow.poll() is None, log.read_text()[-3000:]
+        return len(worker_nodes(project)) == 2 and any((project.output / "tiles.zarr/c").rglob("[0-9]"))
+
+    try:
+        wait_until(restoring, 700, "the first block")
+        project.nodes = worker_nodes(project)
+        run(cluster, "node", "n2", "stop")
+        wait_until(lambda: "down" in run("sinfo", "--nodes=n2", "--format=%T"), 180, "n2 is down")
+        run(cluster, "node", "n2", "start")
+        workflow.wait(500)
+    finally:
+        workflow.kill()
+        run(cluster, "node", "n2", "start")
+    project.log = log.read_text()
+    assert workflow.returncode == 0, project.log[-3000:]
     return project
+
+
+def worker_nodes(project):
+    logs = (project.folder / "logs/restore").glob("*.log")
+    return [match[1] for log in logs if (match := re.search(r"on node (n\d)", log.read_text()))]
 
 
 def test_each_stage_is_a_job_of_its_own(on_slurm):
@@ -49,45 +74,15 @@ def test_the_training_is_a_job_that_emdiffuse_follows(on_slurm):
 
 
 def test_workers_run_on_both_nodes(on_slurm):
-    logs = sorted((on_slurm.folder / "logs/restore").glob("*.log"))
-    assert len(logs) == 2
-    assert {re.search(r"on node (n\d)", log.read_text())[1] for log in logs} == {"n1", "n2"}
+    assert sorted(on_slurm.nodes) == ["n1", "n2"]
 
 
-def test_a_node_that_is_lost_during_a_restoration_changes_no_byte(cluster, on_slurm):
-    """Its job moves to the other node and completes the remaining blocks."""
-    undisturbed = content(on_slurm.output / "restored.ome.zarr")
-    shutil.rmtree(on_slurm.output)
-    logs = on_slurm.folder / "logs/restore"
-    shutil.rmtree(logs)
-    workflow = subprocess.Popen(
-        on_slurm.command("--forcerun", "plan", "--until", "pyramid", *OFTEN, profile="slurm"),
-        cwd=on_slurm.folder,
-        env=on_slurm.environment(),
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    first = on_slurm.output / "tiles.zarr/c"
-    node = None
-    try:
-        wait_until(lambda: workflow.poll() is not None or any(first.rglob("[0-9]")), 600, "the first block")
-        assert workflow.poll() is None, workflow.communicate()[1][-3000:]
-        (node, *_) = (re.search(r"on node (n\d)", log.read_text())[1] for log in logs.glob("*.log"))
-        run(cluster, "node", node, "stop")
-        _, said = workflow.communicate(timeout=420)
-    finally:
-        workflow.kill()
-        if node:
-            run(cluster, "node", node, "start")
-    assert workflow.returncode == 0, said[-3000:]
-    assert "Error in rule restore" not in said, "SLURM restarts it, and Snakemake waits"
-    assert content(on_slurm.output / "restored.ome.zarr") == undisturbed
-
-
-def test_the_volume_is_identical_to_a_local_run_with_the_same_weights(on_slurm, tmp_path):
+def test_a_node_that_is_lost_during_a_restoration_changes_no_byte(on_slurm, tmp_path):
+    """Its job runs again, and the volume is that of an undisturbed local run with the same weights."""
+    assert "Error in rule restore" not in on_slurm.log, "SLURM restarts it, and Snakemake waits"
     restored = on_slurm.output / "restored.ome.zarr"
     shutil.copytree(restored, tmp_path / "restored.ome.zarr")
     shutil.rmtree(on_slurm.output)
-    done = on_slurm.run("--forcerun", "plan", profile="local")
+    done = on_slurm.run("--forcerun", "plan", "--until", "pyramid", profile="local")
     assert "rule train" not in done.stderr and "rule restore" in done.stderr
     assert content(restored) == content(tmp_path / "restored.ome.zarr")

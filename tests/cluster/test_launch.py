@@ -53,7 +53,7 @@ class Launcher:
     def job(self) -> str:
         return json.loads((self.run / "job.json").read_text())["job"]
 
-    def said(self, pattern: str, seconds: float = 180) -> re.Match[str]:
+    def wait_for(self, pattern: str, seconds: float = 180) -> re.Match[str]:
         """Wait until the log has a line that matches."""
 
         def look():
@@ -83,16 +83,16 @@ def out_of_time(store, tmp_path_factory):
 
 def test_a_job_is_named_in_the_queue_and_its_log_is_followed(store, tmp_path, out_of_time):
     launcher = Launcher(store, tmp_path, {"steps": 200})
-    launcher.said("is running on n")
+    launcher.wait_for("is running on n")
     assert run("squeue", "--noheader", f"--jobs={launcher.job}", "--format=%j %P") == "emdiffuse-train-m gpu"
-    launcher.said("step 100 .*validation PSNR")
+    launcher.wait_for("step 100 .*validation PSNR")
     assert launcher.ended() == (0, [])
     assert (tmp_path / "best/model.safetensors").exists()
 
 
 def test_a_job_that_is_requeued_goes_on_from_its_state(store, tmp_path):
     launcher = Launcher(store, tmp_path, {"minutes": 0.2})
-    launcher.said("step 50 ")
+    launcher.wait_for("step 50 ")
     run("scontrol", "requeue", launcher.job)
     assert launcher.ended() == (0, [])
     assert re.search(r"the training resumes from step [1-9]", launcher.log.read_text())
@@ -100,7 +100,7 @@ def test_a_job_that_is_requeued_goes_on_from_its_state(store, tmp_path):
 
 def test_a_job_out_of_requeues_saves_its_state_and_fails(store, tmp_path):
     launcher = Launcher(store, tmp_path, {}, requeues=0)
-    launcher.said("step 50 ")
+    launcher.wait_for("step 50 ")
     run("scancel", "--signal=USR2", launcher.job)
     code, (error,) = launcher.ended()
     assert code == 1 and "requeued 0 times, which is its limit; the state is saved" in error
@@ -109,7 +109,7 @@ def test_a_job_out_of_requeues_saves_its_state_and_fails(store, tmp_path):
 
 def test_ctrl_c_cancels_the_job_which_saves_its_state(store, tmp_path):
     launcher = Launcher(store, tmp_path, {})
-    launcher.said("step 50 ")
+    launcher.wait_for("step 50 ")
     launcher.process.send_signal(signal.SIGINT)
     code, (error,) = launcher.ended()
     assert code == 130 and f"job {launcher.job} (emdiffuse-train-m) is cancelled" in error
@@ -118,20 +118,20 @@ def test_ctrl_c_cancels_the_job_which_saves_its_state(store, tmp_path):
 
 
 def test_a_killed_launcher_finds_its_job_again(store, tmp_path):
-    launcher = Launcher(store, tmp_path, {"minutes": 0.4})
-    launcher.said("step 50 ")
+    launcher = Launcher(store, tmp_path, {"minutes": 0.25})
+    launcher.wait_for("step 50 ")
     job = launcher.job
     launcher.process.kill()
     launcher.process.communicate()
     assert state(job) == "RUNNING"
     launcher.start()
-    launcher.said("is already training; following it")
+    launcher.wait_for("is already training; following it")
     assert launcher.ended() == (0, []) and launcher.job == job
 
 
 def test_a_job_of_other_settings_is_cancelled(store, tmp_path):
     old = Launcher(store, tmp_path, {})
-    old.said("is running on n")
+    old.wait_for("is running on n")
     job = old.job
     old.process.kill()
     old.process.communicate()
@@ -150,7 +150,7 @@ def test_a_failing_job_is_one_sentence(store, tmp_path):
 def test_a_job_that_dies_without_a_result_is_noticed(store, tmp_path):
     """One of two processes is killed, as if out of memory: the other does not wait for it."""
     launcher = Launcher(store, tmp_path, {}, nodes=2, gpus=0)
-    launcher.said("step 50 ")
+    launcher.wait_for("step 50 ")
     os.kill(tasks(launcher)[-1], signal.SIGKILL)
     code, (error,) = launcher.ended()
     assert code == 1 and f"job {launcher.job} (emdiffuse-train-m)" in error
@@ -159,7 +159,7 @@ def test_a_job_that_dies_without_a_result_is_noticed(store, tmp_path):
 
 def tasks(launcher: Launcher) -> list[int]:
     """The processes of its job, in order of their start."""
-    found = []
+    pids = []
     for proc in Path("/proc").glob("[0-9]*"):
         try:
             words = (proc / "cmdline").read_bytes().decode().split("\0")
@@ -170,8 +170,8 @@ def tasks(launcher: Launcher) -> list[int]:
             and str(launcher.run / "slurm") in words
             and "srun" not in words[0]
         ):
-            found.append(int(proc.name))
-    return sorted(found)
+            pids.append(int(proc.name))
+    return sorted(pids)
 
 
 def test_two_nodes_train_as_one_process_does(store, tmp_path):
@@ -199,8 +199,8 @@ def test_a_job_that_runs_out_of_time_requeues_itself_and_goes_on(out_of_time):
 
 def test_a_lost_node_is_noticed(cluster, store, tmp_path):
     launcher = Launcher(store, tmp_path, {})
-    node = launcher.said(r"is running on (n\d)")[1]
-    launcher.said("step 50 ")
+    node = launcher.wait_for(r"is running on (n\d)")[1]
+    launcher.wait_for("step 50 ")
     try:
         run(cluster, "node", node, "stop")
         code, (error,) = launcher.ended()
@@ -213,9 +213,9 @@ def test_a_lost_node_is_noticed(cluster, store, tmp_path):
 
 def test_a_training_that_gives_way_to_another_job_goes_on(store, tmp_path):
     """In the grace time it saves its state and requeues itself."""
-    launcher = Launcher(store, tmp_path, {"minutes": 0.3}, partition="idle", gpus=0)
-    node = launcher.said(r"is running on (n\d)")[1]
-    launcher.said("step 50 ")
+    launcher = Launcher(store, tmp_path, {"minutes": 0.2}, partition="idle", gpus=0)
+    node = launcher.wait_for(r"is running on (n\d)")[1]
+    launcher.wait_for("step 50 ")
     submit("true", tmp_path, f"--nodelist={node}", "--exclusive")
     assert launcher.ended(300) == (0, [])
     saved = re.search(r"received SIGTERM; the state after step (\d+) is saved", launcher.log.read_text())[1]
