@@ -14,6 +14,7 @@ import scipy.fft
 from numpy.typing import NDArray
 
 from emdiffuse.frames.contrast import TINY, Mask, detail
+from emdiffuse.registration.phase_correlation import integer_peak, phase_correlation, spectrum_of
 from emdiffuse.registration.refinement import refined
 from emdiffuse.registration.warping import Image, Map, correlation, identity, inside, smoothed, warp
 
@@ -65,12 +66,12 @@ def find_shift(template: Image, frame: Image) -> NDArray[np.float32] | None:
     """Return the drift in whole pixels, or None if the two images do not show the same field."""
     shape = [scipy.fft.next_fast_len(side, real=True) for side in frame.shape]
     reach = [int(LARGEST_DRIFT * side) for side in frame.shape]
+    searched = tuple(slice(n // 2 - side, n // 2 + side + 1) for n, side in zip(shape, reach, strict=True))
     for sigma in (0.7, 1.5, 4.0):  # coarser bands tolerate more noise and distortion
-        first, second = (scipy.fft.rfft2(_band(image, sigma), shape) for image in (template, frame))
-        surface = scipy.fft.irfft2(first.conj() * second, shape)
-        surface = surface[np.ix_(*(np.arange(-side, side + 1) for side in reach))]
+        fixed, moving = (spectrum_of(_band(image, sigma), shape, taper=0) for image in (template, frame))
+        surface = phase_correlation(fixed, moving, band=None, whiten=False)[searched]
         if surface.max() > SIGNIFICANCE * 1.4826 * np.median(np.abs(surface)) + TINY:
-            return np.subtract(np.unravel_index(surface.argmax(), surface.shape), reach).astype(np.float32)
+            return integer_peak(surface).astype(np.float32)
     return None
 
 
