@@ -32,6 +32,8 @@ def explain(plan: Plan, data: OpenedInput, model: RestorationModel) -> Iterator[
     spacing = data.size[0] / data.size[2]
     if plan.images and plan.slices > 1 and spacing >= MINIMUM_FACTOR and (all(data.known) or data.how.factor):
         yield f"its slices are {spacing:.3g} pixels apart; `--model vemdiffuse` computes those in between"
+    if not plan.images and not plan.grid.z.thick:
+        yield "its slices count as thin; if they fill their spacing, as in SBF-SEM, add `--thickness 1`"
     if plan.denoiser:
         yield "its slices are noisy, so gaps are filled from denoised ones; `--no-denoise-first` skips this"
     if not plan.images and not plan.sampler.even and (plan.denoiser or not plan.grid.z.thick):
