@@ -57,38 +57,10 @@ def enhance(
 ) -> None:
     """Restore a file, a folder of slices or an array, and write the result.
 
-    An interrupted call resumes.
-
-    Parameters
-    ----------
-    source : path, URL or array
-        An image, a stack of images (emdiffuse-n, -r) or a volume (vemdiffuse).
-    output : Path
-        What to write, in a format of `writers` by its extension: ``.tif``, with the data type and metadata
-        of the source, ``.mrc``, ``.h5``, ``.precomputed``, or ``.zarr``, an OME-Zarr group as in the
-        workflow. An earlier output of emdiffuse is replaced.
-    how : Enhancement
-        Model and settings.
-    uncertainty : Path, optional
-        File for the standard deviation over the samples, float32 in the source's intensities; with more than
-        one sample ``OUTPUT.uncertainty.tif`` by default, or the like in other formats than OME-Zarr.
-    model : RestorationModel, optional
-        The model of `how`, if already loaded.
-    overwrite : bool
-        Whether to replace files of these names that emdiffuse did not write.
-    computed : RestoredVolume, optional
-        The same restoration on demand, whose tiles are not computed again.
-    format : VolumeFormat, optional
-        Format of the outputs, by default that of the extension.
-
-    Raises
-    ------
-    OutputError
-        If an output is the input, is inside it or contains it, or exists and was not written by emdiffuse.
-    ConfigError
-        If the output has an unsupported type, or the ratio z/y of a volume is unknown.
-    DataError
-        If the source cannot be used.
+    An interrupted call resumes. The `format` is by default that of the extension; with several samples, their
+    standard deviation goes to `uncertainty`, by default beside the output. `model` saves loading it again,
+    and `computed` is the same restoration on demand, whose tiles are reused. Files that emdiffuse did not
+    write are replaced only with `overwrite`.
     """
     start = time.monotonic()
     outputs = _outputs(output, format, uncertainty, how)
@@ -143,7 +115,9 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
         interrupted = read_plan(path)
         model = _resumed_model(model, outputs["restored"][0], interrupted)
         settings = _resumed_settings(data, model, volume, interrupted)
-    plan = make_plan(volume, model, settings, path)
+    plan = make_plan(
+        volume, model, settings, path, temporary=outputs["restored"][1] is not VolumeFormat.ome_zarr
+    )
     if "uncertainty" in outputs and "uncertainty" not in plan.quantities:
         raise ConfigError(
             "--steps: samples of a single evaluation do not differ; omit it, or set it to 2 or more with "

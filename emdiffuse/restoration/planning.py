@@ -53,17 +53,26 @@ UNKNOWN = 1.0
 
 
 def make_plan(
-    dataset: Path, model: Path, settings: Restoration, out: Path, calibration: Path | None = None
+    dataset: Path,
+    model: Path,
+    settings: Restoration,
+    out: Path,
+    calibration: Path | None = None,
+    temporary: bool = False,
 ) -> Plan:
     """Plan the restoration of a volume, and create its empty stores.
 
     `dataset` is the registered volume, or its restoration by the model that `real_slices` names. The stores
-    are created beside the plan `out`, unless they exist with the same hash.
+    are created beside the plan `out`, unless they exist with the same hash. Unless they are `temporary`, they
+    list the model's training files, which may be thousands, so that evaluations can exclude them.
     """
     inputs = [path for path in (dataset, model, calibration) if path is not None]
     require_free(out, inputs, overwrite=None)
     volume = open_volume(dataset)
     plan = prepare(volume, model, settings, calibration).model_copy(update={"folder": out.parent})
+    if not temporary:
+        sources = (*training_sources(model), *volume.restoration.training_sources)
+        plan = plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": sources})})
     _make_stores(plan, volume)
     description = read_description(model)
     if plan.denoiser:
@@ -181,7 +190,6 @@ def _facts(
         sampler=sampler,
         weights=weights,
         calibration=calibrated,
-        training_sources=(*training_sources(model), *volume.restoration.training_sources),
         real_slices=_restored_before(volume, settings),
     )
     return facts, link

@@ -252,8 +252,15 @@ def create_image_array(
     axes: Sequence[str] = "zyx",
 ) -> Array:
     """Create one level (z, y, x) of an OME-Zarr image, sharded, with the standard chunks."""
+    chunk = CHUNK if shape[0] > 1 else (1, *CHUNK[1:])  # a single image is not padded to 32 slices
     return create_array(
-        path, shape, dtype, chunk=CHUNK, shard=shard_shape(shape), axes=tuple(axes), attributes=attributes
+        path,
+        shape,
+        dtype,
+        chunk=chunk,
+        shard=shard_shape(shape, chunk),
+        axes=tuple(axes),
+        attributes=attributes,
     )
 
 
