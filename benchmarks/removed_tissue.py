@@ -20,7 +20,7 @@ from scipy.ndimage import convolve1d, gaussian_filter
 
 import emdiffuse
 from emdiffuse.checking.denoising import NoiseCheck
-from emdiffuse.checking.fine import Image, fine_structure
+from emdiffuse.checking.fine_structure import Image, fine_structure
 from emdiffuse.checking.removed import Denoiser, measure_removal
 from emdiffuse.stores.windows import Window, spread_windows
 

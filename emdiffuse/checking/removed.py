@@ -20,7 +20,7 @@ from dataclasses import dataclass
 import numpy as np
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.checking.fine import Image, fine_structure
+from emdiffuse.checking.fine_structure import Image, fine_structure
 from emdiffuse.checking.second_scan import SecondScan
 from emdiffuse.stores.windows import Window
 

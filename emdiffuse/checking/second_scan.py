@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from emdiffuse.checking.fine import Image, fine_structure
+from emdiffuse.checking.fine_structure import Image, fine_structure
 from emdiffuse.evaluation.metrics.spectral import correlation_resolution, ring_sums, spectrum
 
 

@@ -64,8 +64,8 @@ def enhance(
     overwrite: Overwrite = False,
 ) -> None:
     """Restore one image or volume, or several."""
+    from emdiffuse.enhance.many_files import assign_paths, enhance_several
     from emdiffuse.enhance.one_file import enhance as run
-    from emdiffuse.enhance.several import assign_paths, enhance_several
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()

@@ -162,7 +162,7 @@ def back_up_records(run: Path) -> None:
 
     That is the provenance written by earlier versions, and attributes that users added to stores.
     """
-    from emdiffuse.models.kept import keep_model
+    from emdiffuse.models.backups import keep_model
 
     for description in run.glob("experiments/*/best/model.json"):
         keep_model(description.parent)

@@ -22,7 +22,7 @@ from emdiffuse.models.description import (
     training_sources,
     weights_hash,
 )
-from emdiffuse.models.numbers import require_finite_weights
+from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.restoration.footprint import memory_mb
 from emdiffuse.restoration.intervals import read_calibration
 from emdiffuse.restoration.noisy_input import choose_denoiser

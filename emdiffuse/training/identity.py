@@ -7,8 +7,8 @@ from pathlib import Path
 
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, offer, version_used
+from emdiffuse.models.backups import kept_model
 from emdiffuse.models.description import model_link
-from emdiffuse.models.kept import kept_model
 from emdiffuse.runtime import checkpoints
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import logger

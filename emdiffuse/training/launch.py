@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.config import Model
-from emdiffuse.models.kept import restore_backup
+from emdiffuse.models.backups import restore_backup
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.disks import as_user_error
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError

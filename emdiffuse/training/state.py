@@ -22,6 +22,7 @@ from emdiffuse.config import Model
 from emdiffuse.config.models import blocks_per_level
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.models.backups import keep_model
 from emdiffuse.models.card import write_card
 from emdiffuse.models.description import (
     PUBLISHED_SAMPLER,
@@ -31,7 +32,6 @@ from emdiffuse.models.description import (
     read_description,
     training_sources,
 )
-from emdiffuse.models.kept import keep_model
 from emdiffuse.models.networks.build import build_network, load_network
 from emdiffuse.models.networks.growth import grow
 from emdiffuse.models.networks.native import NativeNetwork

@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 import emdiffuse
 from emdiffuse.checking.denoising import NoiseCheck
-from emdiffuse.checking.fine import fine_structure
+from emdiffuse.checking.fine_structure import fine_structure
 from emdiffuse.checking.gaps import GapCheck
 from emdiffuse.checking.removed import measure_removal
 from emdiffuse.checking.second_scan import compare_scans

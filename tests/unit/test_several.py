@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 import emdiffuse
 from emdiffuse.cli import app
-from emdiffuse.enhance.several import beside, output_name
+from emdiffuse.enhance.many_files import beside, output_name
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.outputs import is_own_file
 

@@ -30,8 +30,8 @@ from emdiffuse.models.description import (
     Description,
     Objective,
 )
+from emdiffuse.models.finite_weights import invalid_weight, require_finite_weights
 from emdiffuse.models.networks.unet import UNet
-from emdiffuse.models.numbers import invalid_weight, require_finite_weights
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.runtime.atomic import replaced_file, write_atomically
 from emdiffuse.runtime.errors import ModelError
