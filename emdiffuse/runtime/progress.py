@@ -155,19 +155,21 @@ class Progress:
             finished = pending < 1e-6 * self.total
             share = 1.0 if finished else (self.initial + self.completed) / self.total
             remaining = max(min(pending * elapsed / max(self.completed, 1e-9), self.seconds - elapsed), 0)
+            timed = not finished and elapsed / self.seconds > share  # the time limit will end the task
+            share = min(elapsed / self.seconds, 1.0) if timed else share
             status = "done" if finished else f"{duration(remaining)} left"
             if self.bar.enabled and elapsed >= BAR_SECONDS:
-                self.bar.show(min(max(share, elapsed / self.seconds), 1.0), status)
+                self.bar.show(share, status)
             if not self._finished and (finished or now - self.last_line >= LINE_SECONDS):
                 self.last_line, self._finished = now, finished
-                self._write_line(share, status)
+                self._write_line(share, status, counted=not (timed or self.fractional))
         if self._follower is not None:
             self._follower(self.what, share, remaining)
 
-    def _write_line(self, share: float, status: str) -> None:
-        """Write a line, unless a bar shows the same."""
+    def _write_line(self, share: float, status: str, counted: bool) -> None:
+        """Write a line with the count or the percentage, unless a bar shows the same."""
         done = f"{self.initial + self.completed:.0f} of {self.total} {self.unit}s"
-        text = f"{self.what}: {f'{share:.0%}' if self.fractional else done}, {status}"
+        text = f"{self.what}: {done if counted else f'{share:.0%}'}, {status}"
         if self.note is not None:
             self.note.write_text(f"{text}\n")
         extra = {"share": share}  # `enhance` hides the lines of finished steps
