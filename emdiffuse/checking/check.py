@@ -21,8 +21,8 @@ from emdiffuse.checking.restoring import restored_slices
 from emdiffuse.checking.second_scan import compare_scans, displacement
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.how import Enhancement
 from emdiffuse.enhance.lazy import Restored
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.conditions import neighbourhood

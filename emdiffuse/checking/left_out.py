@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 from emdiffuse.checking.restoring import restored_slices
 from emdiffuse.config import MAXIMUM_FACTOR
 from emdiffuse.config.reading import Reading
-from emdiffuse.enhance.how import Enhancement
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.methods import baselines_of
 from emdiffuse.restoration.slice_grid import SliceGrid

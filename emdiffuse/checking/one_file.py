@@ -8,8 +8,8 @@ from pathlib import Path
 from emdiffuse.checking.check import check
 from emdiffuse.checking.denoising import NoiseCheck
 from emdiffuse.checking.gaps import GapCheck
-from emdiffuse.enhance.how import Enhancement
 from emdiffuse.enhance.lazy import Restored
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.json_files import write_json
 from emdiffuse.runtime.outputs import PROGRAM, require_free

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* y is the scan, r the restored image, and L keeps the fine structure of an image (see `fine`). With the clean
+* y is the scan, r the restored image, and L is the filter of the module `fine_structure`. With the clean
   image c, the denoiser keeps the fraction <Lr, Lc> / <Lc, Lc> of it, where <,> is the mean product of pixels.
 * Without c, the scan stands in for it: <Lr, Ly> and <Ly, Ly>. Both are too large by what noise n shares with
   itself. This is measured with more noise, of which the denoiser passes on d: <Ld, Ln> and <Ln, Ln> are

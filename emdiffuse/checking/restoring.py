@@ -7,8 +7,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.enhance.how import Enhancement
 from emdiffuse.enhance.lazy import Restored
+from emdiffuse.enhance.settings import Enhancement
 
 
 def restored_slices(images: NDArray[Any], how: Enhancement, zs: slice, invert: bool) -> NDArray[Any]:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from emdiffuse.checking.check import check_volume
 from emdiffuse.config import Restoration
-from emdiffuse.enhance.how import Enhancement
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import model_link
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.formats import numbered

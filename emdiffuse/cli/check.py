@@ -10,7 +10,7 @@ from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import enhancement_options
 
 if TYPE_CHECKING:
-    from emdiffuse.enhance.how import Enhancement
+    from emdiffuse.enhance.settings import Enhancement
 
 
 @app.command(rich_help_panel=START)

@@ -13,7 +13,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 
 if TYPE_CHECKING:
-    from emdiffuse.enhance.how import Enhancement
+    from emdiffuse.enhance.settings import Enhancement
 
 RESTORING, READING = "Advanced options", "Advanced options for reading the input"
 
@@ -191,7 +191,7 @@ def volume_options(
     context: typer.Context, *, model: Model = Path("vemdiffuse"), fields: dict[str, Any]
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
-    from emdiffuse.enhance.how import Enhancement
+    from emdiffuse.enhance.settings import Enhancement
 
     return Enhancement(model, model_named=_was_given(context, "model"), **fields)
 
@@ -199,7 +199,7 @@ def volume_options(
 def _enhancement(
     model: Path, sampler: Sampler, even: bool, frames: bool, reading: Reading, **fields: Any
 ) -> "Enhancement":
-    from emdiffuse.enhance.how import Enhancement
+    from emdiffuse.enhance.settings import Enhancement
 
     reading = reading.model_copy(update={"frames": frames})
     return Enhancement(model, sampler.model_copy(update={"even": even}), reading=reading, **fields)

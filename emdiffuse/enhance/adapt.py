@@ -41,7 +41,8 @@ from emdiffuse.config.shipped import model_folder, offer, version_used, versions
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance import DEFAULT_MODEL
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
-from emdiffuse.enhance.how import Enhancement, OpenedInput, plain_name, source_of
+from emdiffuse.enhance.inputs import OpenedInput, source_of
+from emdiffuse.enhance.settings import Enhancement, plain_name
 from emdiffuse.enhance.wording import with_user_paths
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import (
@@ -116,14 +117,7 @@ def adapt(
             data.acquire(volume)
             job = TrainingJob(store, model, plain_name(out.name, "adapted"), work / "model", how.device)
             if _distils(description):
-                noisy, start = (
-                    open_volume(volume),
-                    RestorationModel.load(how.model, resolve_device(how.device)),
-                )
-                with with_user_paths({}, quiet=True):
-                    cut_patches([write_pairs(noisy, start, work / "pairs.zarr")], model, store)
-                    train_locally(job)
-                logger.info("%s: %s", out, keep_better(noisy, start, work / "model" / "best"))
+                logger.info("%s: %s", out, _distil(volume, job, how))
             else:
                 cut_patches([volume], model, store)
                 train_locally(job)
@@ -132,6 +126,15 @@ def adapt(
             out.replace(work / "earlier")
         (work / "model" / "best").replace(out)
     logger.info("%s: use it with `--model %s`", out, out)
+
+
+def _distil(volume: Path, job: TrainingJob, how: Enhancement) -> str:
+    """Train a denoiser on targets from neighbouring slices, and return a sentence on what it gained."""
+    noisy, start = open_volume(volume), RestorationModel.load(how.model, resolve_device(how.device))
+    with with_user_paths({}, quiet=True):
+        cut_patches([write_pairs(noisy, start, volume.with_name("pairs.zarr"))], job.model, job.store)
+        train_locally(job)
+    return keep_better(noisy, start, job.experiment / "best")
 
 
 def _with_default_model(source: Path | str, how: Enhancement) -> Enhancement:
@@ -211,7 +214,7 @@ def settings_for(
     """
     spec = description.network
     if factor is None:
-        patches = Patches(size=_size(shape, 1, 16), limit=PATCHES, context=description.context)
+        patches = Patches(size=_patch_size(shape, 1, 16), limit=PATCHES, context=description.context)
         settings = {"task": "emdiffuse-n", "patches": patches}
         learning = {"blind_spot": getattr(spec, "blind_spot", None)}
         if _distils(description):
@@ -219,7 +222,7 @@ def settings_for(
             settings["augmentation"] = Augmentation(transposition=False)  # scan noise has a direction
             learning = {"mean_share": 1.0 if getattr(spec, "mean", None) else 0.75}
     else:
-        settings = {"task": "vemdiffuse-a", **_of_gaps(spec, factor, shape, how.thickness)}
+        settings = {"task": "vemdiffuse-a", **_gap_settings(spec, factor, shape, how.thickness)}
         learning = {"mean_share": 0.75}
     network = Network(
         architecture=spec.architecture,
@@ -244,7 +247,7 @@ def settings_for(
     return parse(Model, {**settings, "datasets": ("volume",), "network": network, "training": training})
 
 
-def _of_gaps(
+def _gap_settings(
     spec: NetworkSpec, factor: Fraction, shape: tuple[int, int, int], thickness: float
 ) -> dict[str, Any]:
     """Return the settings that a volume of some anisotropy factor needs."""
@@ -259,13 +262,13 @@ def _of_gaps(
         "factor": tuple(factors),
         "thickness": thickness,
         "patches": Patches(
-            size=_size(shape, length, max(factors)), limit=PATCHES, left_out_slices=in_range and thin
+            size=_patch_size(shape, length, max(factors)), limit=PATCHES, left_out_slices=in_range and thin
         ),
         "augmentation": Augmentation(gain=0.3, brightness_jump=0.03),
     }
 
 
-def _size(shape: tuple[int, int, int], length: int, largest: int) -> int:
+def _patch_size(shape: tuple[int, int, int], length: int, largest: int) -> int:
     """Return the largest patch size that fits beside the held-out part."""
     _, height, width = shape
     for size in SIDES:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from emdiffuse.config import MINIMUM_FACTOR
-from emdiffuse.enhance.how import OpenedInput
+from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.restoration.plan import Plan, open_input
 
 if TYPE_CHECKING:

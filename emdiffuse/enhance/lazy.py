@@ -25,9 +25,10 @@ from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance import DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
-from emdiffuse.enhance.how import Enhancement, OpenedInput, source_of, with_settings
+from emdiffuse.enhance.inputs import OpenedInput, source_of
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.preview import preview
+from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.enhance.wording import python_wording
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
@@ -42,13 +43,13 @@ from emdiffuse.writers.picture import Picture
 
 
 def identity_of(source: Source) -> Link:
-    """Return what tells a source from others, without reading its pixels."""
+    """Return a fingerprint of a source, without reading its pixels."""
     files = [[str(file), file.stat().st_size, file.stat().st_mtime_ns] for file in source.files]
     return made_by("source", source.name, {"files": files, "shape": list(source.shape)})
 
 
 class Scan(LazyArray):
-    """An image or a volume that is read where it is looked at; see `emdiffuse.open`."""
+    """An image or a volume that is read lazily; see `emdiffuse.open`."""
 
     def __init__(self, given: Any, how: Enhancement, source: Source | None = None) -> None:
         self.given, self.how = given, how
@@ -71,23 +72,23 @@ class Scan(LazyArray):
     def of(cls, source: Any, **settings: Any) -> Scan:
         """See `emdiffuse.open`."""
         with python_wording():
-            return cls(_snapshot_of(source), with_settings(_stated(source), settings))
+            return cls(_snapshot_of(source), with_settings(_default_settings(source), settings))
 
     def _read(self, box: Box) -> NDArray[Any]:
         return self.source.read(box[0].start, box[0].stop, *box[1:])
 
     def __getstate__(self) -> dict[str, Any]:
-        return _without(self, "source")
+        return _picklable_state(self, "source")
 
     def __dask_tokenize__(self) -> Any:
         return _token(self.given, self.how, self.source)
 
     def __repr__(self) -> str:
-        return f"<{self.source.name}: {_described(self)}>"
+        return f"<{self.source.name}: {_describe_size(self)}>"
 
 
 class Restored(LazyArray):
-    """A restoration that is computed where it is looked at; see `emdiffuse.restore`."""
+    """A restoration that is computed lazily, region by region; see `emdiffuse.restore`."""
 
     def __init__(self, given: Any, how: Enhancement, output: str = "restored") -> None:
         self.given, self.how, self.output = given, how, output
@@ -102,17 +103,17 @@ class Restored(LazyArray):
             if isinstance(source, Scan):
                 given, how = source.given, source.how
             else:
-                given, how = _snapshot_of(source), _stated(source)
+                given, how = _snapshot_of(source), _default_settings(source)
             how = replace(how, model=model_folder(model), model_named=not isinstance(model, DefaultModel))
             return cls(given, with_settings(how, settings))
 
     @cached_property
     def _data(self) -> OpenedInput:
-        return OpenedInput(self.given, self.how, at_once=True)
+        return OpenedInput(self.given, self.how, lazy=True)
 
     @property
     def scan(self) -> Scan:
-        """The data as they are before the restoration, but aligned if that was asked for."""
+        """The input of the restoration, after any alignment."""
         return Scan(self.given, self.how, self._data.source)
 
     @cached_property
@@ -170,7 +171,7 @@ class Restored(LazyArray):
         """
         if "uncertainty" not in self.volume.plan.outputs:
             raise ConfigError("the uncertainty is the spread of samples; restore with `samples` of 2 or more")
-        spread = object.__new__(Restored)  # of the same tiles
+        spread = object.__new__(Restored)  # shares the tiles
         vars(spread).update(self.__getstate__(), output="uncertainty", dtype=np.dtype(np.float32))
         vars(spread).update(volume=self.volume, _data=self._data)
         return spread
@@ -202,7 +203,7 @@ class Restored(LazyArray):
             write(Path(path), Picture(voxels, (z, y, x), name=self.output, history=repr(self)))
 
     def __getstate__(self) -> dict[str, Any]:
-        return _without(self, "_data", "volume", "_preview")
+        return _picklable_state(self, "_data", "volume", "_preview")
 
     def __dask_tokenize__(self) -> Any:
         return (_token(self.given, self.how, self._data.source), self.output)
@@ -210,7 +211,7 @@ class Restored(LazyArray):
     def __repr__(self) -> str:
         facts = self.volume.plan.facts
         label = facts.estimator if self.output == "restored" else f"{self.output}, {facts.estimator}"
-        return f"<{self._data.source.name} restored by {facts.model}: {_described(self)}; {label}>"
+        return f"<{self._data.source.name} restored by {facts.model}: {_describe_size(self)}; {label}>"
 
     def _repr_png_(self) -> bytes:
         """Return a picture of the middle region for a notebook."""
@@ -231,10 +232,10 @@ GAPS, TILES = 4, 4
 _SHARED: WeakValueDictionary[str, RestoredVolume] = WeakValueDictionary()
 
 
-def _without(array: LazyArray, *opened: str) -> dict[str, Any]:
+def _picklable_state(array: LazyArray, *opened: str) -> dict[str, Any]:
     """Return the state of an array for another process, which opens its data when it reads them.
 
-    `multiprocessing.Pool` waits for ever if this fails before.
+    Opening them while unpickling could fail, which makes `multiprocessing.Pool` hang.
     """
     return {name: value for name, value in vars(array).items() if name not in opened}
 
@@ -248,8 +249,8 @@ def _snapshot_of(source: Any) -> Any:
     return source if isinstance(source, str | Path | LazyArray) else snapshot(source)
 
 
-def _stated(source: Any) -> Enhancement:
-    """Return what a source states about itself, if it is an array of emdiffuse."""
+def _default_settings(source: Any) -> Enhancement:
+    """Return the default settings, with the voxel size of a source that is one of our lazy arrays."""
     size = source.voxel_size if isinstance(source, LazyArray) else None
     return with_settings(Enhancement(Path()), {"voxel_size": size})
 
@@ -260,14 +261,14 @@ def _is_flat(source: Source) -> bool:
 
 
 def _token(given: Any, how: Enhancement, source: Source) -> Any:
-    """Return what is the same in all processes for the same data and settings."""
+    """Return a dask token that is equal in all processes for equal data and settings."""
     from dask.base import tokenize
 
     identity = identity_of(source).hash if isinstance(given, str | Path) else tokenize(given)
     return identity, repr(replace(how, device="auto"))
 
 
-def _described(array: LazyArray) -> str:
+def _describe_size(array: LazyArray) -> str:
     """Return the size of an array in words."""
     shape = " x ".join(map(str, array.shape))
     label = "pixels" if array.ndim == 2 else "voxels"

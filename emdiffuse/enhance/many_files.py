@@ -13,8 +13,8 @@ from typing import NamedTuple
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.how import Enhancement
 from emdiffuse.enhance.one_file import enhance
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.readers import READABLE, open_source

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any
 from emdiffuse.config import Restoration, Tiling
 from emdiffuse.config.shipped import model_folder, offer, version_used
 from emdiffuse.enhance.choices import explain
-from emdiffuse.enhance.how import Enhancement, OpenedInput
+from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.enhance.wording import with_user_paths
 from emdiffuse.models.description import model_link
 from emdiffuse.restoration.plan import Plan, read_plan, restored_origin, restored_voxel_size

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 SIDE = 256
 """Largest side of the region that is shown, in restored pixels."""
-INCHES, DOTS = 3.2, 100
+INCHES, DPI = 3.2, 100
 """Side of a picture, and dots per inch."""
 
 
@@ -31,7 +31,7 @@ def preview(restored: Restored) -> bytes:
     nearest = plan.grid.z.nearest(z)
     image = scan[tuple(sides)] if scan.ndim == 2 else scan[(nearest, *sides)]
     pixel = None if restored.voxel_size is None else restored.voxel_size[-1]
-    return _drawn({"scan": image, restored.output: result}, pixel)
+    return _draw({"scan": image, restored.output: result}, pixel)
 
 
 def _middle(starts: tuple[int, ...], tile: int, length: int) -> slice:
@@ -41,27 +41,22 @@ def _middle(starts: tuple[int, ...], tile: int, length: int) -> slice:
     return slice(begin, min(begin + SIDE, length))
 
 
-def _drawn(images: dict[str, NDArray[Any]], pixel: float | None) -> bytes:
+def _draw(images: dict[str, NDArray[Any]], pixel: float | None) -> bytes:
     """Return images of the same region as a PNG; pixels of the last have this size in nanometers."""
     from matplotlib.figure import Figure
 
     *_, result = images.values()
     height, width = result.shape
-    figure = Figure((INCHES * len(images), INCHES * height / width + 0.3), dpi=DOTS, layout="constrained")
+    figure = Figure((INCHES * len(images), INCHES * height / width + 0.3), dpi=DPI, layout="constrained")
     low, high = np.nanpercentile(next(iter(images.values())), (0.5, 99.5))
     for axis, (name, image) in zip(figure.subplots(1, len(images)), images.items(), strict=True):
-        look = {"cmap": "magma"} if name == "uncertainty" else {"cmap": "gray", "vmin": low, "vmax": high}
-        axis.imshow(image, extent=(0, width, height, 0), **look)
+        style = {"cmap": "magma"} if name == "uncertainty" else {"cmap": "gray", "vmin": low, "vmax": high}
+        axis.imshow(image, extent=(0, width, height, 0), **style)
         axis.set_title(name, fontsize=9)
         axis.set_axis_off()
     length = round_length(width * (pixel or 1) / 3)
-    text = (
-        f"{length:g} pixels"
-        if pixel is None
-        else f"{length:g} nm"
-        if length < 1000
-        else f"{length / 1000:g} µm"
-    )
+    in_units = f"{length:g} nm" if length < 1000 else f"{length / 1000:g} µm"
+    text = f"{length:g} pixels" if pixel is None else in_units
     begin, bottom = 0.04 * width, 0.95 * height
     axis.plot([begin, begin + length / (pixel or 1)], [bottom] * 2, color="white", linewidth=3)
     axis.text(begin, bottom - 0.03 * height, text, color="white", fontsize=8)

@@ -12,7 +12,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.viewing.layers import napari_layers
 
 if TYPE_CHECKING:
-    from emdiffuse.enhance.how import Enhancement
+    from emdiffuse.enhance.settings import Enhancement
 
 LOOPBACK = "127.0.0.1"
 
@@ -38,7 +38,7 @@ def view(store: Path | str, host: str = LOOPBACK, port: int = 0, how: Enhancemen
     DataError
         If the volume cannot be read, or the address or port is not available.
     """
-    from emdiffuse.enhance.how import OpenedInput
+    from emdiffuse.enhance.inputs import OpenedInput
 
     if find_spec("neuroglancer") is None:
         raise DataError(

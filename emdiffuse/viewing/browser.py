@@ -19,8 +19,8 @@ import neuroglancer
 import neuroglancer.server as web
 import numpy as np
 
-from emdiffuse.enhance.how import Enhancement
 from emdiffuse.enhance.lazy import Restored, Scan
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.restoration.assembly import REMOVED, is_denoising
 from emdiffuse.restoration.plan import restored_origin, restored_voxel_size
 from emdiffuse.runtime.errors import DataError

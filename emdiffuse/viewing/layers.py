@@ -18,8 +18,8 @@ from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.enhance.arrays import portions
-from emdiffuse.enhance.how import Enhancement
 from emdiffuse.enhance.lazy import Restored, Scan
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers.formats.zarr import node_at, open_array
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.runtime.errors import DataError, StoreError

@@ -14,7 +14,7 @@ from npe2 import PluginManager, PluginManifest
 from qtpy.QtWidgets import QApplication
 
 import emdiffuse
-from emdiffuse.enhance.how import Enhancement
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.viewing import view_in_napari
 from emdiffuse.viewing.images import find_images
 

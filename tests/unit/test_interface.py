@@ -31,7 +31,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.cli import app
 from emdiffuse.config import Restoration
 from emdiffuse.enhance.arrays import LazyArray
-from emdiffuse.enhance.how import Enhancement
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.enhance.watch import watch
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.stitch import stitch

@@ -12,7 +12,7 @@ from scipy.ndimage import correlate1d, gaussian_filter
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
-from emdiffuse.enhance.how import Enhancement
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.neighbours.bands import Bands
 from emdiffuse.neighbours.fusion import fuse

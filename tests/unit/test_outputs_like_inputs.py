@@ -14,8 +14,8 @@ from test_enhance import image_models  # noqa: F401  (a fixture)
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Crop, Raw, Reading
-from emdiffuse.enhance.how import plain_name
 from emdiffuse.enhance.one_file import Enhancement, enhance
+from emdiffuse.enhance.settings import plain_name
 from emdiffuse.readers import open_source
 from emdiffuse.readers.upright import upright
 from emdiffuse.runtime.errors import ConfigError, DataError

@@ -26,7 +26,7 @@ import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.arrays import portions
-from emdiffuse.enhance.how import Enhancement
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.progress import Stopped

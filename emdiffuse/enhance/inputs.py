@@ -1,0 +1,132 @@
+"""Open the user's file or array for a model, and settle its voxel size.
+
+Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be known, from the file or the user.
+"""
+
+from __future__ import annotations
+
+from fractions import Fraction
+from pathlib import Path
+from typing import Any
+
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.sizes import agreed_voxel_size
+from emdiffuse.config import Restoration
+from emdiffuse.config.slice_positions import mean_spacing
+from emdiffuse.config.sources import parse_source
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.enhance.settings import Enhancement, plain_name
+from emdiffuse.frames.sources import open_combined
+from emdiffuse.models.description import read_description
+from emdiffuse.readers.base import Source
+from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.neighbours import require_several
+
+
+class OpenedInput:
+    """A path, URL or array (`given`), opened for the model of an `Enhancement`.
+
+    * source: the slices, aligned if requested. Unless `lazy`, they are checked for misalignment, in seconds.
+    * size, known: voxel size, and whether spacing and pixel size are known; if not, only their ratio is.
+    * images: whether the slices are independent images.
+    * inputs: paths that outputs must not replace.
+    """
+
+    def __init__(self, given: Any, how: Enhancement, lazy: bool = False) -> None:
+        self.given, self.how, description = given, how, read_description(how.model)
+        volumetric = TASKS[description.task].volumetric
+        self.images = not (volumetric or description.context)  # a volume denoiser needs neighbours
+        self.source = source = source_of(given, how, self.images)
+        if volumetric and source.shape[0] == 1:
+            raise DataError(
+                f"{source.name}: one image has no gaps between slices to fill; choose another model, such as "
+                "emdiffuse-n"
+            )
+        if description.context:
+            require_several(source.shape[0], source.name)
+        self.size, self.known = _voxel_size(source, how, volumetric)
+        if volumetric and (how.align or not lazy):
+            self.source = _align_or_warn(source, self.size[0] / self.size[2], how.align)
+        self.name = plain_name(Path(source.name).stem, "image" if self.images else "volume")
+        paths = [Path(parse_source(str(given)).place)] if isinstance(given, str | Path) else []
+        self.inputs = [*paths, *source.files, how.model]
+
+    @property
+    def settings(self) -> Restoration:
+        """Settings of the restoration; the frames of a movie are no stack, and stay distinct."""
+        return self.how.settings(self.name, self.source.shape[0] > 1 and not self.source.frames)
+
+    def acquire(self, volume: Path) -> None:
+        """Write the data as the pipeline's first stage does."""
+        stored = isinstance(self.given, str | Path) and not self.source.altered
+        acquire(
+            str(self.given) if stored else self.source,
+            self.size,
+            volume,
+            self.name,
+            images=self.images,
+            repair=self.how.repair,
+            reading=self.how.reading,
+            override=True,  # `size` already includes the file's
+            thickness=self.how.thickness,
+        )
+
+
+def _voxel_size(
+    source: Source, how: Enhancement, volumetric: bool
+) -> tuple[tuple[float, float, float], tuple[bool, bool]]:
+    """Return the voxel size for restoring a file, and which of it is known; see `OpenedInput`.
+
+    Pixels of unknown size count as 1 nm, which affects no voxel, except through the ratio given by `factor`.
+    """
+    if how.factor is not None and how.voxel_size is not None:
+        raise ConfigError("give either `--factor` or `--voxel-size`, not both")
+    spacing, height, pixel = source.voxel_size or (None, None, None)
+    if volumetric and (positions := how.reading.slice_positions(source.shape[0], source.name)):
+        if how.factor is not None:
+            raise ConfigError("give either `--factor` or `--positions`, not both")
+        _, y, x = how.voxel_size or (None, height, pixel)
+        if y is None or x is None:
+            raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
+        _, y, x = agreed_voxel_size(
+            source, (spacing or y, y, x), how.override, False, not how.reading.square_pixels
+        )
+        return (mean_spacing(positions), y, x), (True, True)
+    stated, measured = how.voxel_size, pixel is not None or how.voxel_size is not None
+    if how.factor is not None:
+        sides = (height or 1.0, pixel or 1.0)
+        stated = (float(how.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)
+    elif stated is None and volumetric and (pixel is None or spacing is None):
+        raise DataError(
+            f"{source.name}: the file does not state its slice spacing; add `--factor` (6, or "
+            "45/8) or `--voxel-size` (z,y,x in nanometers, such as 60,10,10)"
+        )
+    if stated is None and pixel is None:
+        return (spacing or 1.0, 1.0, 1.0), (spacing is not None, False)
+    z, y, x = agreed_voxel_size(source, stated, how.override, not volumetric, not how.reading.square_pixels)
+    return (z if stated else spacing or z, y, x), (bool(stated or spacing), measured)
+
+
+def _align_or_warn(source: Source, spacing: float, align: bool) -> Source:
+    """Return a volume, aligned if requested; otherwise warn if its slices are misaligned."""
+    from emdiffuse.registration.align_stack import aligned
+    from emdiffuse.registration.quick_check import check_stack
+
+    if align:
+        source, alignment = aligned(source, spacing)
+        logger.info("%s: %s", source.name, alignment.sentence)
+    elif source.files:  # remote or lazily computed pixels are too expensive to check
+        sentence, needed = check_stack(source, spacing)
+        if needed:
+            advice = "new slices between them will show everything twice; align them first with `--align`"
+            logger.warning("%s: %s; %s", source.name, sentence.rstrip("."), advice)
+    return source
+
+
+def source_of(given: Any, how: Enhancement, images: bool) -> Source:
+    """Open a path, a URL or an array as a stack of slices."""
+    source = open_combined(given, how.reading, how.repair and not images, images)
+    if not isinstance(given, str | Path):
+        source.start = how.place or source.start
+    return source
