@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Sequence
 from fractions import Fraction
@@ -241,15 +242,15 @@ def keep_every(
     """
     if factor < 2:
         raise ConfigError(f"factor: {factor} leaves nothing out; give 2 or more")
-    origin = open_volume(volume)
-    provenance = made_by("keep-every", name, {"factor": factor, "thickness": thickness}, origin.made)
+    original = open_volume(volume)
+    provenance = made_by("keep-every", name, {"factor": factor, "thickness": thickness}, original.made)
     update = {"kept_every": factor}
-    sources = tuple(source.model_copy(update=update) for source in origin.facts.sources)
-    parent = origin.facts.dataset or volume.name
+    sources = tuple(source.model_copy(update=update) for source in original.facts.sources)
+    parent = original.facts.dataset or volume.name
     names = {"dataset": name, "derived_from": parent, "sources": sources_as_json(sources)}
     if reuse(out, lambda: provenance, lambda: names):
         return
-    depth, height, width = origin.array.shape
+    depth, height, width = original.array.shape
     window = max(thickness * factor, 1.0)
     kept = (depth - ceil(window)) // factor + 1
     weights = np.minimum(window - np.arange(ceil(window)), 1) / window
@@ -259,25 +260,13 @@ def keep_every(
         )
 
     with replaced(out, [volume]) as partial:
-        array = create_image_array(partial / "0", (kept, height, width), origin.array.dtype)
-
-        def read(box: Box) -> NDArray[Any]:
-            z, *sides = box
-            firsts = (z.start * factor, (z.stop - 1) * factor + 1)
-            parts = (
-                origin.array[(slice(firsts[0] + i, firsts[1] + i, factor), *sides)]
-                for i in range(len(weights))
-            )
-            if len(weights) == 1:
-                return next(parts)
-            mean = sum(weight * part for weight, part in zip(weights, parts, strict=True))
-            return cast_to(np.asarray(mean), origin.array.dtype)
-
-        statistics = stream(array, read, f"keep-every {name}", workers or default_workers(), origin.valid)
-        missing_positions = [divmod(z, factor) for z in origin.facts.missing]
+        array = create_image_array(partial / "0", (kept, height, width), original.array.dtype)
+        read = functools.partial(_read_thinned, original.array, factor, weights)
+        statistics = stream(array, read, f"keep-every {name}", workers or default_workers(), original.valid)
+        missing_positions = [divmod(z, factor) for z in original.facts.missing]
         missing = sorted({z for z, rest in missing_positions if rest < len(weights) and z < kept})
         # measured on the kept slices only: the others are ground truth and must not leak
-        intensity = statistics.intensity(str(volume), missing=missing, invert=origin.intensity.invert)
+        intensity = statistics.intensity(str(volume), missing=missing, invert=original.intensity.invert)
         facts = VolumeFacts(
             stage="acquire",
             dataset=name,
@@ -287,15 +276,26 @@ def keep_every(
             thickness=thickness if len(weights) > 1 else 0.0,
             sources=sources,
             missing=tuple(missing),
-            positions=origin.facts.positions[::factor][:kept],
-            artefacts=origin.facts.artefacts,
-            display=origin.facts.display,
-            destriped=origin.facts.destriped,
-            evened=origin.facts.evened,
+            positions=original.facts.positions[::factor][:kept],
+            artefacts=original.facts.artefacts,
+            display=original.facts.display,
+            destriped=original.facts.destriped,
+            evened=original.facts.evened,
             intensity=intensity,
-            valid=origin.facts.valid,
+            valid=original.facts.valid,
         )
-        z, y, x = origin.voxel_size
-        first, *corner = origin.place
+        z, y, x = original.voxel_size
+        first, *corner = original.place
         position = (first + z * (window - 1) / 2, *corner)
         write_image(partial, name, (z * factor, y, x), facts, position)
+
+
+def _read_thinned(array: Array, factor: int, weights: NDArray[Any], box: Box) -> NDArray[Any]:
+    """Return a box of the kept slices, each the weighted mean of consecutive slices of an array."""
+    z, *sides = box
+    firsts = (z.start * factor, (z.stop - 1) * factor + 1)
+    parts = (array[(slice(firsts[0] + i, firsts[1] + i, factor), *sides)] for i in range(len(weights)))
+    if len(weights) == 1:
+        return next(parts)
+    mean = sum(weight * part for weight, part in zip(weights, parts, strict=True))
+    return cast_to(np.asarray(mean), array.dtype)

@@ -96,15 +96,7 @@ def acquire_pairs(
         lambda: {"dataset": name},
     ):
         return
-    skipped = {}
-    if listing.alone:
-        names = ", ".join(listing.alone[:MAX_NAMED])
-        more = f" and {len(listing.alone) - MAX_NAMED} more" if len(listing.alone) > MAX_NAMED else ""
-        message = f"{folder}: there is no partner for {names}{more}"
-        if not keep_going:
-            raise DataError(f"{message}; add the missing images, remove these, or set `keep_going: true`")
-        logger.warning("%s; skipped", message)
-        skipped = dict.fromkeys(listing.alone, "no partner")
+    skipped = _unpaired(folder, listing.alone, keep_going)
     scale, dtype = _majority_format(listing.pairs, scale)
     fields: list[PairField] = []
     used: set[Path] = set()
@@ -143,6 +135,17 @@ def acquire_pairs(
             fields=tuple(fields),
         )
         finish_pairs(partial, facts)
+
+
+def _unpaired(folder: str, names: Sequence[str], keep_going: bool) -> dict[str, str]:
+    """Refuse images without a partner, or return them with the reason for which they are skipped."""
+    if names:
+        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+        message = f"{folder}: there is no partner for {', '.join(names[:MAX_NAMED])}{more}"
+        if not keep_going:
+            raise DataError(f"{message}; add the missing images, remove these, or set `keep_going: true`")
+        logger.warning("%s; skipped", message)
+    return dict.fromkeys(names, "no partner")
 
 
 def write_fields(

@@ -82,29 +82,7 @@ def cut_patches(stores: list[Path], model: Model, out: Path) -> None:
         "cutting %d patches of %d x %d pixels, from %d positions", len(chosen), size, size, candidates
     )
     with replaced(out, stores) as partial:
-        first = sources[chosen[0].dataset].cut(chosen[0])
-        arrays = {
-            name: create_array(
-                partial / name,
-                (len(chosen), *values.shape),
-                np.float16,
-                chunk=(1, *values.shape),
-                shard=(PATCHES_PER_SHARD, *values.shape),
-            )
-            for name, values in zip(("condition", "target"), first[:2], strict=True)
-        }
-        positions = np.empty((len(chosen), len(first.positions)), np.float32)
-        starts = range(0, len(chosen), PATCHES_PER_SHARD)
-        for start in progress(starts, len(starts), "patches", "shard"):
-            part = chosen[start : start + PATCHES_PER_SHARD]
-            cut = [sources[o.dataset].cut(o) for o in part]
-            box = (slice(start, start + len(part)), *(slice(None) for _ in range(3)))
-            arrays["condition"][box] = np.stack([c.condition for c in cut]).astype(np.float16)
-            arrays["target"][box] = np.stack([c.target for c in cut]).astype(np.float16)
-            positions[start : start + len(part)] = [c.positions for c in cut]
-        table: NDArray[Any]
-        for name, table in (("origin", np.array(chosen, np.int64)), ("positions", positions)):
-            create_array(partial / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
+        _write_patches(partial, sources, chosen)
         facts = PatchFacts(
             made=provenance,
             task=model.task,
@@ -119,6 +97,33 @@ def cut_patches(stores: list[Path], model: Model, out: Path) -> None:
             pixels=_pixel_range(sources),
         )
         write_group(partial, {"emdiffuse": facts.as_json()})
+
+
+def _write_patches(store: Path, sources: list[PatchSource], chosen: list[Origin]) -> None:
+    """Cut the chosen patches, and write their arrays shard by shard."""
+    first = sources[chosen[0].dataset].cut(chosen[0])
+    arrays = {
+        name: create_array(
+            store / name,
+            (len(chosen), *values.shape),
+            np.float16,
+            chunk=(1, *values.shape),
+            shard=(PATCHES_PER_SHARD, *values.shape),
+        )
+        for name, values in zip(("condition", "target"), first[:2], strict=True)
+    }
+    positions = np.empty((len(chosen), len(first.positions)), np.float32)
+    starts = range(0, len(chosen), PATCHES_PER_SHARD)
+    for start in progress(starts, len(starts), "patches", "shard"):
+        part = chosen[start : start + PATCHES_PER_SHARD]
+        cut = [sources[o.dataset].cut(o) for o in part]
+        box = (slice(start, start + len(part)), *(slice(None) for _ in range(3)))
+        arrays["condition"][box] = np.stack([c.condition for c in cut]).astype(np.float16)
+        arrays["target"][box] = np.stack([c.target for c in cut]).astype(np.float16)
+        positions[start : start + len(part)] = [c.positions for c in cut]
+    table: NDArray[Any]
+    for name, table in (("origin", np.array(chosen, np.int64)), ("positions", positions)):
+        create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
 
 
 def _source(path: Path, model: Model, validated: bool) -> PatchSource:

@@ -55,39 +55,18 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         if name == "uncertainty":
             spans[name] = (0.0, float(values.max()) or 1.0)
         stacks[name] = to_gray(values, *spans[name])
-    weights = {}
+    weights: dict[str, Any] = {}
     if isinstance(view.grid, SliceGrid):
-        for name in interpolated:
-            first, matrix = weights_of(view.grid, region[0], name)
-            weights[name] = [
-                [[int(i), round(float(row[i]), 6)] for i in np.flatnonzero(row)] for row in matrix
-            ]
-        window = (slice(region[1].start, region[1].stop), slice(region[2].start, region[2].stop))
-        real = view.volumes["input"].array[(slice(first, first + matrix.shape[1]), *window)]
+        weights, real = _interpolations(view, view.grid, region, interpolated)
         stacks["real"], spans["real"] = to_gray(np.nan_to_num(real), low, high), (low, high)
-    columns = {name: _columns(*stack.shape) for name, stack in stacks.items()}
-    sheets = [sheet(stack, columns[name]) for name, stack in stacks.items()]
-    pictures = dict(zip(stacks, encode(sheets, budget), strict=True))
-    error = max(
-        _error(picture, original) * (spans[name][1] - spans[name][0]) / 255
-        for (name, picture), original in zip(pictures.items(), sheets, strict=True)
-    )
+    sheets, error = _encode_stacks(stacks, spans, budget)
     if white is None and "uncertainty" in names:
         white = float(np.percentile(stacks["uncertainty"], 99)) * spans["uncertainty"][1] / 255 or 1.0
     voxel, box = view.volumes["restored"].voxel_size, (region[0], region[1], region[2])
     return {
         "names": [name for name in names if name != "uncertainty"],
         "overlays": [name for name in ("truth", "uncertainty") if name in names],
-        "sheets": {
-            name: {
-                "image": picture,
-                "low": spans[name][0],
-                "high": spans[name][1],
-                "slices": len(stacks[name]),
-                "columns": columns[name],
-            }
-            for name, picture in pictures.items()
-        },
+        "sheets": sheets,
         "weights": weights,
         "integer": view.volumes["restored"].array.dtype.kind != "f",
         "shape": [len(extent) for extent in box],
@@ -101,6 +80,43 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         "slices": _titles(view, region[0], voxel[0]),
         "volume": not images,
     }
+
+
+def _interpolations(
+    view: View, grid: SliceGrid, region: tuple[range, ...], interpolated: list[str]
+) -> tuple[dict[str, Any], NDArray[Any]]:
+    """Return the sparse weights with which the browser interpolates, and the real slices that they mix."""
+    weights = {}
+    for name in interpolated:
+        first, matrix = weights_of(grid, region[0], name)
+        weights[name] = [[[int(i), round(float(row[i]), 6)] for i in np.flatnonzero(row)] for row in matrix]
+    window = (slice(region[1].start, region[1].stop), slice(region[2].start, region[2].stop))
+    real = view.volumes["input"].array[(slice(first, first + matrix.shape[1]), *window)]
+    return weights, real
+
+
+def _encode_stacks(
+    stacks: dict[str, NDArray[np.uint8]], spans: dict[str, tuple[float, float]], budget: int
+) -> tuple[dict[str, Any], float]:
+    """Return each stack as one compressed sheet of slices, and the largest error of the compression."""
+    columns = {name: _columns(*stack.shape) for name, stack in stacks.items()}
+    sheets = [sheet(stack, columns[name]) for name, stack in stacks.items()]
+    pictures = dict(zip(stacks, encode(sheets, budget), strict=True))
+    error = max(
+        _error(picture, original) * (spans[name][1] - spans[name][0]) / 255
+        for (name, picture), original in zip(pictures.items(), sheets, strict=True)
+    )
+    encoded = {
+        name: {
+            "image": picture,
+            "low": spans[name][0],
+            "high": spans[name][1],
+            "slices": len(stacks[name]),
+            "columns": columns[name],
+        }
+        for name, picture in pictures.items()
+    }
+    return encoded, error
 
 
 def _region(view: View, names: list[str], budget: int) -> tuple[range, range, range]:
