@@ -38,12 +38,11 @@ def list_models(context: typer.Context) -> None:
         for model in shipped_models():
             purpose, example = PURPOSES.get(model.name, (model.title, f"INPUT --model {model.name}"))
             print(f"{model.name}\n  {purpose}\n  emdiffuse enhance {example}")
-            print(f"  {model.size / 2**20:.1f} MiB, licence {model.license}")
             named = ", ".join(licence for licence in model.data_licenses if " " not in licence)
-            print(f"  training data under {named}; details and exceptions in its README.md")
+            print(f"  {model.size / 2**20:.1f} MiB, licence {model.license}, training data under {named}")
             if earlier := versions(model.name)[1:]:
                 print(f"  earlier versions: {', '.join(earlier)}")
-            print(f"  {model.folder}\n")
+            print(f"  sources, exceptions and figures: {model.folder / 'README.md'}\n")
 
 
 @models.command()

@@ -23,10 +23,10 @@ import numpy as np
 import tensorstore as ts
 from numpy.typing import DTypeLike, NDArray
 
-from emdiffuse.runtime.atomic import write_atomically
 from emdiffuse.runtime.disks import describe_failure, read_regular_file
 from emdiffuse.runtime.errors import AccessError, DamagedError, StoreError
 from emdiffuse.runtime.forks import require_threads
+from emdiffuse.runtime.json_files import write_json
 from emdiffuse.runtime.outputs import emptied
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.boxes import Box as Box
@@ -217,7 +217,7 @@ def create_array(
         "node_type": "array",
         "storage_transformers": [],
     }
-    write_atomically(path / "zarr.json", json.dumps(metadata, indent=2))
+    write_json(path / "zarr.json", metadata)
     return Array(path)
 
 
