@@ -24,13 +24,15 @@ demo-train: env  ## The same tasks with training from scratch: the whole pipelin
 	@echo "report: $(CURDIR)/results/report.html"
 
 # One thread per process, as processes that each use every core slow each other down; and a process more than cores,
-# as many tests wait for others. Slow tests start first (tests/conftest.py). The checks of the code and the cluster
-# tests, which mostly wait, run beside the others.
+# as many tests wait for others. Slow tests start first (tests/conftest.py). The cluster tests mostly wait, and run
+# beside the rest, which yields to them. Bytecode is compiled first, or hundreds of processes might each compile it.
 test: env  ## Everything: style, types, workflow checks, and all tests.
-	@log=$$(mktemp); { $(MAKE) --no-print-directory lint && pytest -m slurm; } >"$$log" 2>&1 & cluster=$$!; \
-	OMP_NUM_THREADS=1 pytest -m "not slurm" -n $$(($$(getconf _NPROCESSORS_ONLN) + 1)) --maxprocesses 4 --no-loadscope-reorder; others=$$?; \
-	wait $$cluster; status=$$?; cat "$$log"; rm "$$log"; \
-	exit $$((others || status))
+	@python -m compileall -q emdiffuse
+	@export OMP_NUM_THREADS=1; log=$$(mktemp); pytest tests/cluster >"$$log" 2>&1 & cluster=$$!; \
+	nice $(MAKE) --no-print-directory lint >"$$log.lint" 2>&1 & lint=$$!; \
+	nice pytest --ignore tests/cluster -n $$(($$(getconf _NPROCESSORS_ONLN) + 1)) --maxprocesses 4 --no-loadscope-reorder; status=$$?; \
+	wait $$lint || status=1; wait $$cluster || status=1; cat "$$log.lint" "$$log"; rm "$$log.lint" "$$log"; \
+	exit $$status
 
 test-lowest: env  ## Tests with the lowest allowed version of each dependency.
 	$(BIN)/python tests/package/lowest.py build/lowest

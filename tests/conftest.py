@@ -1,5 +1,6 @@
 """Fixtures shared by tests: small real volumes, and a small model with fixed random weights."""
 
+import gc
 import os
 import signal
 import tempfile
@@ -7,6 +8,7 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 
+gc.set_threshold(100_000)  # scanning the objects of all libraries for garbage takes a second each time
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as the command line does, before torch is loaded
 # a shell that starts the tests in the background ignores SIGINT, and so would all commands under test
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -73,7 +73,7 @@ def both(request, medulla, small_model, tmp_path_factory):
     plan = run(store, model, folder, **sampler)
     stored = {name: open_volume(plan.restored / name).array[:, :, :] for name in plan.outputs}
     volume = volume_of(folder / "raw.tif", how["voxel"], images, how["thickness"])
-    return stored, RestoredVolume(volume.near, model, settings(**sampler), memory=2**18)
+    return stored, RestoredVolume(volume.near, model, settings(**sampler), memory=2**20)
 
 
 @hypothesis_settings(
