@@ -26,12 +26,13 @@ class Repeated:
     """An array (z, y, x) of any size that repeats a smaller one."""
 
     def __init__(self, values: NDArray[np.uint8], shape: tuple[int, int, int]) -> None:
-        self.values, self.shape, self.dtype, self.read = values, shape, values.dtype, 0
+        self.shape, self.dtype, self.read = shape, values.dtype, 0
+        # whole slices in memory, since repeating voxel by voxel would be a quarter of what is measured
+        rows, columns = np.subtract(shape[1:], values.shape[1:])
+        self.slices = np.pad(values, ((0, 0), (0, rows), (0, columns)), mode="wrap")
 
     def __getitem__(self, box: tuple[slice, ...]) -> NDArray[np.uint8]:
-        sides = zip(box, self.shape, self.values.shape, strict=True)
-        indices = [np.arange(*side.indices(n)) % m for side, n, m in sides]
-        part: NDArray[np.uint8] = self.values[np.ix_(*indices)]
+        part = np.stack([self.slices[z % len(self.slices)][box[1:]] for z in range(self.shape[0])[box[0]]])
         self.read += part.size
         return part
 
@@ -40,11 +41,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--side", type=int, default=512, help="of the view")
     parser.add_argument("--threads", type=int, default=2)
+    parser.add_argument("--fitted", action="store_true", help="the tiles of `restore`, not those of `view`")
     options = parser.parse_args()
     keep_freed_memory()  # like `emdiffuse view`
     torch.set_num_threads(options.threads)
     array = Repeated(tifffile.imread(DEMO)[::6], (10_000, 4096, 4096))
     restored = emdiffuse.restore(array, "vemdiffuse", factor=6)
+    restored = restored if options.fitted else restored.for_viewing()
     count = [0]
     _ = restored.volume.model  # loaded once
 

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import base64
 import html
+from copy import copy
 from dataclasses import replace
 from functools import cached_property
+from math import prod
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -22,6 +24,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.acquisition.on_demand import SourceVolume
+from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance import DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
@@ -106,6 +109,15 @@ class Restored(LazyArray):
                 given, how = _snapshot_of(source), _default_settings(source)
             how = replace(how, model=model_folder(model), model_named=not isinstance(model, DefaultModel))
             return cls(given, with_settings(how, settings))
+
+    def for_viewing(self) -> Restored:
+        """Return this restoration, with small tiles if a screen shows only a small part of a slice."""
+        if not self.how.tiling.fit or prod(self.shape[-2:]) <= SCREEN:
+            return self
+        viewed, data = copy(self), copy(self._data)  # without opening or aligning the data again
+        viewed.how = data.how = replace(self.how, tiling=Tiling())
+        viewed._data = data
+        return viewed
 
     @cached_property
     def _data(self) -> OpenedInput:
@@ -229,6 +241,8 @@ class Restored(LazyArray):
 
 GAPS, TILES = 4, 4
 """Gaps, and tiles along y and x, of a chunk for dask."""
+SCREEN = 2048**2
+"""Pixels of a slice above which a viewer prefers a quick first view to the least total work."""
 _SHARED: WeakValueDictionary[str, RestoredVolume] = WeakValueDictionary()
 
 

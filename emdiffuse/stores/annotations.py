@@ -41,7 +41,9 @@ BLUR_RATIO = 1.1
 
 def find_annotations(plane: NDArray[Any]) -> Mask | None:
     """Return the mask of annotated pixels (y, x) of a slice, or None if there are none."""
-    if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN or not np.isfinite(plane).all():
+    if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN:
+        return None
+    if plane.dtype.kind == "f" and not np.isfinite(plane).all():
         return None
     annotated = np.zeros(plane.shape, np.bool_)
     flat, margin = fill(plane), 0

@@ -30,9 +30,9 @@ def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
             if not runs.any():
                 break
         else:
-            covered = np.zeros(values.shape, np.bool_)
+            covered = np.zeros_like(view)  # in its layout: transposed copies are slow
             covered[: len(runs)] = runs
             for shift in (1, 2, 4, 8):
-                covered[shift:] |= covered[:-shift].copy()
+                covered[shift:] |= covered[:-shift].copy("K")
             view |= covered
     return mask

@@ -72,7 +72,7 @@ def wait() -> None:
 def show(viewer: neuroglancer.Viewer, source: Path | str, how: Enhancement | None = None) -> None:
     """Show a store, a scan, or, if `how` names a model, a scan beside its restoration."""
     if how is not None and how.model.name:
-        show_restored(viewer, Restored(str(source), how))
+        show_restored(viewer, Restored(str(source), how).for_viewing())
         return
     layers = layers_of(source, how)
     with viewer.txn() as state:

@@ -336,3 +336,11 @@ def test_it_is_small_and_quick_until_it_computes(small_model, tmp_path, medulla)
 def test_the_examples_are_right(monkeypatch):
     monkeypatch.chdir(ROOT)
     assert doctest.testmod(emdiffuse, optionflags=doctest.NORMALIZE_WHITESPACE) == (0, 13)
+
+
+def test_only_large_slices_are_viewed_in_small_tiles(medulla):
+    small, large = (emdiffuse.restore(np.tile(medulla[0], (n, n))) for n in (3, 13))
+    assert small.for_viewing() is small
+    viewed = large.for_viewing()
+    assert viewed.volume.plan.tiling.tile == 256 < large.volume.plan.tiling.tile
+    assert np.abs(viewed[:64, :64] - large[:64, :64].astype(int)).max() <= 1
