@@ -22,9 +22,10 @@ from emdiffuse.models.description import model_link, training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.neighbours.bands import Floats
+from emdiffuse.neighbours.covariance import TINY
 from emdiffuse.neighbours.fusion import Denoiser, fuse
 from emdiffuse.neighbours.risk import Method, estimate_errors
-from emdiffuse.neighbours.wiener import TINY, WienerFilter
+from emdiffuse.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.denoising import posterior_mean
 from emdiffuse.restoration.probes import probe_stacks
 from emdiffuse.runtime.atomic import replaced, write_atomically

@@ -16,22 +16,21 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.fft import dctn, idctn
 
-RINGS = (0.0, 0.05, 0.12, 0.22, 0.35, 0.5, 0.7, 1.0)
-"""Centre frequencies of the rings."""
-COARSE = 3
-"""Number of rings that are one band each. The others are two, as scan noise differs between y and x."""
+CENTRES = (0.0, 0.1, 0.25, 0.45, 0.7, 1.0)
+"""Centre frequencies of the bands along y and along x: a grid, as scan noise differs between the axes."""
 Floats = NDArray[np.floating[Any]]
 
 
 class Bands:
-    """The frequency bands of images of one shape (y, x), from coarse to fine."""
+    """The frequency bands of images of one shape (y, x), row by row; the last is the finest."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.shape = shape
-        fy, fx = (axis.ravel() / length for axis, length in zip(np.indices(shape), shape, strict=True))
-        vertical = np.arctan2(fy, fx) / (np.pi / 2)
-        rings = [np.interp(np.hypot(fy, fx), RINGS, peak) for peak in np.eye(len(RINGS))]
-        masks = rings[:COARSE] + [ring * part for ring in rings[COARSE:] for part in (vertical, 1 - vertical)]
+        rows, columns = (
+            [np.interp(np.arange(length) / length, CENTRES, peak) for peak in np.eye(len(CENTRES))]
+            for length in shape
+        )
+        masks = [np.outer(row, column).ravel() for row in rows for column in columns]
         self._bands = [(np.flatnonzero(mask), mask[mask != 0]) for mask in masks]
         self.sizes = np.maximum([mask.sum() for mask in masks], 1.0)
 

@@ -41,7 +41,7 @@ def restore_with_neighbours(
     Samples are drawn for the average of the slices; they supply the deviation, and texture if asked for.
     """
     denoise = partial(posterior_mean, model, ensemble=sampler.ensemble)
-    restored, average, _ = fuse(stack, denoise)
+    restored, average, _ = fuse(stack, denoise, str(model.device))
     deviation = np.zeros(restored.shape, np.float32)
     if sampler.draws:
         sample, deviation = _run(model, average, sampler.model_copy(update={"strength": 1.0}), white)

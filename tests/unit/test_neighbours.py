@@ -15,7 +15,8 @@ from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.neighbours.bands import Bands
-from emdiffuse.neighbours.fusion import fuse
+from emdiffuse.neighbours.fusion import draft, fuse
+from emdiffuse.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.denoising import posterior_mean
 from emdiffuse.runtime.errors import ConfigError, DataError
 
@@ -49,10 +50,26 @@ def test_a_volume_beats_single_slices_and_the_best_gaussian():
     scan = noisy(truth)
     restored, alone = np.asarray(emdiffuse.restore(scan)), emdiffuse.restore(scan, "emdiffuse-n")
     assert gain(restored, alone, truth) > 1.3
-    assert all(gain(restored, gaussian_filter(1.0 * scan, s), truth) > 0.2 for s in (0.7, 0.85, 1, 1.2))
+    assert all(gain(restored, gaussian_filter(1.0 * scan, s), truth) > 0.4 for s in (0.7, 0.85, 1, 1.2))
     assert np.array_equal(alone[5], emdiffuse.restore(scan[5])), "a named model does what it did"
     estimate = emdiffuse.check(scan).gains["volume"]
     assert estimate == pytest.approx(gain(restored, alone, truth), abs=0.6)
+
+
+@pytest.mark.parametrize("grain", [0, 14])
+def test_noise_is_distinguished_from_fine_grain_of_the_tissue(denoise, grain):
+    granules = gaussian_filter(np.random.default_rng(1).standard_normal((7, 96, 96)), 0.7)
+    stack = noisy(TISSUE[:7] + grain * granules / granules.std(), 16)[[3, 2, 4, 1, 5, 0, 6]] / 128 - 1
+    wiener = WienerFilter(stack, denoise(stack[0]))
+    assert 128 * np.average(wiener.noise, weights=wiener.bands.sizes) ** 0.5 == pytest.approx(16, rel=0.1)
+
+
+def test_the_refiner_improves_the_draft_at_any_contrast(denoise):
+    truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]]
+    stack = noisy(truth, 30) / 128 - 1
+    alone, refined = denoise(stack[0]), fuse(stack, denoise).denoised
+    assert gain(refined, draft(WienerFilter(stack, alone), alone, denoise).estimate, truth[0] / 128 - 1) > 0.1
+    assert np.allclose(fuse(stack / 10 + 0.3, denoise).denoised, refined / 10 + 0.3, atol=1e-4)
 
 
 def test_separate_images_are_denoised_alone(tmp_path, caplog):

@@ -48,11 +48,13 @@ class MeanNetwork(nn.Module):
     Level i has ``channels * multipliers[i]`` channels; the first is at half resolution.
     """
 
-    def __init__(self, channels: int = 32, multipliers: Sequence[int] = (1, 2, 4), blocks: int = 2) -> None:
+    def __init__(
+        self, channels: int = 32, multipliers: Sequence[int] = (1, 2, 4), blocks: int = 2, inputs: int = 1
+    ) -> None:
         super().__init__()
         widths = [channels * m for m in multipliers]
         steps = list(pairwise(widths))
-        self.entry = nn.Conv2d(4, widths[0], 3, bias=False)
+        self.entry = nn.Conv2d(4 * inputs, widths[0], 3, bias=False)
         self.down, self.up = (
             nn.ModuleList(nn.Sequential(*(PlainBlock(w) for _ in range(blocks))) for w in widths)
             for _ in range(2)
@@ -67,6 +69,10 @@ class MeanNetwork(nn.Module):
 
     def forward(self, image: Tensor) -> Tensor:
         """Return the posterior mean of images (N, 1, H, W), whose sides are multiples of the stride."""
+        return image - self.residual(image)
+
+    def residual(self, image: Tensor) -> Tensor:
+        """Map images (N, inputs, H, W) to what is to be subtracted (N, 1, H, W)."""
         kernel = self.entry.weight
         kernel = kernel - kernel.mean((1, 2, 3), keepdim=True)
         # zero padding would look like an edge
@@ -81,4 +87,4 @@ class MeanNetwork(nn.Module):
             h = self.up[level](h)
             if level:
                 h = add(self.widen[level - 1](h), skips.pop())
-        return image - depth_to_space(self.exit(h))
+        return depth_to_space(self.exit(h))

@@ -1,0 +1,173 @@
+"""Train the networks of volume denoising (`emdiffuse.neighbours.networks`) on simulated stacks.
+
+    python config/pretrained/neighbours.py noise DATA
+    python config/pretrained/neighbours.py refiner DATA
+
+The refiner learns from what the noise network gives, so it comes second. Examples and checkpoints are kept
+in `--work`, and an interrupted run resumes. The weights are written into the package.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from noisy_stacks import DEPTH, Simulator
+from safetensors.torch import save_file
+from torch import Tensor, nn
+
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.neighbours.bands import Floats
+from emdiffuse.neighbours.covariance import StackCovariance
+from emdiffuse.neighbours.fusion import Denoiser, draft
+from emdiffuse.neighbours.networks import FOLDER, NETWORKS
+from emdiffuse.neighbours.wiener import WienerFilter
+from emdiffuse.restoration.denoising import posterior_mean
+from emdiffuse.runtime.allocator import keep_freed_memory
+from emdiffuse.runtime.progress import progress
+from emdiffuse.training.optimizers import Muon
+
+SHARD, CHECKPOINT, WARMUP = 500, 1000, 100
+"""Examples per file, steps between checkpoints, and steps in which the learning rate rises."""
+SIDES = (64, 96, 96, 96, 112, 160)
+"""Sides of the noise network's stacks: the smaller, the less exact are their covariances."""
+SIDE, PATCH = 112, 48
+"""Sides of the refiner's stacks, and of the patches that are cut from them."""
+
+
+def noise_example(simulator: Simulator, denoise: Denoiser, seed: int) -> list[Floats]:
+    """Return the evidence of a stack, its covariances with itself and its noise, noise power, band sizes."""
+    stack, clean = simulator.draw(seed, SIDES[seed % len(SIDES)])
+    measured = StackCovariance(stack)
+    features, precision, coupling = measured.evidence(denoise(stack[0]))
+    bands, noise, absent = measured.bands, stack[0] - clean, (0, DEPTH - len(coupling))
+    spectrum = bands.spectra(noise[None])
+    arrays = [
+        features,
+        np.pad(precision, ((0, 0), absent, absent)),
+        np.pad(coupling, absent),
+        np.pad(measured.covariance, ((0, 0), absent, absent)),
+        np.pad(measured.shared(noise), ((0, 0), absent)),
+        bands.covariance(spectrum, spectrum)[:, 0, 0],
+        bands.sizes / bands.sizes.sum(),
+    ]
+    return [array.astype(np.float32) for array in arrays]
+
+
+def noise_loss(network: nn.Module, examples: list[Tensor]) -> Tensor:
+    """Return the log of the Wiener filter's squared error, plus a little for the error of the spectrum."""
+    batch = torch.randint(len(examples[0]), (64,))
+    features, precision, coupling, covariance, shared, true_power, sizes = (
+        array[batch] for array in examples
+    )
+    power, coupling = network(features, precision, coupling)
+    weights = power[..., None] * (precision * coupling[:, :, None]).sum(3)  # of what the filter removes
+    error = true_power + (weights * ((covariance * weights[:, :, None]).sum(3) - 2 * shared)).sum(2)
+    loss: Tensor = (sizes * error).sum(1).log().mean() + 0.03 * (power / true_power).log().abs().mean()
+    return loss
+
+
+def refiner_example(simulator: Simulator, denoise: Denoiser, seed: int) -> list[Floats]:
+    """Return the error of a draft and its context as channels, in units of that error."""
+    stack, clean = simulator.draw(10**6 + seed, SIDE)  # stacks that the noise network has not seen
+    alone = denoise(stack[0])
+    estimate, _, context = draft(WienerFilter(stack, alone), alone, denoise)
+    error = estimate - clean
+    return [(np.concatenate([error[None], context]) / error.std()).astype(np.float16)]
+
+
+def refiner_loss(network: nn.Module, examples: list[Tensor]) -> Tensor:
+    """Return the squared error that is left in a batch of patches, each rotated and mirrored at random."""
+    patches = []
+    for _ in range(12):
+        limits = (len(examples[0]), SIDE - PATCH + 1, SIDE - PATCH + 1, 4, 2)
+        n, y, x, turns, mirror = (int(torch.randint(limit, ())) for limit in limits)
+        patch = examples[0][n, :, y : y + PATCH, x : x + PATCH].rot90(turns, (1, 2))
+        patches.append(patch.mT if mirror else patch)
+    batch = torch.stack(patches).float()
+    return nn.functional.mse_loss(network(batch[:, 1:]), batch[:, :1])
+
+
+class Recipe(NamedTuple):
+    """How a network is trained."""
+
+    example: Callable[[Simulator, Denoiser, int], list[Floats]]
+    loss: Callable[[nn.Module, list[Tensor]], Tensor]
+    shards: int
+    steps: int
+    learning_rate: float
+
+
+RECIPES = {
+    "noise": Recipe(noise_example, noise_loss, 20, 6_000, 3e-3),
+    "refiner": Recipe(refiner_example, refiner_loss, 14, 18_000, 1.5e-3),
+}
+
+
+def simulate(recipe: Recipe, data: Path, work: Path) -> list[Tensor]:
+    """Return the examples of a recipe, stacked; those that `work` lacks are simulated."""
+    denoise = partial(posterior_mean, RestorationModel.load(model_folder("emdiffuse-n")))
+    example = partial(recipe.example, Simulator(data), denoise)
+    paths = [work / f"examples-{shard}.pt" for shard in range(recipe.shards)]
+    for shard, path in enumerate(progress(paths, len(paths), "simulating", "file")):
+        if not path.exists():
+            examples = map(example, range(shard * SHARD, (shard + 1) * SHARD))
+            save([torch.from_numpy(np.stack(arrays)) for arrays in zip(*examples, strict=True)], path)
+    shards = (torch.load(path, weights_only=True, mmap=True) for path in paths)
+    return [torch.cat(arrays) for arrays in zip(*shards, strict=True)]
+
+
+def train(network: nn.Module, recipe: Recipe, examples: list[Tensor], checkpoint: Path) -> None:
+    """Train a network with a learning rate that falls linearly, from its checkpoint if there is one."""
+    optimizer, done = Muon(network.parameters(), recipe.learning_rate, weight_decay=0.1), 0
+    if checkpoint.exists():
+        done, weights, moments = torch.load(checkpoint, weights_only=True)
+        network.load_state_dict(weights)
+        optimizer.load_state_dict(moments)
+    for first in range(done, recipe.steps, CHECKPOINT):
+        torch.manual_seed(first)
+        total = 0.0
+        for step in range(first, first + CHECKPOINT):
+            for group in optimizer.param_groups:
+                group["lr"] = recipe.learning_rate * min((step + 1) / WARMUP, 1 - step / recipe.steps)
+            optimizer.zero_grad()
+            loss = recipe.loss(network, examples)
+            torch.autograd.backward(loss)
+            nn.utils.clip_grad_norm_(network.parameters(), 1.0)
+            optimizer.step()
+            total += loss.item()
+        save((first + CHECKPOINT, network.state_dict(), optimizer.state_dict()), checkpoint)
+        print(f"step {first + CHECKPOINT} of {recipe.steps}: loss {total / CHECKPOINT:.4f}", flush=True)
+
+
+def save(content: object, path: Path) -> None:
+    """Write tensors to a file that is complete or absent."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    torch.save(content, path.with_suffix(".partial"))
+    path.with_suffix(".partial").replace(path)
+
+
+def main() -> None:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("network", choices=RECIPES)
+    parser.add_argument("data", type=Path, help="The folder of public files.")
+    parser.add_argument("--work", type=Path, default=Path("experiments/neighbours"))
+    options = parser.parse_args()
+    keep_freed_memory()
+    torch.manual_seed(0)
+    name = options.network
+    network, recipe, work = NETWORKS[name](), RECIPES[name], options.work / name
+    train(network, recipe, simulate(recipe, options.data, work), work / "checkpoint.pt")
+    weights = {key: value.half().contiguous() for key, value in network.state_dict().items()}
+    save_file(weights, FOLDER / f"{name}.safetensors")
+
+
+if __name__ == "__main__":
+    main()
