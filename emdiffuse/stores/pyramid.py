@@ -103,11 +103,15 @@ def _rows(source: Any, box: Box, step: tuple[int, ...]) -> Iterator[tuple[Box, B
 
 def _average(values: NDArray[Any], step: tuple[int, ...]) -> NDArray[Any]:
     """Average boxes of `step` voxels; at odd ends the last voxel is repeated."""
-    padding = [(0, -n % s) for n, s in zip(values.shape, step, strict=True)]
-    padded: NDArray[Any] = np.pad(values, padding, mode="edge").astype(np.float32)
-    for axis, s in enumerate(step):
-        if s == 2:
-            even = tuple(slice(0, None, 2) if i == axis else slice(None) for i in range(3))
-            odd = tuple(slice(1, None, 2) if i == axis else slice(None) for i in range(3))
-            padded = padded[even] / 2 + padded[odd] / 2  # the sum of two spikes may be infinite
-    return cast_to(padded, values.dtype)
+    means = np.empty([ceil(n / s) for n, s in zip(values.shape, step, strict=True)], values.dtype)
+    for z in range(len(means)):  # slice by slice, which keeps the floating-point copies small
+        slab = values[z * step[0] : (z + 1) * step[0]]
+        padding = [(0, -n % s) for n, s in zip(slab.shape, step, strict=True)]
+        slab = np.pad(slab, padding, mode="edge").astype(np.float32)
+        for axis, s in enumerate(step):
+            if s == 2:
+                even = tuple(slice(0, None, 2) if i == axis else slice(None) for i in range(3))
+                odd = tuple(slice(1, None, 2) if i == axis else slice(None) for i in range(3))
+                slab = slab[even] / 2 + slab[odd] / 2  # the sum of two spikes may be infinite
+        means[z] = cast_to(slab[0], values.dtype)
+    return means
