@@ -69,7 +69,7 @@ class Simulator:
         """Return a random part of one of the arrays that are large enough."""
         large = [array for array in arrays if np.all(np.array(array.shape) >= shape)]
         array = large[self.random.integers(len(large))]
-        corner = self.random.integers(np.array(array.shape) - shape + 1)
+        corner = self.random.integers(np.subtract(array.shape, shape) + 1)
         return array[tuple(slice(start, start + n) for start, n in zip(corner, shape, strict=True))]
 
     def tissue(self) -> Floats:
@@ -91,7 +91,7 @@ class Simulator:
         else:
             volumes = self.coarse if kind == "coarse" and side <= len(self.coarse[0]) else self.isotropic
             stack = self.crop([volume.transpose(axes)[::step] for volume in volumes], self.shape)
-        stack = np.rot90(stack[:: self.random.choice([1, -1])], self.random.integers(4), (1, 2))
+        stack = np.rot90(stack[:: self.random.choice([1, -1])], int(self.random.integers(4)), (1, 2))
         return -stack if self.chance(0.15) else stack
 
     def extruded(self) -> Floats:

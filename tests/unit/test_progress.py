@@ -71,7 +71,7 @@ def test_the_time_left_is_never_longer_than_the_limit(log, clock_of_steps):
     work = progress(range(10**6), 10**6, "training", "step", seconds=60)
     for _ in range(3):
         next(work)
-    assert lines(log)[-1] == "training: 2 of 1000000 steps, 50 s left"
+    assert lines(log)[-1] == "training: 17%, 50 s left"
 
 
 def test_a_message_appears_above_a_bar_which_ends_at_100_percent(monkeypatch, clock_of_steps):
