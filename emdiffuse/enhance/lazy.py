@@ -39,6 +39,7 @@ from emdiffuse.readers.upright import upright
 from emdiffuse.restoration.on_demand import RestoredVolume
 from emdiffuse.restoration.plan import restored_voxel_size
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.mentions import rewritten
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.writers import require_writable, write
@@ -117,6 +118,8 @@ class Restored(LazyArray):
         viewed, data = copy(self), copy(self._data)  # without opening or aligning the data again
         viewed.how = data.how = replace(self.how, tiling=Tiling())
         viewed._data = data
+        with rewritten(str, keep=lambda record: False):  # planning would repeat its warnings
+            _ = viewed.volume
         return viewed
 
     @cached_property

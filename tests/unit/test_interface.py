@@ -344,3 +344,10 @@ def test_only_large_slices_are_viewed_in_small_tiles(medulla):
     viewed = large.for_viewing()
     assert viewed.volume.plan.tiling.tile == 256 < large.volume.plan.tiling.tile
     assert np.abs(viewed[:64, :64] - large[:64, :64].astype(int)).max() <= 1
+
+
+def test_viewing_does_not_repeat_the_warnings_of_a_restoration(medulla, caplog):
+    restored = emdiffuse.restore(np.tile(medulla[:3], (1, 13, 13)), "vemdiffuse", voxel_size=(3000, 500, 500))
+    warnings = caplog.text
+    assert restored.for_viewing().volume.plan.tiling.tile == 256
+    assert "WARNING" in warnings and caplog.text == warnings
