@@ -119,14 +119,7 @@ def calibrate(
     if cached := restore_from_copy(out, provenance, **comparison.names()):
         logger.info("%s: already calibrated on the same data; nothing to do", out)
         return parse_record(CalibrationFacts, cached, out, StoreError)
-    needed = units_needed(settings.alpha, DELTA)
-    whole_images = comparison.images and comparison.shape[0] >= needed
-    boxes = list(units_of(comparison, None if whole_images else settings.block))
-    if len(boxes) < needed:
-        raise DataError(
-            f"{restored}: {len(boxes)} blocks are too few to calibrate on, alpha {settings.alpha:g} and "
-            f"delta {DELTA:g} need {needed}; take more data, or a smaller `block`"
-        )
+    boxes, unit = _choose_units(restored, comparison, settings)
     estimate_scales = _by_second_scan if second_scan else _by_truth
     scales = estimate_scales(comparison, boxes, settings)
     if scales["scale"] is None:
@@ -141,7 +134,7 @@ def calibrate(
         floor=FLOOR,
         alpha=settings.alpha,
         delta=DELTA,
-        unit="image" if whole_images else f"block of {settings.block} x {settings.block} pixels",
+        unit=unit,
         units=len(boxes),
         sampler=facts.sampler,
         weights=facts.weights,
@@ -150,6 +143,19 @@ def calibrate(
     write_and_keep(out, result.as_json())
     logger.info("%s: intervals of %.3g standard deviations, from %d units", out, result.scale, len(boxes))
     return result
+
+
+def _choose_units(restored: Path, comparison: Comparison, settings: Calibration) -> tuple[list[Box], str]:
+    """Return the boxes to calibrate on, and their kind: whole images if there are enough, else blocks."""
+    needed = units_needed(settings.alpha, DELTA)
+    whole_images = comparison.images and comparison.shape[0] >= needed
+    boxes = list(units_of(comparison, None if whole_images else settings.block))
+    if len(boxes) < needed:
+        raise DataError(
+            f"{restored}: {len(boxes)} blocks are too few to calibrate on, alpha {settings.alpha:g} and "
+            f"delta {DELTA:g} need {needed}; take more data, or a smaller `block`"
+        )
+    return boxes, "image" if whole_images else f"block of {settings.block} x {settings.block} pixels"
 
 
 def _by_truth(comparison: Comparison, boxes: list[Box], settings: Calibration) -> dict[str, Any]:

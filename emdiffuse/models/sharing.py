@@ -176,66 +176,58 @@ def _describe(model: Path, mean: PosteriorMean, folder: Path, license_id: str) -
 
     description = read_description(model)
     task = TASKS[description.task]
-    step = mean.network.stride // mean.scale
-    size = v0_5.ParameterizedSize(min=SIDE, step=step)
     inputs = [f"slice {offset:+d}" for offset in CONDITION_OFFSETS] if task.volumetric else ["image"]
     outputs = [f"slice {i} of the gap" for i in range(1, mean.factor)] if task.volumetric else ["restored"]
 
-    def file_entry(file: str) -> Any:
-        return FileDescr(source=folder / file)
-
-    def space(axis: str) -> Any:
-        reference = v0_5.SizeReference(tensor_id="input", axis_id=axis)
-        return v0_5.SpaceOutputAxis(id=axis, size=reference, scale=1 / mean.scale)
-
-    # each image is scaled by itself, whatever else is in a batch
-    image_axes = [v0_5.AxisId(axis) for axis in ("channel", "y", "x")]
-    normalization = [
-        v0_5.ScaleRangeDescr(
-            kwargs=v0_5.ScaleRangeKwargs(axes=image_axes, min_percentile=LOW, max_percentile=HIGH)
-        ),
-        v0_5.ScaleLinearDescr(kwargs=v0_5.ScaleLinearKwargs(gain=2.0, offset=-1.0)),
-    ]
     return v0_5.ModelDescr(
         name=f"emdiffuse {description.name or description.task}",
         description=f"EMDiffuse, {task.title}: the posterior mean in one network evaluation.",
         authors=[v0_5.Author(name="made with emdiffuse")],
         cite=[v0_5.CiteEntry(text="Lu et al., Nature Communications 2024", doi="10.1038/s41467-024-49125-z")],
         license=license_id,
-        documentation=file_entry(CARD_FILE),
-        covers=[file_entry("cover.png")],
+        documentation=FileDescr(source=folder / CARD_FILE),
+        covers=[FileDescr(source=folder / "cover.png")],
         tags=["electron-microscopy", "image-restoration", "diffusion", description.task],
-        inputs=[
-            v0_5.InputTensorDescr(
-                id="input",
-                axes=[
-                    v0_5.BatchAxis(),
-                    v0_5.ChannelAxis(channel_names=inputs),
-                    v0_5.SpaceInputAxis(id="y", size=size),
-                    v0_5.SpaceInputAxis(id="x", size=size),
-                ],
-                test_tensor=file_entry("test_input.npy"),
-                preprocessing=normalization,
-            )
-        ],
-        outputs=[
-            v0_5.OutputTensorDescr(
-                id="output",
-                description="In [-1, 1], the range of the scaled input.",
-                axes=[
-                    v0_5.BatchAxis(),
-                    v0_5.ChannelAxis(channel_names=outputs),
-                    space("y"),
-                    space("x"),
-                ],
-                test_tensor=file_entry("test_output.npy"),
-            )
-        ],
+        inputs=[_describe_input(mean, inputs, FileDescr(source=folder / "test_input.npy"))],
+        outputs=[_describe_output(mean, outputs, FileDescr(source=folder / "test_output.npy"))],
         weights=v0_5.WeightsDescr(
             torchscript=v0_5.TorchscriptWeightsDescr(
                 source=folder / "weights.pt", pytorch_version=torch.__version__.split("+")[0]
             )
         ),
+    )
+
+
+def _describe_input(mean: PosteriorMean, channels: list[str], example: Any) -> Any:
+    """Return the description of the input tensor, of which each image is scaled to [-1, 1] by itself."""
+    from bioimageio.spec.model import v0_5
+
+    size = v0_5.ParameterizedSize(min=SIDE, step=mean.network.stride // mean.scale)
+    space = [v0_5.SpaceInputAxis(id=axis, size=size) for axis in "yx"]
+    image_axes = [v0_5.AxisId(axis) for axis in ("channel", "y", "x")]
+    percentiles = v0_5.ScaleRangeKwargs(axes=image_axes, min_percentile=LOW, max_percentile=HIGH)
+    return v0_5.InputTensorDescr(
+        id="input",
+        axes=[v0_5.BatchAxis(), v0_5.ChannelAxis(channel_names=channels), *space],
+        test_tensor=example,
+        preprocessing=[
+            v0_5.ScaleRangeDescr(kwargs=percentiles),
+            v0_5.ScaleLinearDescr(kwargs=v0_5.ScaleLinearKwargs(gain=2.0, offset=-1.0)),
+        ],
+    )
+
+
+def _describe_output(mean: PosteriorMean, channels: list[str], example: Any) -> Any:
+    """Return the description of the output tensor."""
+    from bioimageio.spec.model import v0_5
+
+    sizes = {axis: v0_5.SizeReference(tensor_id="input", axis_id=axis) for axis in "yx"}
+    space = [v0_5.SpaceOutputAxis(id=axis, size=size, scale=1 / mean.scale) for axis, size in sizes.items()]
+    return v0_5.OutputTensorDescr(
+        id="output",
+        description="In [-1, 1], the range of the scaled input.",
+        axes=[v0_5.BatchAxis(), v0_5.ChannelAxis(channel_names=channels), *space],
+        test_tensor=example,
     )
 
 

@@ -19,7 +19,7 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.sizes import UNITS, Size
 from emdiffuse.readers.upright import upright
 from emdiffuse.registration.figures import draw_field, overlay
-from emdiffuse.registration.pair import NotRegistered, register_pair
+from emdiffuse.registration.pair import NotRegistered, Registered, register_pair
 from emdiffuse.registration.raft import Flow
 from emdiffuse.registration.register_pairs import averaged
 from emdiffuse.registration.warping import normalised
@@ -57,7 +57,6 @@ def align(
         result = register_pair(target, source, Flow(weights))
     except NotRegistered as error:
         raise DataError(f"{moving}: cannot be aligned to {fixed}: {error}") from None
-    ncc = result.quality["ncc"]
     with scratch(out) as folder:
         tiff_options: dict[str, Any] = {
             "compression": "zlib",
@@ -75,18 +74,10 @@ def align(
             **result.quality,
         }
         write_json(folder / f"{stem}.json", report)
-        box = tuple(slice(0, min(a, b)) for a, b in zip(source.shape, target.shape, strict=True))
-        fixed_display = normalised(target)
-        draw_field(
-            f"{moving.name}: correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after",
-            overlay(normalised(source)[box], fixed_display[box]),
-            overlay(normalised(result.moving), fixed_display)[box],
-            result.displacement[:, *box],
-            folder / f"{stem}.png",
-        )
+        _draw(moving.name, source, target, result, folder / f"{stem}.png")
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
             path.replace(out.with_name(path.name))
-    displacement = result.quality["displacement"]
+    displacement, ncc = result.quality["displacement"], result.quality["ncc"]
     logger.info(
         "%s: %s; displaced by %.2f pixels (median), correlation %.3f before and %.3f after",
         out,
@@ -96,6 +87,19 @@ def align(
         ncc["after"],
     )
     logger.info("written beside it: %s", ", ".join(f"{stem}.{ending}" for ending in SIDECARS))
+
+
+def _draw(name: str, moving: NDArray[Any], fixed: NDArray[Any], result: Registered, path: Path) -> None:
+    """Draw the overlays before and after registration, and the displacements."""
+    box = tuple(slice(0, min(a, b)) for a, b in zip(moving.shape, fixed.shape, strict=True))
+    fixed, ncc = normalised(fixed), result.quality["ncc"]
+    draw_field(
+        f"{name}: correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after",
+        overlay(normalised(moving)[box], fixed[box]),
+        overlay(normalised(result.moving), fixed)[box],
+        result.displacement[:, *box],
+        path,
+    )
 
 
 def _resolution(size: Size | None, scale: int) -> dict[str, Any]:

@@ -198,13 +198,7 @@ def judge(
     exceeding = sorted((z for z, size in sizes.items() if size > limits["jitter"]), key=lambda z: -sizes[z])
     needed = smallest_field(distance)
     conclusive = float(np.sqrt(np.prod(measured.field))) >= needed
-    reasons = []
-    if exceeding:
-        worst = ", ".join(f"slice {z} by {sizes[z]:.1f}" for z in exceeding[:5])
-        more = f" and {len(exceeding) - 5} more" if len(exceeding) > 5 else ""
-        reasons.append(f"{worst}{more} pixels off the line between neighbours (limit {limits['jitter']:.2f})")
-    if steady > limits["drift"]:
-        reasons.append(f"a steady drift of {steady:.1f} pixels per slice (limit {limits['drift']:.2f})")
+    reasons = _describe_excess({z: sizes[z] for z in exceeding}, steady, limits)
     jitter = _summary(list(sizes.values()))
     if not conclusive:
         verdict = (
@@ -241,6 +235,18 @@ def judge(
         ],
         "slices": [{"slice": z, "y": float(y), "x": float(x)} for z, (y, x) in measured.jitter.items()],
     }
+
+
+def _describe_excess(exceeding: dict[int, float], drift: float, limits: dict[str, float]) -> list[str]:
+    """Return a phrase for each exceeded limit; `exceeding` maps slices to their jitter, the largest first."""
+    reasons = []
+    if exceeding:
+        worst = ", ".join(f"slice {z} by {size:.1f}" for z, size in list(exceeding.items())[:5])
+        more = f" and {len(exceeding) - 5} more" if len(exceeding) > 5 else ""
+        reasons.append(f"{worst}{more} pixels off the line between neighbours (limit {limits['jitter']:.2f})")
+    if drift > limits["drift"]:
+        reasons.append(f"a steady drift of {drift:.1f} pixels per slice (limit {limits['drift']:.2f})")
+    return reasons
 
 
 def _summary(sizes: list[float]) -> dict[str, float]:
