@@ -21,7 +21,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.checking.left_out import Comparison
+from emdiffuse.checking.left_out import LeftOutSlice
 from emdiffuse.stores.windows import Window
 
 SIGNIFICANT = 2.0
@@ -52,7 +52,7 @@ class GapCheck:
     source: str
     model: str
     factor: float
-    compared: tuple[Comparison, ...]
+    compared: tuple[LeftOutSlice, ...]
 
     @cached_property
     def errors(self) -> dict[str, NDArray[np.float64]]:

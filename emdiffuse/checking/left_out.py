@@ -49,7 +49,7 @@ Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
-class Comparison:
+class LeftOutSlice:
     """A left-out slice beside its estimates.
 
     * window: the part of the slice that is compared.
@@ -83,7 +83,7 @@ class Comparison:
 
 def compare_left_out(
     volume: Volume, factor: float, how: Enhancement, windows: list[Window]
-) -> Iterator[Comparison]:
+) -> Iterator[LeftOutSlice]:
     """Restore and interpolate left-out slices, on all cores, and yield them in order.
 
     `factor` is the slice spacing in pixels; no window may lie in the first or the last slice.
@@ -99,7 +99,7 @@ def on_all_cores(test: Callable[[Window], Result], windows: list[Window]) -> Ite
         yield from in_order(pool, test, windows[1:], count)
 
 
-def _compare(volume: Volume, factor: float, how: Enhancement, window: Window) -> Comparison:
+def _compare(volume: Volume, factor: float, how: Enhancement, window: Window) -> LeftOutSlice:
     numbers = _kept(window.z, volume)
     before = sum(z < window.z for z in numbers)
     sides = (window.y, window.x)
@@ -127,7 +127,7 @@ def _compare(volume: Volume, factor: float, how: Enhancement, window: Window) ->
     measured = measured[inner]
     errors = {name: _blocks((image - measured) ** 2) for name, image in images.items()}
     contrast = _blocks((measured - measured.mean()) ** 2)
-    return Comparison(window.part(*inner), measured, images, errors, contrast, float(fine_noise(measured)))
+    return LeftOutSlice(window.part(*inner), measured, images, errors, contrast, float(fine_noise(measured)))
 
 
 def _halves(count: int) -> list[slice]:

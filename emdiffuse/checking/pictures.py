@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.checking.denoising import NoiseCheck
 from emdiffuse.checking.gaps import GapCheck
-from emdiffuse.checking.left_out import BLOCK, Comparison
+from emdiffuse.checking.left_out import BLOCK, LeftOutSlice
 from emdiffuse.checking.removed import deviation_by_brightness
 from emdiffuse.evaluation.methods import label
 from emdiffuse.runtime.atomic import save_figure
@@ -87,12 +87,12 @@ def _plot_by_brightness(axis: Any, result: NoiseCheck) -> None:
     axis.legend(fontsize="small")
 
 
-def _position(comparison: Comparison) -> str:
+def _position(comparison: LeftOutSlice) -> str:
     z, y, x = comparison.window
     return f"slice {z}, from row {y.start}, column {x.start}"
 
 
-def _mark(axis: Any, comparison: Comparison) -> None:
+def _mark(axis: Any, comparison: LeftOutSlice) -> None:
     """Outline the blocks with the largest errors of the restoration."""
     from matplotlib.patches import Rectangle
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from emdiffuse.config.reading import Reading
 
 
-class Method(StrEnum):
+class TransformKind(StrEnum):
     """The most flexible transform that a slice may get."""
 
     shift = "shift"
@@ -45,8 +45,8 @@ def align(
     *,
     reading: "Reading",
     method: Annotated[
-        Method, typer.Option(help="For a stack: the most flexible transform that a slice may get.")
-    ] = Method.elastic,
+        TransformKind, typer.Option(help="For a stack: the most flexible transform that a slice may get.")
+    ] = TransformKind.elastic,
     voxel_size: VoxelSize = None,
     transforms: Annotated[
         Path | None,

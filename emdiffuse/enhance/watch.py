@@ -52,7 +52,7 @@ RESOLUTIONS = (1, 100, 10**3, 10**6, 10**9, 2 * 10**9)
 """Units in nanoseconds in which file systems store times, from ext4 and NTFS to network shares and FAT."""
 
 
-class Image(NamedTuple):
+class FolderEntry(NamedTuple):
     """A directory entry: modification time in nanoseconds, name, and size in bytes."""
 
     modified: int
@@ -159,16 +159,16 @@ def _claim_folder(out: Path, identity: str) -> Iterator[None]:
             remove_leftovers(out)  # of this watch, if its own cleanup was interrupted
 
 
-def _images_in(folder: Path) -> Iterator[Image]:
+def _images_in(folder: Path) -> Iterator[FolderEntry]:
     for path in folder.iterdir():
         if not path.name.startswith(".") and path.name.lower().endswith(READABLE):
             with contextlib.suppress(OSError):  # deleted meanwhile
                 status = path.stat()
                 if stat.S_ISREG(status.st_mode):
-                    yield Image(status.st_mtime_ns, path.name, status.st_size)
+                    yield FolderEntry(status.st_mtime_ns, path.name, status.st_size)
 
 
-def _done(out: Path, image: Image) -> bool:
+def _done(out: Path, image: FolderEntry) -> bool:
     """Return whether the current version of an image was restored or set aside."""
     for path in (out / output_name(image.name), failure_of(out, image.name)):
         with contextlib.suppress(OSError):
@@ -212,8 +212,8 @@ class _Watcher:
         self.restored = self.set_aside = 0
         self._model_hash = model_link(how.model).hash
         self._model = RestorationModel.load(how.model, resolve_device(how.device))
-        self._first_seen: dict[Image, float] = {}
-        self._handled: dict[str, Image] = {}
+        self._first_seen: dict[FolderEntry, float] = {}
+        self._handled: dict[str, FolderEntry] = {}
 
     def run(self, once: bool, poll: float) -> None:
         """Poll until interrupted; with `once`, until no image is pending."""
@@ -239,11 +239,11 @@ class _Watcher:
                 self._process(image, may_be_incomplete=age < self.patience)
         return bool(pending)
 
-    def _is_pending(self, image: Image) -> bool:
+    def _is_pending(self, image: FolderEntry) -> bool:
         # Where file times are coarse, the output's time cannot tell two versions of a live image apart.
         return self._handled.get(image.name, image) != image or not _done(self.out, image)
 
-    def _process(self, image: Image, may_be_incomplete: bool) -> None:
+    def _process(self, image: FolderEntry, may_be_incomplete: bool) -> None:
         """Restore an image or set it aside. Machine failures, such as a full disk, are raised."""
         path, failure = self.folder / image.name, failure_of(self.out, image.name)
         self._require_same_model()
@@ -270,7 +270,7 @@ class _Watcher:
         if model_link(self.how.model).hash != self._model_hash:
             raise StoreError(f"{self.how.model}: changed while in use; start again")
 
-    def _restore(self, path: Path, image: Image) -> None:
+    def _restore(self, path: Path, image: FolderEntry) -> None:
         """Write the outputs of an image atomically, with the image's modification time."""
         restored = self.out / output_name(image.name)
         with scratch(restored) as work:

@@ -21,7 +21,7 @@ from emdiffuse.restoration.empty import LAYER
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.facts import Display
-from emdiffuse.viewing.images import Image, find_images
+from emdiffuse.viewing.images import StoredImage, find_images
 from emdiffuse.writers import VolumeFormat, require_writable, write
 from emdiffuse.writers.from_source import picture_of_source, voxels_of
 from emdiffuse.writers.levels import boxes_of
@@ -70,7 +70,7 @@ def export_volume(
     logger.info("%s: %s", out, write(out, picture, format, overwrite))
 
 
-def _store_picture(path: Path, images: Sequence[Image]) -> Picture:
+def _store_picture(path: Path, images: Sequence[StoredImage]) -> Picture:
     """Return the only image of an OME-Zarr store, not counting the mask of empty regions, with all levels."""
     images = [image for image in images if image.place != LAYER] or images
     if len(images) > 1:
@@ -107,7 +107,7 @@ def _store_picture(path: Path, images: Sequence[Image]) -> Picture:
     )
 
 
-def _level(group: Path, image: Image, number: int) -> Voxels:
+def _level(group: Path, image: StoredImage, number: int) -> Voxels:
     """Return a level of an image: through our readers, which detect damage, unless it holds labels."""
     import zarr
 

@@ -19,7 +19,7 @@ from emdiffuse.runtime.errors import StoreError
 
 
 @dataclass(frozen=True)
-class Image:
+class StoredImage:
     """An image of a store.
 
     * place: path of its group from the store; empty for the store itself.
@@ -42,7 +42,7 @@ class Image:
     facts: dict[str, Any]
 
 
-def find_images(store: Path) -> list[Image]:
+def find_images(store: Path) -> list[StoredImage]:
     """List the images of a store: the store itself, and those in its groups, up to two levels deep.
 
     Labels that accompany an image are not listed. If the store itself only describes the images in its
@@ -69,7 +69,7 @@ def _attributes(group: Path) -> dict[str, Any]:
     return dict(json.loads(read_regular_file(old))) if old.exists() else {}
 
 
-def _image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[Image]:
+def _image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[StoredImage]:
     """Yield the image of a group, if it has one."""
     for image in images_of(attributes)[:1]:
         if image.labels:
@@ -81,7 +81,7 @@ def _image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[Ima
         has_contrast = {"low", "high"} <= intensity.keys() and not path.endswith("uncertainty")
         lengths = [unit_of(axis.unit) for axis in image.axes[0]]
         axes = [(axis, length or 1.0) for axis, length in zip(image.axes[0], lengths, strict=True)]
-        yield Image(
+        yield StoredImage(
             path,
             path or store.name.removesuffix(".zarr").removesuffix(".ome"),
             tuple(image.paths),

@@ -23,7 +23,7 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers.formats.zarr import node_at, open_array
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.viewing.images import Image, find_images
+from emdiffuse.viewing.images import StoredImage, find_images
 
 PYRAMIDS = ("image", "zarr", "n5", "precomputed", "webknossos")
 """Formats that may have coarser levels."""
@@ -102,7 +102,7 @@ def _scan_layer(levels: list[Scan]) -> dict[str, Any]:
     }
 
 
-def _image_layer(store: Path, image: Image) -> dict[str, Any]:
+def _image_layer(store: Path, image: StoredImage) -> dict[str, Any]:
     """Return the layer of an image of an OME-Zarr store."""
     return {
         "data": [StoredLevel(store / image.place / level) for level in image.levels],

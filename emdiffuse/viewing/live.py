@@ -40,7 +40,7 @@ REMOVED_CONTRAST = 0.25
 
 
 @dataclass(eq=False)
-class Part:
+class ViewRegion:
     """A part of the view, with its preview or its final values once they are computed."""
 
     box: Box
@@ -66,7 +66,7 @@ class LiveView:
         self.centre: Callable[[], Sequence[float]] = lambda: [n / 2 for n in self.shape]
         self.on_change: Callable[[], object] = lambda: None
         self._part_shape = (ceil(volume.plan.grid.z.factor), PART_SIZE, PART_SIZE)
-        self._visible: dict[Bounds, Part] = {}
+        self._visible: dict[Bounds, ViewRegion] = {}
         self._threads: Counter[tuple[Any, ...]] = Counter()
         self._error, self._dirty, self._condition = "", False, threading.Condition()
         _OPEN_VIEWS.add(self)
@@ -75,7 +75,9 @@ class LiveView:
         """Schedule a box, and return the best values available within `timeout` seconds."""
         keys = self._split(box)
         with self._condition:
-            if new := {key: Part(tuple(starmap(slice, key))) for key in keys if key not in self._visible}:
+            if new := {
+                key: ViewRegion(tuple(starmap(slice, key))) for key in keys if key not in self._visible
+            }:
                 self._visible |= new
                 self._error, self._dirty = "", True
                 self._spawn(self._work, True)
@@ -146,7 +148,7 @@ class LiveView:
                     self._threads[self._work, preview] -= 1
                     self._condition.notify_all()
                     return
-                part = min(waiting, key=partial(Part.distance_to, point=centre))
+                part = min(waiting, key=partial(ViewRegion.distance_to, point=centre))
                 part.claimed = True
             values, final = self._compute(part, preview)
             with self._condition:
@@ -156,7 +158,7 @@ class LiveView:
                 if not final:
                     self._spawn(self._work, False, limit=allowed(4))
 
-    def _compute(self, part: Part, preview: bool) -> tuple[NDArray[Any] | None, bool]:
+    def _compute(self, part: ViewRegion, preview: bool) -> tuple[NDArray[Any] | None, bool]:
         """Return new values for a part, and whether they are final."""
         try:
             missing = self.volume.missing(part.box)
