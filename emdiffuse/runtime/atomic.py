@@ -66,9 +66,10 @@ def replaced_file(path: Path) -> Iterator[Path]:
     path.parent.mkdir(parents=True, exist_ok=True)
     remove_leftovers(path.parent, path.name)
     temporary = _temporary_sibling(path)
-    with _errors_naming(path):
-        handle = os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o666)  # minus the user's umask
+    handle = None
     try:
+        with _errors_naming(path):
+            handle = os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o666)  # minus the user's umask
         lock(handle, "writing", wait=True)
         mode = stat.S_IMODE(os.fstat(handle).st_mode)
         try:
@@ -80,8 +81,10 @@ def replaced_file(path: Path) -> Iterator[Path]:
         temporary.chmod(mode)  # a library may have replaced the file
         temporary.replace(path)
     finally:
-        temporary.unlink(missing_ok=True)  # first, as a signal may interrupt here
-        os.close(handle)
+        with contextlib.suppress(OSError):
+            temporary.unlink()  # first, as a signal may interrupt here
+        if handle is not None:
+            os.close(handle)
 
 
 @contextlib.contextmanager
@@ -138,6 +141,7 @@ def scratch(path: Path) -> Iterator[Path]:
         partial = None
         while partial is None:  # retry if another process took the new, still unlocked folder for a leftover
             candidate = _temporary_sibling(path)
+            stack.callback(_remove, candidate)  # first, as a signal may arrive as soon as it exists
             with _errors_naming(path):
                 candidate.mkdir()
             with contextlib.suppress(BlockingIOError, FileNotFoundError):
@@ -153,8 +157,6 @@ def scratch(path: Path) -> Iterator[Path]:
             if disk_error := full_disk(path, error):
                 raise disk_error from error
             raise
-        finally:
-            _remove(partial)
 
 
 def _remove(folder: Path) -> None:

@@ -14,6 +14,7 @@ import pytest
 import tifffile
 
 from emdiffuse.runtime import atomic, locks
+from emdiffuse.runtime.atomic import replaced_file, scratch
 
 
 @pytest.mark.parametrize("number", locks.UNSUPPORTED)
@@ -55,6 +56,21 @@ def test_a_request_to_end_while_a_folder_is_removed_leaves_nothing(tmp_path, mon
         for number in range(3):
             (work / str(number)).write_text("")
         monkeypatch.setattr(os, "unlink", interrupted)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(("output", "creation"), [(scratch, "mkdir"), (replaced_file, "open")])
+def test_a_signal_right_after_creation_leaves_nothing(output, creation, tmp_path, monkeypatch):
+    create = getattr(os, creation)
+
+    def interrupted(*arguments):
+        create(*arguments)
+        monkeypatch.undo()
+        raise SystemExit
+
+    monkeypatch.setattr(os, creation, interrupted)
+    with pytest.raises(SystemExit), output(tmp_path / "out"):
+        pass
     assert list(tmp_path.iterdir()) == []
 
 
