@@ -36,7 +36,7 @@ def adapt_and_die(source: Path, out: Path, model: Path, place: str) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
     if place == "acquire":
-        adapt.Opened.acquire = kill  # type: ignore[method-assign]
+        adapt.OpenedInput.acquire = kill  # type: ignore[method-assign]
     elif place in ("cut_patches", "train_locally"):
         setattr(adapt, place, kill)
     elif place == "removal":

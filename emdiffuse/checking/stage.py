@@ -21,9 +21,9 @@ def check_dataset(dataset: Path, model: Path, settings: Restoration, out: Path, 
 
     Data that are too few to be tested give a result that says so, as they are restored all the same.
     """
+    require_free(out, [dataset, model], overwrite=None)
     picture = out.with_suffix(".png")
-    for path in (out, picture):
-        require_free(path, [dataset, model], overwrite=None)
+    require_free(picture, [dataset, model], overwrite=None)
     volume = open_volume(dataset)
     names = {"dataset": settings.dataset, "model": settings.model}
     sampler = settings.sampler.model_dump(mode="json")

@@ -21,7 +21,7 @@ FILES = (WEIGHTS_FILE, SOURCES_FILE, "metrics.json", "batch.png", DESCRIPTION_FI
 
 def kept_model(model: Path) -> Path:
     """Return the folder of a model's copy."""
-    return model.with_name(f".{model.name}.kept")
+    return model.parent / f".{model.name}.kept"
 
 
 def keep_model(model: Path) -> None:

@@ -26,6 +26,7 @@ from emdiffuse.readers import web
 from emdiffuse.readers.reasons import Reason, shorten_message
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.forks import require_threads
+from emdiffuse.stores.array import local_store
 
 RETRIES = 2
 _RETRIES = {"max_retries": RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
@@ -64,7 +65,7 @@ def key_value_store(path: str) -> dict[str, Any]:
     if not rest:
         archive, inside = archive_of(path)
         if archive is None:
-            return {"driver": "file", "path": f"{Path(path).absolute()}/"}
+            return local_store(Path(path))
         base = {"driver": "file", "path": str(archive)}
         return {"driver": "zip", "base": base, "path": f"{inside}/" if inside else ""}
     bucket, _, path_in_bucket = rest.partition("/")

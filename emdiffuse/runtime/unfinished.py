@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.locks import lock
 from emdiffuse.runtime.outputs import MARKER, mark, require_own_folder
 from emdiffuse.runtime.progress import logger
@@ -21,6 +22,8 @@ from emdiffuse.runtime.progress import logger
 
 def work_folder(output: Path, activity: str) -> Path:
     """Return the path of an output's work folder for an activity such as "restoring"."""
+    if not output.name:
+        raise OutputError(f"'{output}': this folder cannot be replaced; give the name of a new one")
     return output.with_name(f".{output.name}.{activity}")
 
 

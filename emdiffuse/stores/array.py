@@ -1,7 +1,7 @@
 """Sharded Zarr arrays: reading and writing of pixels.
 
-* zarr-python creates stores and metadata; pixels are read and written through tensorstore, which writes each
-  chunk or shard to a temporary file and renames it. Only one process may own a shard.
+* Pixels are read and written through tensorstore, which writes each chunk or shard to a temporary file and
+  renames it. Only one process may own a shard.
 * Every chunk carries a crc32c checksum.
 * Every chunk of a finished store is written, even if all zeros: a missing chunk is lost, and reading it is an
   error (`DamagedError`), never zeros.
@@ -54,12 +54,9 @@ class Array:
         require_threads()
         self.path = path
         metadata = read_metadata(path, "array")
+        spec = {"driver": "zarr3", "kvstore": local_store(path), **EVERY_CHUNK}
         try:
-            kvstore = {"driver": "file", "path": str(path.absolute())}
-            spec = {"driver": "zarr3", "kvstore": kvstore, **EVERY_CHUNK}
             self._store = ts.open(spec, open=True, context=_CONTEXT).result()
-        except UnicodeEncodeError:
-            raise StoreError(f"{path}: the name is not valid UTF-8; rename the folder") from None
         except ValueError as error:
             if os_error(error):
                 raise AccessError(describe_failure(path, "read", os_error(error))) from None
@@ -170,6 +167,16 @@ class Array:
     def chunk_path(self, index: Sequence[int]) -> Path:
         """Return the file of the chunk (or shard) at a grid position."""
         return self.path.joinpath("c", *(str(i) for i in index))
+
+
+def local_store(folder: Path) -> dict[str, str]:
+    """Return tensorstore's specification of a folder, whose whole path must be valid text."""
+    path = f"{folder.absolute()}/"
+    try:
+        path.encode()
+    except UnicodeEncodeError:
+        raise StoreError(f"{folder}: the name is not valid UTF-8; rename the folder") from None
+    return {"driver": "file", "path": path}
 
 
 def store_of(path: Path) -> Path:

@@ -17,6 +17,7 @@ import numpy as np
 import tensorstore as ts
 
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.array import local_store
 from emdiffuse.stores.voxels import Voxels
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.picture import Picture
@@ -43,7 +44,7 @@ def write_precomputed(folder: Path, picture: Picture, destination: Path) -> None
         level_offset = [first // factor for first, factor in zip(offset, scale, strict=True)]
         spec = {
             "driver": "neuroglancer_precomputed",
-            "kvstore": {"driver": "file", "path": f"{folder}/"},
+            "kvstore": local_store(folder),
             "store_data_equal_to_fill_value": True,  # readers take an omitted chunk for a lost one
             "multiscale_metadata": {
                 "data_type": dtype.name,

@@ -14,7 +14,7 @@ from typing import Any
 import tensorstore as ts
 
 from emdiffuse.runtime.json_files import write_json
-from emdiffuse.stores.array import create_image_array
+from emdiffuse.stores.array import create_image_array, local_store
 from emdiffuse.stores.volume import as_frames, multiscale, omero
 from emdiffuse.stores.voxels import Voxels
 from emdiffuse.writers.levels import Scale, write_levels
@@ -43,7 +43,7 @@ def write_old_zarr(folder: Path, picture: Picture, destination: Path) -> None:
     def create(number: int, source: Voxels, scale: Scale) -> Any:
         spec = {
             "driver": "zarr",
-            "kvstore": {"driver": "file", "path": f"{folder / str(number)}/"},
+            "kvstore": local_store(folder / str(number)),
             "metadata": {
                 "shape": list(source.shape),
                 "chunks": [min(c, n) for c, n in zip(CHUNK, source.shape, strict=True)],
