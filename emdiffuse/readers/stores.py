@@ -66,8 +66,7 @@ def key_value_store(path: str) -> dict[str, Any]:
         archive, inside = archive_of(path)
         if archive is None:
             return local_store(Path(path))
-        base = {"driver": "file", "path": str(archive)}
-        return {"driver": "zip", "base": base, "path": f"{inside}/" if inside else ""}
+        return {"driver": "zip", "base": local_store(archive), "path": f"{inside}/" if inside else ""}
     bucket, _, path_in_bucket = rest.partition("/")
     if scheme == "gs":
         return {"driver": "gcs", "bucket": bucket, "path": f"{path_in_bucket}/"}

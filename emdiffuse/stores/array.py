@@ -169,14 +169,14 @@ class Array:
         return self.path.joinpath("c", *(str(i) for i in index))
 
 
-def local_store(folder: Path) -> dict[str, str]:
-    """Return tensorstore's specification of a folder, whose whole path must be valid text."""
-    path = f"{folder.absolute()}/"
+def local_store(path: Path) -> dict[str, str]:
+    """Return tensorstore's specification of a folder or an archive, whose whole path must be valid text."""
+    name = str(path.absolute())
     try:
-        path.encode()
+        name.encode()
     except UnicodeEncodeError:
-        raise StoreError(f"{folder}: the name is not valid UTF-8; rename the folder") from None
-    return {"driver": "file", "path": path}
+        raise StoreError(f"{path}: a name in this path is not valid UTF-8; rename it") from None
+    return {"driver": "file", "path": name if path.is_file() else f"{name}/"}
 
 
 def store_of(path: Path) -> Path:

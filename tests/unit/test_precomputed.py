@@ -1,5 +1,7 @@
 """Volumes for other programs: Neuroglancer precomputed, and OME-Zarr 0.4 by others."""
 
+import shutil
+
 import numpy as np
 import pytest
 import tensorstore as ts
@@ -103,3 +105,17 @@ def test_a_restored_volume_says_so_in_words(reference):
         assert words.startswith("restored from the dataset 'a' by emdiffuse") and "not measured" in words
         assert all(facts[key] in words for key in ("version", "weights", "estimator", "model"))
         assert {"sources", "training_sources", "sampler", "made"} <= facts.keys() and facts["made"]["hash"]
+
+
+def test_stores_whose_path_is_not_utf8_are_refused_with_that_reason(tmp_path):
+    store, folder = write_old(tmp_path / "a.zarr", values=VALUES[:4, :8, :8]), tmp_path / "\udcfe"
+    copy = shutil.copytree(store, folder / "a.zarr")
+    archive = shutil.make_archive(str(copy), "zip", store)
+    for use in (
+        lambda: open_source(str(copy)),
+        lambda: open_source(archive),
+        lambda: export_precomputed(store, folder / "out"),
+        lambda: write_volume(folder / "b.ome.zarr", VALUES[:4, :8, :8], FINE),
+    ):
+        with pytest.raises(EmdiffuseError, match="not valid UTF-8"):
+            use()
