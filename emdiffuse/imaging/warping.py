@@ -123,7 +123,9 @@ def correlation(first: NDArray[np.floating], second: NDArray[np.floating], valid
 
 def binned(image: NDArray[np.generic], binning: int) -> NDArray[np.float32]:
     """Bin an image (y, x) by averaging; NaN counts as 0."""
-    values = np.nan_to_num(image.astype(np.float32), copy=False)
+    values = image.astype(np.float32)
+    if image.dtype.kind == "f":
+        np.nan_to_num(values, copy=False)
     size = (image.shape[1] // binning, image.shape[0] // binning)
     if binning == 1:
         return values

@@ -1,9 +1,11 @@
-"""Image filters in PyTorch whose result at a pixel does not depend on the shape of the image around it."""
+"""Image filters in PyTorch. Except in `blur`, their rounding does not depend on the shape of the image."""
 
 from __future__ import annotations
 
 import numpy as np
 import torch
+import torch.nn.functional as F
+from numpy.typing import NDArray
 from torch import Tensor
 
 
@@ -13,18 +15,37 @@ def gaussian(images: Tensor, sigma: float, radius: int | None = None) -> Tensor:
     The taps are added one by one, because a convolution chooses its order of summation by the image's shape.
     """
     radius = round(4 * sigma) if radius is None else radius
-    weights = np.exp(-0.5 * (np.arange(-radius, radius + 1) / sigma) ** 2)
-    weights /= weights.sum()
+    weights = _taps(sigma, radius)
     for _ in range(2):  # along y, and along y of the transposed result
-        length = images.shape[-2]
-        mirrored = torch.as_tensor(np.pad(np.arange(length), radius, "symmetric"), device=images.device)
-        padded = images.contiguous().index_select(-2, mirrored)
+        length, padded = images.shape[-2], _mirrored(images, radius)
         total = padded.narrow(-2, radius, length) * float(weights[radius])
         for offset, weight in enumerate(weights[:radius].tolist()):
             pair = padded.narrow(-2, offset, length) + padded.narrow(-2, 2 * radius - offset, length)
             total += pair.mul_(weight)
         images = total.mT
     return images.contiguous()
+
+
+def blur(images: Tensor, sigma: float) -> Tensor:
+    """Compute `gaussian` of images (n, y, x) by convolution, which is faster."""
+    radius = round(4 * sigma)
+    kernel = torch.as_tensor(np.float32(_taps(sigma, radius)[:, None]), device=images.device)
+    for _ in range(2):  # each column is a channel
+        columns = _mirrored(images, radius)[:, :, None].permute(0, 3, 1, 2)
+        count = columns.shape[1]
+        images = F.conv2d(columns, kernel.expand(count, 1, -1, 1), groups=count)[..., 0]
+    return images
+
+
+def _taps(sigma: float, radius: int) -> NDArray[np.float64]:
+    weights = np.exp(-0.5 * (np.arange(-radius, radius + 1) / sigma) ** 2)
+    return np.asarray(weights / weights.sum())
+
+
+def _mirrored(images: Tensor, radius: int) -> Tensor:
+    """Extend images (..., y, x) along y by their mirror images."""
+    rows = np.pad(np.arange(images.shape[-2]), radius, "symmetric")
+    return images.contiguous().index_select(-2, torch.as_tensor(rows, device=images.device))
 
 
 def upsample(cells: Tensor, size: int, sides: tuple[slice, ...]) -> Tensor:

@@ -1,6 +1,6 @@
 """Overlapping bands of spatial frequencies, in which images are compared and mixed.
 
-* A spectrum is the orthonormal cosine transform of an image, without the image's mean.
+* A spectrum (x, y) is the orthonormal cosine transform of an image, without the image's mean.
 * Frequencies are fractions of the Nyquist frequency. The weights of all bands add up to one at each of them.
 * Images and spectra are float32 tensors on any device. Values per band are small float64 arrays on the host.
 """
@@ -12,7 +12,6 @@ from typing import Any
 
 import numpy as np
 import torch
-import torch.nn.functional as F
 from numpy.typing import NDArray
 from torch import Tensor
 
@@ -28,59 +27,61 @@ class Bands:
 
     def __init__(self, shape: tuple[int, ...], device: torch.device | str = "cpu") -> None:
         self.device = torch.device(device)
-        rows, columns = (
-            np.array([np.interp(np.arange(length) / length, CENTRES, peak) for peak in np.eye(len(CENTRES))])
-            for length in shape
-        )
-        self.sizes = np.maximum(np.outer(rows.sum(1), columns.sum(1)).ravel(), 1.0)
-        self._rows, self._columns = as_tensor(rows, device), as_tensor(columns, device)
-        self._along_y, self._along_x = (_CosineTransform(length, self.device) for length in shape)
+        self._y, self._x = (_CosineTransform(length, self.device) for length in shape)
+        self.sizes = np.maximum(np.outer(self._y.sizes, self._x.sizes).ravel(), 1.0)
 
     def spectra(self, images: Tensor) -> Tensor:
         """Return the spectra of images (n, y, x)."""
-        centred = images - images.mean((1, 2), keepdim=True)
-        return self._along_x.forward(self._along_y.forward(centred.mT).mT)
+        return self._y.forward(self._x.forward(images - images.mean((1, 2), keepdim=True)).mT)
 
     def covariance(self, first: Tensor, second: Tensor) -> Floats:
         """Return the covariances (band, n, m) between n and m spectra."""
         wide = widest_float(self.device)  # neighbouring slices are so alike that their differences need it
-        along_x = torch.stack([(spectrum * second) @ self._columns.T for spectrum in first]).to(wide)
-        sums = (self._rows.to(wide) @ along_x).flatten(2).cpu().numpy()
+        along_y = torch.stack([(spectrum * second) @ self._y.shares for spectrum in first]).to(wide)
+        sums = (along_y.mT @ self._x.shares.to(wide)).flatten(2).cpu().numpy()
         return np.asarray(sums.transpose(2, 0, 1) / self.sizes[:, None, None])
 
     def mix(self, spectra: Tensor, weights: Floats) -> Tensor:
-        """Return the image (y, x) that is the sum of n spectra with weights (band, n)."""
-        grids = as_tensor(weights.T.reshape(-1, len(CENTRES), len(CENTRES)), self.device)
-        total = (self._rows.T @ grids @ self._columns).mul_(spectra).sum(0)
-        return self._along_x.inverse(self._along_y.inverse(total.mT).mT)
+        """Return m images (m, y, x), each the sum of n spectra with its weights (m, band, n)."""
+        grids = weights.reshape(len(weights), len(CENTRES), len(CENTRES), -1).transpose(0, 3, 2, 1)
+        along_x = self._x.gains @ as_tensor(grids, self.device)
+        totals = torch.stack([(rows @ self._y.gains.T).mul_(spectra).sum(0) for rows in along_x])
+        return self._x.inverse(self._y.inverse(totals).mT)
 
 
 class _CosineTransform:
-    """The orthonormal DCT-II along the last axis, by a real FFT of the same length.
+    """The orthonormal DCT-II along the last axis, by a real FFT of the same length, and its bands.
 
-    See Makhoul 1980, doi 10.1109/TASSP.1980.1163351.
+    See Makhoul 1980, doi 10.1109/TASSP.1980.1163351. The coefficients stay in the order and with the signs
+    that the FFT gives them: each k is followed by ``length - k``. The first is thus followed by a zero, and
+    the last of an even length by a copy of itself.
     """
 
     def __init__(self, length: int, device: torch.device) -> None:
         self.length, k = length, np.arange(length // 2 + 1)
         twiddle = np.exp(-0.5j * np.pi * k / length) * np.sqrt(np.where(k, 2, 1) / length)
-        self._twiddle = torch.as_tensor(twiddle.astype(np.complex64), device=device)
+        order = np.concatenate([np.arange(0, length, 2), np.arange(1, length, 2)[::-1]])
+        self._twiddle, self._untwiddle, self._order, self._unorder = (
+            torch.as_tensor(array, device=device)
+            for array in (np.complex64(twiddle), np.complex64(1 / twiddle), order, np.argsort(order))
+        )
+        frequencies = np.stack([k, length - k], 1).ravel()
+        gains = np.stack([np.interp(frequencies / length, CENTRES, peak) for peak in np.eye(len(CENTRES))], 1)
+        shares = gains * (np.arange(len(frequencies)) <= length)[:, None] * (frequencies < length)[:, None]
+        self.sizes = shares.sum(0)
+        self.gains, self.shares = as_tensor(gains, device), as_tensor(shares, device)
+        """Weights (coefficient, band) for filtering, and for sums, which leave out the zero and the copy."""
 
     def forward(self, x: Tensor) -> Tensor:
         """Return the coefficients of signals (..., length)."""
-        half = torch.fft.rfft(torch.cat([x[..., ::2], x[..., 1::2].flip(-1)], -1)) * self._twiddle
-        real, imaginary = torch.view_as_real(half).unbind(-1)
-        return torch.cat([real, -imaginary[..., 1 : (self.length + 1) // 2].flip(-1)], -1)
+        half = torch.fft.rfft(x.gather(-1, self._order.expand_as(x))).mul_(self._twiddle)
+        return half.view(torch.float32)
 
     def inverse(self, coefficients: Tensor) -> Tensor:
-        """Return the signals of coefficients (..., length)."""
-        middle, even = self.length // 2, (self.length + 1) // 2
-        imaginary = F.pad(-coefficients[..., even:].flip(-1), (1, 0))
-        half = torch.complex(coefficients[..., : middle + 1], imaginary) / self._twiddle
+        """Return the signals of coefficients, which may be overwritten."""
+        half = coefficients.contiguous().view(torch.complex64).mul_(self._untwiddle)
         shuffled = torch.fft.irfft(half, self.length)
-        x = torch.empty_like(shuffled)
-        x[..., ::2], x[..., 1::2] = shuffled[..., :even], shuffled[..., even:].flip(-1)
-        return x
+        return shuffled.gather(-1, self._unorder.expand_as(shuffled))
 
 
 def as_tensor(values: Tensor | Floats, device: torch.device | str | None = None) -> Tensor:

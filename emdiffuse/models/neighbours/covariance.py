@@ -44,8 +44,8 @@ class StackCovariance:
         covariance = self.bands.covariance(spectra, spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
         usable = _independent(covariance)
-        self.slices = [stack[n] for n in usable]
-        self.spectra = spectra if len(usable) == len(stack) else spectra[usable]
+        rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
+        self.slices, self.spectra = stack[rows], spectra[rows]
         self.covariance = covariance[:, usable][:, :, usable]
         self.precision = _precision(self.covariance, self.bands.sizes)
 
@@ -72,7 +72,7 @@ class StackCovariance:
             *2 * ranked[:, -3:].T,
             2 * np.clip(removed, -1, 3) - 1,
             np.log(np.clip(removed, 0.02, 20)),
-            np.full_like(power, len(self.slices) / 3 - 2),
+            np.full_like(power, self.covariance.shape[1] / 3 - 2),
         ]
         slopes = self.covariance[FINE, 0] / power[FINE, None]
         coupling = np.average(slopes, axis=0, weights=self.bands.sizes[FINE])

@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from emdiffuse.models.filters import gaussian
+from emdiffuse.models.filters import blur
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.covariance import TINY
 from emdiffuse.models.neighbours.networks import NEAREST, refine
@@ -77,32 +77,35 @@ def fuse_tensors(stack: Tensor, denoise: Callable[[Tensor], Tensor]) -> Fusion[T
 
 def draft(wiener: WienerFilter, alone: Tensor, denoise: Callable[[Tensor], Tensor]) -> Draft:
     """Combine the linear estimate with the denoiser's, and collect what shows where the result is wrong."""
-    linear, average = wiener.estimate(), wiener.average(AVERAGING)
+    linear, average = wiener.estimates(AVERAGING)
     denoised = denoise(average)
     estimate = linear + NONLINEAR * wiener.unexplained(denoised - linear)
     tissue = linear - linear.mean()
     level = float(np.sqrt(np.average(wiener.noise, weights=wiener.bands.sizes)))
     # the factors give all channels similar amplitudes
-    channels = [tissue / 2, torch.full_like(tissue, level / 2), wiener.image - linear]
-    channels += [3 * (image - linear) for image in (estimate, denoised, alone)]
-    for n in range(1, NEAREST + 1):
-        channels += _compare(tissue, *wiener.split(n)) if n < len(wiener.slices) else [0 * tissue] * 2
-    return Draft(estimate, average, torch.stack(channels))
+    own = torch.stack([tissue / 2, torch.full_like(tissue, level / 2), wiener.image - linear])
+    results = torch.stack([estimate, denoised, alone]).sub_(linear).mul_(3)
+    return Draft(estimate, average, torch.cat([own, results, _compare(tissue, wiener)]))
 
 
-def _compare(tissue: Tensor, neighbour: Tensor, noise: Tensor) -> list[Tensor]:
-    """Return how a neighbour differs at equal contrast, and its noise, both weighted by its correlation.
+def _compare(tissue: Tensor, wiener: WienerFilter) -> Tensor:
+    """Return how each of the nearest neighbours differs at equal contrast, and its noise.
 
-    All three images have a mean of zero.
+    Both are weighted by the neighbour's correlation with the tissue, and are zero if it is missing.
     """
-    covariance, variance = (tissue * neighbour).mean(), neighbour.square().mean()
-    slope = covariance / (variance + TINY)
-    correlation = covariance.abs() / (variance.sqrt() * tissue.square().mean().sqrt() + TINY)
-    return [slope * neighbour - correlation * tissue, slope * noise]
+    pairs, count = tissue.new_zeros((NEAREST, 2, *tissue.shape)), min(len(wiener.slices) - 1, NEAREST)
+    if count:
+        neighbours, noise = wiener.split(slice(1, count + 1))
+        covariance, variance = ((neighbours * each).mean((1, 2), True) for each in (tissue, neighbours))
+        slope = covariance / (variance + TINY)
+        correlation = covariance.abs() / ((variance * tissue.square().mean()).sqrt() + TINY)
+        torch.addcmul(neighbours.mul_(slope), correlation, tissue, value=-1, out=pairs[:count, 0])
+        torch.mul(noise, slope, out=pairs[:count, 1])
+    return pairs.flatten(0, 1)
 
 
 def _agreement(removed: Tensor, removed_alone: Tensor) -> Tensor:
     """Return 1 where no more than noise was removed, and 0 where the neighbours add or erase structure."""
-    power, power_alone = gaussian(gaussian(torch.stack([removed, removed_alone]), DETAIL).square(), WINDOW)
+    power, power_alone = blur(blur(torch.stack([removed, removed_alone]), DETAIL).square(), WINDOW)
     noise = torch.maximum(power.median(), power_alone) + TINY  # noise may vary with the brightness
     return ((EXCESS[1] - power / noise) / (EXCESS[1] - EXCESS[0])).clamp(0, 1)

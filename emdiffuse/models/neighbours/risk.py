@@ -25,7 +25,8 @@ def estimate_errors(stack: Floats, wiener: WienerFilter, methods: Mapping[str, M
     """Return the mean squared error of each method on the first slice of a stack, given its filter."""
     bands = wiener.bands
     signs = np.random.default_rng(0).choice([-1.0, 1.0], (1, *stack[0].shape))
-    noise = bands.mix(as_tensor(signs, bands.device), np.sqrt(wiener.noise)[:, None]).cpu().numpy()
+    white = bands.spectra(as_tensor(signs, bands.device))
+    noise = bands.mix(white, np.sqrt(wiener.noise)[None, :, None])[0].cpu().numpy()
     variance = np.average(wiener.noise, weights=bands.sizes)
     perturbed = stack.astype(np.float64)
     perturbed[0] += PROBE * noise

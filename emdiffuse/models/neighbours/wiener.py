@@ -38,27 +38,26 @@ class WienerFilter(StackCovariance):
         )
         return float(10 * np.log10(alone / together))
 
-    def estimate(self) -> Tensor:
-        """Return the linear estimate (y, x) of the slice without its noise."""
-        return self.image - self.bands.mix(self.spectra, self.noise[:, None] * self.direction)
+    def estimates(self, strength: float) -> Tensor:
+        """Return the linear estimate of the slice without its noise, and an average of the slices (2, y, x).
 
-    def average(self, strength: float) -> Tensor:
-        """Return the best estimate whose weights add up to one: less noisy, but not blurred in the plane.
-
-        A `strength` from 0 to 1 leads from the slice itself to this average.
+        The average is the best estimate whose weights add up to one: less noisy, but not blurred in the
+        plane. A `strength` from 0 to 1 leads from the slice itself to this average.
         """
         sums = self.precision.sum(2)
         weights = self.direction - sums * (self.direction.sum(1) / sums.sum(1))[:, None]
-        return self.image - self.bands.mix(self.spectra, strength * self.noise[:, None] * weights)
+        removed = self.noise[:, None] * np.stack([self.direction, strength * weights])
+        return self.image - self.bands.mix(self.spectra, removed)
 
     def unexplained(self, image: Tensor) -> Tensor:
         """Return the part of an image (y, x) that is no linear mixture of the slices."""
         weights = np.einsum("bnm,bm->bn", self.precision, self.shared(image))
-        return image - image.mean() - self.bands.mix(self.spectra, weights)
+        return image - image.mean() - self.bands.mix(self.spectra, weights[None])[0]
 
-    def split(self, n: int) -> tuple[Tensor, Tensor]:
-        """Return the tissue, without its mean, and the noise (y, x) of slice n, if its noise is similar."""
-        level = self.covariance[-1, n, n] / self.covariance[-1, 0, 0]
-        power = np.minimum(level * self.noise, 1 / self.precision[:, n, n])
-        noise = self.bands.mix(self.spectra, power[:, None] * self.precision[:, n])
-        return self.slices[n] - self.slices[n].mean() - noise, noise
+    def split(self, which: slice) -> tuple[Tensor, Tensor]:
+        """Return the tissue, without its mean, and the noise (n, y, x) of slices whose noise is similar."""
+        levels = self.covariance[-1].diagonal() / self.covariance[-1, 0, 0]
+        power = np.minimum(levels[:, None] * self.noise, 1 / np.einsum("bnn->nb", self.precision))
+        noise = self.bands.mix(self.spectra, np.einsum("nb,bnm->nbm", power, self.precision)[which])
+        slices = self.slices[which]
+        return slices - slices.mean((1, 2), keepdim=True) - noise, noise

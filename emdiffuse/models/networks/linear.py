@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import torch
 from torch import Tensor, nn
 
 
@@ -11,4 +10,4 @@ class NoDetail(nn.Module):
 
     def forward(self, x: Tensor, gamma: Tensor, *batch: Tensor) -> Tensor:
         """Return a flow of zero for the residual `x` (N, D, H, W)."""
-        return torch.zeros_like(x)
+        return x.new_zeros(()).expand_as(x)

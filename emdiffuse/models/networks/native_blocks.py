@@ -28,6 +28,8 @@ def rows(x: Tensor, numbers: Tensor) -> Tensor:
 
 def space_to_depth(x: Tensor) -> Tensor:
     """Turn 2 x 2 pixels into channels: (N, C, H, W) to (N, 4 C, H / 2, W / 2), channels last."""
+    if x.shape[1] > 1:  # converting many channels is much faster before the shuffle than after it
+        x = x.contiguous(memory_format=torch.channels_last)
     return F.pixel_unshuffle(x, 2).contiguous(memory_format=torch.channels_last)
 
 

@@ -30,10 +30,13 @@ def periodic_part(images: Tensor) -> Tensor:
     taper = taper[:, None] * taper  # its squares add up to one where windows overlap
     padded = F.pad(images.float(), (HOP, HOP + -width % HOP, HOP, HOP + -height % HOP))
     spectra = torch.fft.rfft2(padded[:, 0].unfold(1, 2 * HOP, HOP).unfold(2, 2 * HOP, HOP) * taper)
-    power = (spectra * spectra.conj()).real.detach()
-    windows = torch.fft.irfft2(_gain(_pooled(power)) * spectra) * taper
-    summed = F.fold(windows.flatten(3).flatten(1, 2).mT, padded.shape[2:], 2 * HOP, stride=HOP)
-    return summed[:, :, HOP : HOP + height, HOP : HOP + width]
+    real, imaginary = torch.view_as_real(spectra.detach()).unbind(-1)
+    gain = _gain(_pooled(torch.addcmul(real * real, imaginary, imaginary)))
+    windows = torch.fft.irfft2(gain * spectra) * taper
+    # each square of HOP pixels is covered by four windows
+    rows = windows[:, :-1, :, HOP:] + windows[:, 1:, :, :HOP]
+    squares = rows[:, :, :-1, :, HOP:] + rows[:, :, 1:, :, :HOP]
+    return squares.transpose(2, 3).flatten(3).flatten(1, 2)[:, None, :height, :width]
 
 
 def _pooled(power: Tensor) -> Tensor:

@@ -111,8 +111,9 @@ class NativeProcess:
         """See `Process`; one step gives the posterior mean, for which no noise is drawn."""
         base = self.plain(batch)
         if sampler.steps == 1:  # at pure noise, the flow is minus the posterior mean
-            flow = _bound(network, batch)(torch.zeros_like(base), torch.zeros(len(base), device=base.device))
-            return flow.to(base.dtype).mul(-self.scale).add_(base)
+            gamma = torch.zeros(len(base), device=base.device)
+            flow = _bound(network, batch)(base.new_zeros(()).expand_as(base), gamma)
+            return torch.add(base, flow.to(base.dtype), alpha=-self.scale)
         levels = log_snr_levels(step_count(sampler), 0.0, GAMMA_LAST)
         return base + self.scale * run_sampler(sampler, self.denoiser(network, batch), levels, white)
 

@@ -7,15 +7,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 import tifffile
-from scipy.fft import dctn
+from scipy.fft import dctn, idctn
 from scipy.ndimage import correlate1d, gaussian_filter
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.models.filters import blur
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import Bands, as_tensor
+from emdiffuse.models.neighbours.bands import CENTRES, Bands, as_tensor
 from emdiffuse.models.neighbours.fusion import draft, fuse
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.denoising import posterior_mean
@@ -40,13 +41,22 @@ def denoise():
     return partial(posterior_mean, RestorationModel.load(model_folder("emdiffuse-n")))
 
 
-def test_frequency_bands_sum_to_the_image():
-    image, bands = as_tensor(TISSUE[0, :31, :48] / 128), Bands((31, 48))
-    total = bands.mix(bands.spectra(image[None]), np.ones((len(bands.sizes), 1)))
-    assert np.allclose(total, image - image.mean(), atol=1e-5)
-    assert np.allclose(
-        bands.spectra(image[None])[0], dctn((image - image.mean()).numpy(), norm="ortho"), atol=1e-4
-    )
+@pytest.mark.parametrize("shape", [(31, 48), (32, 47)])
+def test_frequency_bands_divide_the_cosine_transform(shape):
+    image, bands = TISSUE[0, : shape[0], : shape[1]] / 128, Bands(shape)
+    rows, columns = ([np.interp(np.arange(n) / n, CENTRES, peak) for peak in np.eye(6)] for n in shape)
+    weights = np.einsum("ay,bx->abyx", rows, columns).reshape(-1, *shape)
+    expected, spectrum = dctn(image - image.mean(), norm="ortho"), bands.spectra(as_tensor(image[None]))
+
+    parts = bands.mix(spectrum, np.eye(len(weights))[..., None])
+    assert np.allclose(parts, idctn(weights * expected, axes=(1, 2), norm="ortho"), atol=1e-5)
+    power = (weights * expected**2).sum((1, 2)) / weights.sum((1, 2))
+    assert np.allclose(bands.covariance(spectrum, spectrum)[:, 0, 0], power, rtol=1e-4)
+
+
+def test_blur_equals_the_gaussian_of_scipy():
+    images = TISSUE[:2, :9, :48] / 128
+    assert np.allclose(blur(as_tensor(images), 3), gaussian_filter(images, (0, 3, 3)), atol=1e-5)
 
 
 def test_volume_denoising_beats_single_slices_and_the_best_gaussian():
