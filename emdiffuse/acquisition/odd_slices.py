@@ -167,7 +167,8 @@ def find_odd_slices(slices: Mapping[int, Comparison], reread: Callable[[int], Fe
         zs = [z for z in zs if z not in unusable["magnified"]]
         inverted = _inverted(zs, heights)
         faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
-        unmatched = tuple(z for z in _unmatched(zs, heights) if np.median(contrasts[z]) > faint)
+        tissue = {z for z, cells in contrasts.items() if np.median(cells) > faint}
+        unmatched = tuple(z for z in _unmatched(zs, heights) if z in tissue or {z - 1, z + 1} <= tissue)
     return OddSlices(inverted, {kind: numbers for kind, numbers in unusable.items() if numbers}, unmatched)
 
 
@@ -238,7 +239,8 @@ def _empty(contrasts: Mapping[int, NDArray[np.float64]], matching: Collection[in
             continue
         ratios = contrast[tissue] / expected[tissue]
         gain = min(float(np.quantile(ratios, BLANK)), 1.0)
-        if gain < threshold and z not in matching:
+        strongest, usual = (np.quantile(values[tissue], BLANK) for values in (contrast, expected))
+        if strongest < threshold * usual and z not in matching:
             blank.append(z)
         elif np.sum(ratios <= threshold * gain) > max(PARTLY_EMPTY * len(ratios), 1):
             partly_empty.append(z)
@@ -303,8 +305,11 @@ def _confirmed_runs(zs: Sequence[int], odd: Slices, confirmed: Callable[[Sequenc
 
 def _unmatched(zs: Sequence[int], heights: Heights) -> Slices:
     """Return short runs of slices that match the stack on neither side."""
-    weak = _weak_links(zs, heights)
-    breaks = sorted(b for a, b in weak if b == a + 1 and max(heights[a, b]) < WEAK_PEAK * SIGNIFICANCE)
+    if not (weak := _weak_links(zs, heights)):
+        return ()
+    usual = np.median([max(heights[pair]) for pair in pairwise(zs) if pair in heights])
+    chance = np.clip(usual / 3, WEAK_PEAK * SIGNIFICANCE, SIGNIFICANCE)
+    breaks = sorted(b for a, b in weak if b == a + 1 and max(heights[a, b]) < chance)
     unmatched: list[int] = []
     for start, stop in pairwise(breaks):
         # slices that match each other right after an unmatched one are the stack resuming

@@ -75,6 +75,14 @@ def test_each_defect_is_classified(medulla, defect):
     assert screening.classify(ArraySource(stack))[0] == expected
 
 
+@pytest.mark.parametrize(("noise", "named"), [(15, True), (40, False)])
+def test_slice_of_pure_noise_between_tissue_is_reported(medulla, noise, named):
+    stack = medulla[:10].astype(np.float32)
+    stack[5] = 20
+    odd, _ = screening.classify(ArraySource(stack + np.random.default_rng(0).normal(0, noise, stack.shape)))
+    assert odd == (OddSlices(unusable={"blank": (5,)}) if named else OddSlices(unmatched=(5,)))
+
+
 @pytest.mark.parametrize("step", [1, 6])
 def test_persistent_noise_change_is_not_a_defect(medulla, step):
     stack = medulla[::step][:20].astype(np.float32)
