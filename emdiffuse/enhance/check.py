@@ -70,7 +70,10 @@ def check(restored: Restored, second: Restored | None = None) -> GapCheck | Nois
     sampler = restored.settings.sampler.model_copy(
         update={"neighbours": bool(restored.volume.plan.sampler.neighbours)}
     )
-    return check_volume(volume, replace(restored.settings, sampler=sampler), Path(volume.path).name, again)
+    result = check_volume(volume, replace(restored.settings, sampler=sampler), Path(volume.path).name, again)
+    if isinstance(result, NoiseCheck) and restored.voxel_size:
+        return replace(result, pixel_size=restored.voxel_size[-1])
+    return result
 
 
 def _measured(restored: Restored) -> Volume:

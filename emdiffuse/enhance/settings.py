@@ -70,7 +70,7 @@ class Enhancement:
     def model_name(self) -> str:
         """Name of the model: that of its folder, or of its experiment."""
         folder = self.model.resolve()
-        return plain_name((folder.parent if folder.name == "best" else folder).name, "model")
+        return (folder.parent if folder.name == "best" else folder).name
 
     def load_model(self) -> RestorationModel:
         """Load the model on its device, and with it PyTorch."""
@@ -96,7 +96,8 @@ class Enhancement:
         }
         switches = {key: True for key, on in defaults.items() if on and getattr(self.sampler, key) is None}
         sampler = self.sampler.model_copy(update=switches)
-        return Restoration(dataset=dataset, model=self.model_name, sampler=sampler, tiling=self.tiling)
+        model = plain_name(self.model_name, "model")
+        return Restoration(dataset=dataset, model=model, sampler=sampler, tiling=self.tiling)
 
 
 def plain_name(text: str, otherwise: str) -> str:

@@ -45,7 +45,7 @@ def draw_panel(
     """
     low, high = limits or (None, None)
     axis.imshow(image, **{"cmap": "gray", "vmin": low, "vmax": high, "interpolation": "nearest", **style})
-    axis.set_title(title, fontsize="small")
+    axis.set_title(title, fontsize="small", parse_math=False)
     axis.set_axis_off()
 
 

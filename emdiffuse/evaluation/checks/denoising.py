@@ -43,6 +43,7 @@ class NoiseCheck:
     * removals: the tested regions; at least one.
     * gains: for a stack of close slices, see `stack_denoising.compare_denoisers`.
     * neighbours, strength: these settings of the tested restoration.
+    * pixel_size: in nanometres, if it is known.
     """
 
     source: str
@@ -51,6 +52,7 @@ class NoiseCheck:
     gains: dict[str, float] | None = None
     neighbours: bool = False
     strength: float = 1.0
+    pixel_size: float | None = None
 
     @cached_property
     def second_scans(self) -> list[SecondScan]:

@@ -42,7 +42,9 @@ def draw_gaps(result: GapCheck, path: Path) -> None:
             draw_panel(axis, image, title, display_range(comparison.measured))
             _mark(axis, comparison)
     figure.suptitle(
-        f"{result.sentence}\nMarked: where the restoration differs most from the slice.", fontsize="medium"
+        f"{result.sentence}\nMarked: where the restoration differs most from the slice.",
+        fontsize="medium",
+        parse_math=False,
     )
     save_figure(figure, path)
 
@@ -55,7 +57,8 @@ def draw_removal(result: NoiseCheck, path: Path) -> None:
     with_lattice = [removal for removal in by_change if result.lattice and removal.lattice == result.lattice]
     removal = (with_lattice or by_change[len(by_change) // 2 :])[0]
     inventions = [removal.invention for removal in result.removals if removal.invention]
-    rows = [(f"scan ({_position(removal.window)})", removal.scan, removal.restored)]
+    position = _position(removal.window, in_stack=any(each.window.z for each in result.removals))
+    rows = [(f"scan ({position})", removal.scan, removal.restored)]
     if inventions:
         worst = max(inventions, key=lambda invention: invention.fraction)
         rows.append(
@@ -65,7 +68,7 @@ def draw_removal(result: NoiseCheck, path: Path) -> None:
     for axes, (title, scan, restored) in zip(figure.subplots(len(rows), 3, squeeze=False), rows, strict=True):
         limits, spread = display_range(scan), 3 * float(np.std(scan - restored))
         draw_panel(axes[0], scan, title, limits)
-        draw_scale_bar(axes[0], scan.shape[1], None)
+        draw_scale_bar(axes[0], scan.shape[1], result.pixel_size)
         draw_panel(axes[1], restored, f"restored by {result.model}", limits)
         draw_panel(
             axes[2], scan - restored, f"removed (±{significant(spread)} grey levels)", (-spread, spread)
@@ -74,9 +77,9 @@ def draw_removal(result: NoiseCheck, path: Path) -> None:
     save_figure(figure, path)
 
 
-def _position(window: Window) -> str:
+def _position(window: Window, in_stack: bool = True) -> str:
     z, y, x = window
-    return f"slice {z}, from row {y.start}, column {x.start}"
+    return f"{f'slice {z}, ' if in_stack else ''}from row {y.start}, column {x.start}"
 
 
 def _mark(axis: Any, comparison: LeftOutSlice) -> None:

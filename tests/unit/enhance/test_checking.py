@@ -114,6 +114,11 @@ def test_second_scan_must_match(medulla):
         emdiffuse.check(medulla[::6], "vemdiffuse", factor=6, second_scan=medulla[::6])
 
 
+def test_check_knows_the_version_of_the_model_and_the_pixel_size(medulla):
+    result = emdiffuse.check(medulla[0, :96, :96], "emdiffuse-n@2", voxel_size=(30, 5, 5))
+    assert (result.model, result.pixel_size) == ("emdiffuse-n@2", 5)
+
+
 def test_check_shows_what_was_removed_from_an_image(medulla, tmp_path):
     scan = medulla[0] + np.random.default_rng(0).normal(0, 8, medulla[0].shape)
     tifffile.imwrite(tmp_path / "scan.tif", np.clip(scan, 0, 255).astype(np.uint8))
