@@ -55,7 +55,7 @@ from emdiffuse.models.description import (
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import require_model_folder
-from emdiffuse.models.specs import FirstNativeSpec, LinearSpec, NativeSpec, NetworkSpec, PluginSpec
+from emdiffuse.models.specs import FILTERS, FirstNativeSpec, LinearSpec, NativeSpec, NetworkSpec, PluginSpec
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.gaps import left_out_factor, window
 from emdiffuse.patches.origins import training_length
@@ -239,7 +239,7 @@ def settings_for(
         channels=spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
         multipliers=spec.multipliers,
         blocks=spec.blocks,
-        mean=spec.model_dump(exclude={"mean": {"keep_periodic"}}).get("mean"),
+        mean=spec.model_dump(exclude={"mean": FILTERS}).get("mean"),
     )
     training = Training(
         steps=MAX_STEPS,

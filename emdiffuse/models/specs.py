@@ -17,6 +17,8 @@ Multipliers = Annotated[tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(mi
 Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
 Blocks = Annotated[int, Field(ge=1, le=16)]
 TrainedFactor = Annotated[float, Field(ge=1, le=MAXIMUM_FACTOR)]
+FILTERS = {"keep_periodic", "drop_faint"}
+"""The fields of `MeanSpec` that switch on filters of its result. A fine-tuned model inherits them."""
 
 
 class MeanSpec(Record):
@@ -26,6 +28,7 @@ class MeanSpec(Record):
     multipliers: Multipliers = (1, 2, 4)
     blocks: Blocks = 2
     keep_periodic: bool = added_field(False)
+    drop_faint: bool = added_field(False)
 
 
 class NativeSpec(Record):

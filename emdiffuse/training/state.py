@@ -43,7 +43,15 @@ from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import load_weights, save_model
 from emdiffuse.models.processes import Process, new_process
 from emdiffuse.models.processes.direct import Loss, loss_function
-from emdiffuse.models.specs import MeanSpec, NativeSpec, NetworkSpec, PluginSpec, Unet3dSpec, UnetSpec
+from emdiffuse.models.specs import (
+    FILTERS,
+    MeanSpec,
+    NativeSpec,
+    NetworkSpec,
+    PluginSpec,
+    Unet3dSpec,
+    UnetSpec,
+)
 from emdiffuse.models.surroundings import Reach
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
@@ -179,7 +187,7 @@ def network_spec(
         if isinstance(initial, NativeSpec):
             sees_whole_image = blind_spot is None and not model.patches.context
             if mean and initial.mean:
-                mean = mean.model_copy(update={"keep_periodic": initial.mean.keep_periodic})
+                mean = mean.model_copy(update=initial.mean.model_dump(include=FILTERS))
             mean = mean or (initial.mean if sees_whole_image else None)
             residual_scale = initial.residual_scale
             factors, thickness = [*factors, *initial.factors], [*thickness, *initial.thickness]

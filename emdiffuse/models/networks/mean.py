@@ -19,6 +19,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from emdiffuse.models.networks.faint import faint_part
 from emdiffuse.models.networks.native_blocks import add, depth_to_space, space_to_depth
 from emdiffuse.models.networks.periodic import periodic_part
 
@@ -47,7 +48,8 @@ class MeanNetwork(nn.Module):
     """U-Net without biases or norms that predicts the noise of an image.
 
     Level i has ``channels * multipliers[i]`` channels; the first is at half resolution. With
-    `keep_periodic`, periodic structure in the predicted noise stays in the image (`networks.periodic`).
+    `keep_periodic`, periodic structure in the predicted noise stays in the image (`networks.periodic`). With
+    `drop_faint`, faint detail that the network adds is taken out, except in training (`networks.faint`).
     """
 
     def __init__(
@@ -57,9 +59,10 @@ class MeanNetwork(nn.Module):
         blocks: int = 2,
         inputs: int = 1,
         keep_periodic: bool = False,
+        drop_faint: bool = False,
     ) -> None:
         super().__init__()
-        self.keep_periodic = keep_periodic
+        self.keep_periodic, self.drop_faint = keep_periodic, drop_faint
         widths = [channels * m for m in multipliers]
         steps = list(pairwise(widths))
         self.entry = nn.Conv2d(4 * inputs, widths[0], 3, bias=False)
@@ -78,6 +81,8 @@ class MeanNetwork(nn.Module):
     def forward(self, image: Tensor) -> Tensor:
         """Return the posterior mean of images (N, 1, H, W), whose sides are multiples of the stride."""
         noise = self.residual(image)
+        if self.drop_faint and not self.training:
+            noise = noise - faint_part(image, noise)
         return image - noise + periodic_part(noise) if self.keep_periodic else image - noise
 
     def residual(self, image: Tensor) -> Tensor:

@@ -78,7 +78,7 @@ def test_mean_and_samples_come_from_separate_networks(network, tmp_path):
 
 
 def test_fine_tuned_model_keeps_its_network_for_the_mean():
-    begun = NativeSpec(conditions=1, mean={**SMALL, "keep_periodic": True})
+    begun = NativeSpec(conditions=1, mean={**SMALL, "keep_periodic": True, "drop_faint": True})
     explicit = Model(task="emdiffuse-n", datasets=("a",), network={"mean": SMALL})
     assert network_spec(explicit, 1.0, begun).mean == begun.mean
     model = Model(task="emdiffuse-n", datasets=("a",))
