@@ -110,6 +110,7 @@ def structureless(held_out: Path) -> Iterator[tuple[str, Image]]:
     yield "HeLa cytoplasm", scrambled(hela[1, 600:856, 900:1156])
     yield "pancreatic islet", scrambled(read(held_out / "islet.tif")[0, :256, 300:556])
     yield "mouse cortex", scrambled(read(held_out / "cortex_scans/first.tif")[:256, :256])
+    yield "mouse brain, very noisy scan", scrambled(read(held_out / "fast_scan.tif"))
     yield "white noise", 128 + NOISE * white((256, 256))
     for sigma in (0.8, 1.2):
         yield (

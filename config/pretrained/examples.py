@@ -28,6 +28,7 @@ CANVAS = 80
 """Side of the images from which patches are cut, so that filtered noise does not wrap around in a patch."""
 FY, FX = np.meshgrid(fftfreq(CANVAS), rfftfreq(CANVAS), indexing="ij")
 Y, X = np.mgrid[:CANVAS, :CANVAS] - CANVAS / 2
+WINDOW = np.outer(*[np.hanning(CANVAS)] * 2)
 PAIRS = ("scans", "rescans", "brain", "spheres")
 """Kinds of examples that are read as they are, without added noise."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
@@ -63,6 +64,8 @@ class Examples:
     def __init__(self, raw: Path) -> None:
         self.folders = {name: Folder(raw / name) for name in ("tissue", "cells", "scans", "brain", "spheres")}
         self.folders["rescans"] = Folder(raw / "scans", "first|second")
+        self.folders["sections"] = Folder(raw / "scans", r"cortex_.._\d+")
+        self.folders["grainy"] = Folder(raw / "cells", r"hela_2_\d+")
         self.random = np.random.default_rng(0)
 
     def draw(self, kind: str) -> NDArray[np.float32]:
@@ -88,12 +91,41 @@ class Examples:
         widest = 0.95 if self.chance(0.5) else 0.4
         return self.scan(self.specimen("cells"), self.between(5, 45) * self.noise_filter(widest))
 
+    def sections(self) -> Pair:
+        """Return sections of cortex, whose own grain is part of the target, with light noise."""
+        return self.scan(self.specimen("sections"), self.between(6, 24) * self.noise_filter(0.6, 0))
+
+    def grainy(self) -> Pair:
+        """Return HeLa cells, whose own grain is part of the target, with light noise."""
+        return self.scan(self.specimen("grainy"), self.between(5, 25) * self.noise_filter(0.4))
+
     def structureless(self) -> Pair:
         """Return a Gaussian random field with noise, and its Wiener estimate."""
         return self.random_field(1.2)[:2]
 
+    def scrambled(self) -> Pair:
+        """Return Gaussian noise with the spectrum of a scan."""
+        source = self.random.choice(["brain", "rescans", "scans", "cells"], p=[0.4, 0.1, 0.2, 0.3])
+        return self.scramble(self.cells() if source == "cells" else self.folders[source].crop(self.random))
+
+    def fast_scans(self) -> Pair:
+        """Return the same for tissue with the noise of the spheres, so that this noise suggests no edges."""
+        noise, clean = np.subtract(*self.folders["spheres"].crop(self.random)), self.any_specimen()
+        clean = clean * self.between(0.25, 2) * noise.std() / (clean.std() + 1)
+        return self.scramble((clean + noise, clean))
+
+    def scramble(self, pair: Pair) -> Pair:
+        """Return Gaussian noise with the spectrum of a scan, and its estimate by the scan's Wiener filter."""
+        noisy, clean = (np.fft.fft2(WINDOW * (image - image.mean())) for image in pair)
+        power, shared = (
+            gaussian_filter((noisy * other.conj()).real, 1.5, mode="wrap")[:, : FX.shape[1]]
+            for other in (noisy, clean)
+        )
+        scan = self.filtered(np.sqrt(power / np.sum(WINDOW**2)))
+        return scan, irfft2(np.clip(shared / (power + 1), 0, 1) * rfft2(scan))
+
     def field(self) -> Pair:
-        """Return the same with less strongly correlated noise, and sometimes beside tissue."""
+        """Return a random field with less strongly correlated noise, and sometimes beside tissue."""
         scan, estimate, noise = self.random_field(0.95)
         if self.chance(0.75):
             return scan, estimate
@@ -172,11 +204,15 @@ class Examples:
         """Return a clean image of tissue or cells."""
         return self.specimen("cells" if self.chance(0.5) else "tissue")
 
-    def noise_filter(self, widest: float = 0.95) -> Image:
-        """Return the amplitude spectrum of noise of unit variance, blurred by up to `widest` pixels."""
+    def noise_filter(self, widest: float = 0.95, between_lines: float = 0.5) -> Image:
+        """Return the amplitude spectrum of noise of unit variance, blurred by up to `widest` pixels.
+
+        `between_lines` is the probability that it is also blurred across the scan lines.
+        """
         along, across = self.random.uniform(0.3, widest, 2)
+        shares = [0.7 * (1 - between_lines), 0.3 * (1 - between_lines), between_lines / 2, between_lines / 2]
         along, across = [(0.1, 0.1), (along, 0.1), (along, along), (along, across)][
-            self.random.choice(4, p=[0.35, 0.15, 0.25, 0.25])
+            self.random.choice(4, p=shares)
         ]
         taps = np.arange(-3, 4)
         amplitude = np.ones(FX.shape)
@@ -191,8 +227,7 @@ class Examples:
         """Return the amplitude spectrum of a field of unit variance: that of real tissue, or a power law."""
         if self.chance(0.5):
             clean = self.any_specimen()
-            window = np.outer(*[np.hanning(CANVAS)] * 2)
-            power = np.abs(np.fft.fft2(window * (clean - clean.mean()))) ** 2 + 1
+            power = np.abs(np.fft.fft2(WINDOW * (clean - clean.mean()))) ** 2 + 1
             rings = np.rint(np.hypot(*np.meshgrid(*[fftfreq(CANVAS)] * 2)) * CANVAS).astype(int).ravel()
             profile = gaussian_filter(np.log(np.bincount(rings, power.ravel()) / np.bincount(rings)), 1.5)
             return normalised(np.exp(np.interp(np.hypot(FY, FX) * CANVAS, range(len(profile)), profile) / 2))
@@ -244,7 +279,6 @@ class CoarseExamples(Examples):
         self.folders["tissue"] = Folder(
             raw / "tissue", r"(medulla_.|liver|worm|neuropil|hemibrain|axons)_\d+"
         )
-        self.folders["sections"] = Folder(raw / "scans", r"cortex_.._\d+")
 
     def tissue(self) -> Pair:
         """Return the original training tissue, with noise like that of the original training."""

@@ -1,21 +1,21 @@
 """Fine-tune the mean network of a shipped model, so that it neither invents nor erases fine structure.
 
-    python config/pretrained/fine_tune.py emdiffuse-n      # or emdiffuse-r
+    python config/pretrained/fine_tune.py emdiffuse-n@4      # or another version in recipes.py
 
-It starts from version 2 of the model, reads the folder `raw` of `prepare.py`, and writes the model to
-`experiments/NAME/best`. Every step has its own seed, and an interrupted run resumes from its checkpoint.
+It starts from the previous version of the model, reads the folder `raw` of `prepare.py`, and writes the model
+to `experiments/NAME/best`. Every step has its own seed, and an interrupted run resumes from its checkpoint.
 """
 
 from __future__ import annotations
 
 import argparse
 import copy
-from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 import torch
 import torch.nn.functional as F
+from recipes import RECIPES, WARMUP, Recipe, Stage
 from torch import Tensor, nn
 
 from emdiffuse.config.shipped import model_folder
@@ -28,82 +28,39 @@ from emdiffuse.stores.provenance import SourceFile, file_sha256, made_by
 from emdiffuse.stores.provenance import raw as raw_link
 from emdiffuse.training.optimizers import Muon
 from emdiffuse.version import __version__
-from examples import PAIRS, CoarseExamples, Examples
+from examples import PAIRS, Examples
 
-BATCH, WARMUP, WEIGHT_DECAY, EMA, CHECKPOINT_EVERY = 12, 50, 0.1, 0.995, 250
+BATCH, WEIGHT_DECAY, EMA, CHECKPOINT_EVERY = 12, 0.1, 0.995, 250
 FAMILIAR = ("tissue", *PAIRS)
-"""Kinds of examples that the starting model was trained on. Its output makes up half of their target."""
+"""Kinds of examples that version 2 was trained on. Its output makes up half of their target."""
+STRUCTURELESS = ("structureless", "scrambled", "fast_scans")
+"""Kinds of examples in which all nonlinear detail is invented."""
 ERROR_EXPONENT = 0.65
 """Errors are divided by this power of the noise variance, so that light and heavy noise count equally."""
-
-Mixture = dict[str, tuple[float, float]]
-"""For each kind of example (see `Examples`): its share in percent, and its weight in the loss."""
-
-
-@dataclass(frozen=True)
-class Recipe:
-    """A training run."""
-
-    examples: type[Examples]
-    mixture: Mixture
-    penalty: float
-    """The weight of the detail that the network adds to structureless examples."""
-    learning_rates: dict[int, float]
-    """The learning rate at some steps, between which it is interpolated. The last step ends the run."""
-
-    @property
-    def steps(self) -> int:
-        """Number of steps."""
-        return max(self.learning_rates)
-
-    def learning_rate(self, step: int) -> float:
-        """Return the learning rate of a step."""
-        rate = np.interp(step, list(self.learning_rates), list(self.learning_rates.values()))
-        return float(rate) * min(1, (step + 1) / WARMUP)
-
-
-# fmt: off
-RECIPES = {
-    "emdiffuse-n": Recipe(
-        Examples,
-        {
-            "tissue": (24, 1.6), "scans": (7, 1), "rescans": (3, 2), "brain": (3, 2.5), "spheres": (6, 6),
-            "correlated": (3, 1), "cells": (24, 1.8), "field": (4, 1.5), "structureless": (12, 1.4),
-            "dots": (2, 1), "lattice": (3, 0.5), "enlarged": (9, 1),
-        },
-        penalty=10,
-        learning_rates={5000: 5e-4, 14000: 0},
-    ),
-    "emdiffuse-r": Recipe(
-        CoarseExamples,
-        {
-            "tissue": (55, 1.4), "cells": (17, 1), "structureless": (20, 1), "dots": (2, 1),
-            "lattice": (6, 0.5),
-        },
-        penalty=8,
-        learning_rates={250: 4e-4, 500: 0},
-    ),
-}
-# fmt: on
 
 
 def main() -> None:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("name", choices=RECIPES)
-    name = parser.parse_args().name
+    parser.add_argument("model", choices=RECIPES)
+    model = parser.parse_args().model
+    name, version = model.split("@")
     raw, folder = Path("raw"), Path("experiments", name)
     folder.mkdir(parents=True, exist_ok=True)
-    start = model_folder(f"{name}@2")
-    network = load_network(start)
+    start = f"{name}@{int(version) - 1}"
+    network, teacher = (load_network(model_folder(each)) for each in (start, f"{name}@2"))
     assert isinstance(network, NativeNetwork) and network.mean is not None
-    network.mean = train(network.mean, RECIPES[name], raw, folder / "checkpoint.pt")
-    save(network, name, start, raw, folder / "best")
+    assert isinstance(teacher, NativeNetwork) and teacher.mean is not None
+    network.mean = train(network.mean, teacher.mean, RECIPES[model], raw, folder / f"checkpoint_{version}.pt")
+    save(network, RECIPES[model], start, raw, folder / "best")
 
 
-def train(teacher: MeanNetwork, recipe: Recipe, raw: Path, checkpoint: Path) -> MeanNetwork:
-    """Train a copy of a mean network, and return the moving average of its weights."""
-    network, average = copy.deepcopy(teacher), copy.deepcopy(teacher)
+def train(
+    network: MeanNetwork, teacher: MeanNetwork, recipe: Recipe, raw: Path, checkpoint: Path
+) -> MeanNetwork:
+    """Train a mean network without its filters, and return the moving average of its weights."""
+    network.keep_periodic = network.drop_faint = False
+    average = copy.deepcopy(network)
     optimizer = Muon(network.parameters(), recipe.learning_rate(0), WEIGHT_DECAY)
     parts: dict[str, nn.Module | Muon] = {"network": network, "average": average, "optimizer": optimizer}
     state = torch.load(checkpoint, weights_only=True) if checkpoint.exists() else {}
@@ -114,7 +71,7 @@ def train(teacher: MeanNetwork, recipe: Recipe, raw: Path, checkpoint: Path) -> 
     for step in range(state.get("step", 0), recipe.steps):
         examples.random = np.random.default_rng(step)
         optimizer.zero_grad()
-        batch_loss(network, teacher, examples, recipe.mixture, recipe.penalty).backward()
+        batch_loss(network, teacher, examples, recipe.stage(step), recipe.penalty).backward()
         nn.utils.clip_grad_norm_(network.parameters(), 1.0)
         for group in optimizer.param_groups:
             group["lr"] = recipe.learning_rate(step)
@@ -130,9 +87,10 @@ def train(teacher: MeanNetwork, recipe: Recipe, raw: Path, checkpoint: Path) -> 
 
 
 def batch_loss(
-    network: nn.Module, teacher: nn.Module, examples: Examples, mixture: Mixture, penalty: float
+    network: nn.Module, teacher: nn.Module, examples: Examples, stage: Stage, penalty: float
 ) -> Tensor:
     """Draw a batch and return its loss."""
+    mixture = stage.mixture
     shares = np.array([share for share, _ in mixture.values()])
     kinds = examples.random.choice(list(mixture), BATCH, p=shares / shares.sum())
     noisy, target = torch.from_numpy(np.stack([examples.draw(kind) for kind in kinds]) / 128).split(1, 1)
@@ -140,9 +98,12 @@ def batch_loss(
     if (familiar := torch.from_numpy(np.isin(kinds, FAMILIAR))).any():
         with torch.no_grad():
             target[familiar] = (target[familiar] + teacher(noisy[familiar])) / 2
+    contrast = target.var((1, 2, 3))
+    kept = torch.tensor([stage.grain.get(kind, 0) for kind in kinds]) * contrast / (contrast + variance)
+    target = target.lerp(noisy, kept[:, None, None, None])
     output, weights = network(noisy), torch.tensor([mixture[kind][1] for kind in kinds])
     losses = (output - target).square().mean((1, 2, 3)) / variance**ERROR_EXPONENT
-    if (structureless := torch.from_numpy(kinds == "structureless")).any():
+    if (structureless := torch.from_numpy(np.isin(kinds, STRUCTURELESS))).any():
         losses[structureless] += penalty * invented(noisy[structureless], output[structureless])
     return (weights * losses).mean()
 
@@ -155,11 +116,12 @@ def invented(noisy: Tensor, output: Tensor) -> Tensor:
     return ((result - kernel.mT @ columns).square().mean((1, 2)) / noisy.var((1, 2, 3))).float()
 
 
-def save(network: nn.Module, name: str, start: Path, raw: Path, folder: Path) -> None:
-    """Write the model, with the step that keeps periodic structure switched on."""
-    description, recipe = read_description(start), RECIPES[name]
+def save(network: nn.Module, recipe: Recipe, start: str, raw: Path, folder: Path) -> None:
+    """Write the model, with the filters of its result switched on."""
+    name, origin = start.partition("@")[0], model_folder(start)
+    description = read_description(origin)
     assert isinstance(description.network, NativeSpec) and description.network.mean is not None
-    mean = description.network.mean.model_copy(update={"keep_periodic": True})
+    mean = description.network.mean.model_copy(update=dict.fromkeys(recipe.filters, True))
     sources = [
         SourceFile(path=file.as_posix(), bytes=file.stat().st_size, sha256=file_sha256(file))
         for file in sorted((raw / "cells" / "originals").iterdir())
@@ -170,14 +132,14 @@ def save(network: nn.Module, name: str, start: Path, raw: Path, folder: Path) ->
         "learning_rate": recipe.learning_rate(WARMUP),
         "warmup": WARMUP,
     }
-    training |= {"optimizer": "muon", "weight_decay": WEIGHT_DECAY, "ema": EMA, "init_from": f"{name}@2"}
+    training |= {"optimizer": "muon", "weight_decay": WEIGHT_DECAY, "ema": EMA, "init_from": start}
     updates = {
         "network": description.network.model_copy(update={"mean": mean}),
         "training": training,
         "augmentation": None,
-        "sources": (*training_sources(start), *sources),
+        "sources": tuple(dict.fromkeys((*training_sources(origin), *sources))),
         "emdiffuse": __version__,
-        "made": made_by("train", name, {"training": training}, raw_link(sources), model_link(start)),
+        "made": made_by("train", name, {"training": training}, raw_link(sources), model_link(origin)),
     }
     save_model(folder, network, description.model_copy(update=updates))
 

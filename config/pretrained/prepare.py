@@ -69,6 +69,7 @@ def lay_out(data: Path, raw: Path) -> None:
 
     cells = tifffile.imread(more / "cem_patches_10x224.tif")
     write(raw / "last_look" / "cells.tif", binned(cells))
+    write(raw / "held_out" / "fast_scan.tif", tifffile.imread(more / "mouse_brain_fast_scans_3x256.tif")[0])
 
     flow = Flow()
     noisy, clean = (tifffile.imread(data / f"brain22_level07_{role}.tif") for role in ("input", "gt"))

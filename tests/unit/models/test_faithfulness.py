@@ -5,7 +5,7 @@ import pytest
 from scipy.ndimage import gaussian_filter, zoom
 
 import emdiffuse
-from benchmarks.quality.faithfulness import NOISE, invented, kept, lattice, restored, white
+from benchmarks.quality.faithfulness import NOISE, invented, kept, lattice, restored, scrambled, white
 
 CORRELATED = 128 + 40 * gaussian_filter(white((256, 256)), 0.8, mode="wrap")
 
@@ -19,6 +19,14 @@ def test_invented_detail_is_found_in_version_2_and_not_in_a_blur():
 @pytest.mark.parametrize("model", ["emdiffuse-n", "emdiffuse-r"])
 def test_noise_does_not_become_fibres(model, noise):
     assert invented(noise, restored(noise, model)) < 0.03
+
+
+def test_very_noisy_scan_does_not_get_ridges(medulla):
+    noise = gaussian_filter(white((256, 256)), (0, 0.6), mode="wrap")
+    tissue = zoom(medulla[40].astype(float), 2)[:256, :256]
+    field = scrambled(tissue + 1.5 * tissue.std() * noise / noise.std())
+    before, now = (invented(field, restored(field, model)) for model in ("emdiffuse-n@3", "emdiffuse-n"))
+    assert now < min(0.03, 0.85 * before)
 
 
 @pytest.mark.parametrize(
