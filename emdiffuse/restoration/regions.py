@@ -32,7 +32,12 @@ class Region:
 
     def __init__(self, plan: Plan, volume: Volume, shards: Shards, indices: Sequence[Index]) -> None:
         self.plan, self.volume, self.shards, self.strips = plan, volume, shards, Strips(plan.strips)
-        self._needs = {index: shards.tiles(index) for index in indices}
+        own = set(indices)
+        # tiles that lie mostly in another worker's shards come last, so that it has time to store them
+        self._needs = {
+            index: sorted(shards.tiles(index), key=lambda tile: shards.home(tile) not in own)
+            for index in indices
+        }
         self._last_user = {tile: index for index, tiles in self._needs.items() for tile in tiles}
         self._held: dict[Tile, Part] = {}
         self._unsaved: set[Tile] = set()

@@ -68,6 +68,11 @@ class Shards:
         )
         return list(itertools.product(*along_axes))
 
+    def home(self, tile: Tile) -> Index:
+        """Return the shard that holds the centre of a tile."""
+        sides = zip(support(self.grid, tile), self._array.chunk, strict=True)
+        return tuple((side.start + side.stop) // 2 // size for side, size in sides)
+
     def part_for(self, tile: Tile, users: Iterable[Index]) -> Box:
         """Return the part of a tile that some of its users need."""
         return intersect(support(self.grid, tile), hull(map(self._required_box, users)))

@@ -93,6 +93,17 @@ def test_each_tile_is_computed_once_for_any_number_of_workers(
     assert content(plan.restored) == content(undisturbed.restored)
 
 
+def test_worker_computes_the_tiles_of_its_neighbours_last(stack, computed, tmp_path):
+    """Workers that began with the tiles on their common border would all compute these at the same time."""
+    layout = Shards(make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json"))
+    workers = len(layout.owned(1, 1))
+    worker = next(n for n in range(1, workers + 1) if (0, 1, 1) in layout.owned(n, workers))
+    restore(tmp_path / "plan.json", worker, workers)
+    first = computed[: len(layout.tiles(layout.owned(worker, workers)[0]))]
+    foreign = [layout.home(tile) not in layout.owned(worker, workers) for tile in first]
+    assert foreign == sorted(foreign) and set(foreign) == {False, True}
+
+
 def test_shares_are_disjoint_and_balanced(undisturbed):
     layout = Shards(undisturbed)
     shares = [layout.owned(worker, 3) for worker in (1, 2, 3)]
