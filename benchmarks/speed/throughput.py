@@ -32,12 +32,14 @@ import torch
 from numpy.typing import NDArray
 from torch.overrides import TorchFunctionMode
 
-from benchmarks.support.data import DEMO, acquired, temporary_folder, to_uint8
+from benchmarks.support.data import DEMO, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
+from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.neighbours import wiener
 from emdiffuse.models.neighbours.networks import Refiner
 from emdiffuse.models.networks.linear import NoDetail
 from emdiffuse.models.networks.native import NativeNetwork
@@ -55,9 +57,11 @@ FACTOR = 6
 CASES = {
     "linear": ("linear", (17, 2048, 2048), {"even": True}),
     "vemdiffuse": ("vemdiffuse", (12, 1024, 1024), {"even": True}),
-    "stack": ("emdiffuse-n", (16, 1024, 1024), {"neighbours": True}),
+    "stack": ("emdiffuse-n", (32, 1024, 1024), {"neighbours": True}),
 }
 """Model, shape of the input, and keys of the sampler."""
+WARM_UP = (5, 96, 96)
+"""Shape of the input of a first run, which imports modules and loads weights."""
 TERAVOXEL_HOURS = 1e12 * 1e-9 / 3600
 """Hours that a nanosecond per voxel takes at 10^12 voxels."""
 
@@ -98,10 +102,10 @@ class Stopwatch(TorchFunctionMode):
 
     def overhead(self) -> float:
         """Estimate the CPU seconds that measuring has added outside the counted calls."""
-        probe, tensor, calls = Stopwatch(), torch.zeros(1), 20_000
+        probe, (first, second), calls = Stopwatch(), torch.zeros(2, 512, 512), 2000
         with timed() as elapsed, probe:
             for _ in range(calls):
-                tensor.dim()
+                first.add_(second)  # like most calls, it pushes the interpreter out of the cache
         return (elapsed.cpu - probe.seconds.total()) * self._calls / calls
 
     @contextmanager
@@ -117,6 +121,8 @@ class Stopwatch(TorchFunctionMode):
             for network in (Refiner, NoDetail):
                 call = partial(self.measure, "network", network.forward)
                 stack.enter_context(patch.object(network, "forward", lambda *args, call=call: call(*args)))
+            on_host = partial(self.measure, "host", wiener.estimate_noise)
+            stack.enter_context(patch.object(wiener, "estimate_noise", on_host))
             yield
 
 
@@ -140,19 +146,19 @@ def copy(source: Array, path: Path) -> None:
         target[box] = source[box]
 
 
-def measure(case: str, folder: Path, workers: int) -> dict[str, float]:
+def measure(case: str, shape: tuple[int, int, int], folder: Path, workers: int) -> dict[str, float]:
     """Return the nanoseconds per output voxel of each part, the peak disk ratio and the tile ratio."""
-    model, (slices, height, width), sampler = CASES[case]
+    (model, _, sampler), (slices, height, width) = CASES[case], shape
     step = 1 if case == "stack" else FACTOR
     values = tissue(range(0, slices * step, step), height, width)
     if case == "stack":
         values = to_uint8(values + np.random.default_rng(0).normal(0, 20, values.shape))
     keys = {"sampler": {"hide_annotations": True, **sampler}, "tiling": {"fit": True}}
     settings, path = Restoration.model_validate({"dataset": "a", "model": "m", **keys}), folder / "plan.json"
-    acquired(values[:3, :64, :64], folder.with_name("warm-up") / "a.ome.zarr", (10 * step, 10, 10))
+    raw, volume = folder.with_suffix(".tif"), folder / "a.ome.zarr"
+    tifffile.imwrite(raw, values, photometric="minisblack")
     with timed() as acquiring:
-        volume = acquired(values, folder / "a.ome.zarr", (10 * step, 10, 10))
-    (folder / "a.tif").unlink()
+        acquire(str(raw), (10 * step, 10, 10), volume, "a")
     plan, stopwatch = make_plan(volume, model_folder(model), settings, path), Stopwatch()
     loaded = RestorationModel.load(plan.model)
     tiles: list[Tile] = []
@@ -184,7 +190,10 @@ def measure(case: str, folder: Path, workers: int) -> dict[str, float]:
         "acquire": acquiring.cpu,
         "restore: network": stopwatch.seconds["network"],
         "restore: device": stopwatch.seconds["device"],
-        "restore: host": restoring.cpu - stopwatch.seconds.total() - stopwatch.overhead(),
+        "restore: host": restoring.cpu
+        - stopwatch.seconds.total()
+        + stopwatch.seconds["host"]
+        - stopwatch.overhead(),
         "stitch": stitching.cpu,
         "pyramid": finishing.cpu,
         "plain copy": copying.cpu,
@@ -203,7 +212,8 @@ def main(
     results = {}
     for case in cases:
         with temporary_folder() as folder:
-            results[case] = measure(case, folder / "run", workers)
+            measure(case, WARM_UP, folder / "warm-up", 1)
+            results[case] = measure(case, CASES[case][1], folder / "run", workers)
     stages = Table("stage", *(f"{case} (ns per voxel; hours at 10^12)" for case in cases))
     for stage in list(results[cases[0]])[:-2]:
         times = (result[stage] for result in results.values())

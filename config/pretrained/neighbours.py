@@ -54,7 +54,7 @@ def noise_example(simulator: Simulator, denoise: Denoiser, seed: int) -> list[Fl
         np.pad(coupling, absent),
         np.pad(measured.covariance, ((0, 0), absent, absent)),
         np.pad(measured.shared(noise), ((0, 0), absent)),
-        bands.covariance(spectrum, spectrum)[:, 0, 0],
+        bands.covariances(spectrum)[:, 0, 0],
         bands.sizes / bands.sizes.sum(),
     ]
     return [array.astype(np.float32) for array in arrays]

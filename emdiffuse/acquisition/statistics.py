@@ -140,8 +140,9 @@ def _structure(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
     """Return how much neighbouring blocks differ, in every `step`-th row; the median is 1 for white noise."""
     rows, columns = (side // BLOCK for side in plane.shape)
     blocks = plane[: rows * BLOCK, : columns * BLOCK].reshape(rows, BLOCK, columns, BLOCK)[::step]
+    pixels = blocks.transpose(1, 3, 0, 2).astype(np.float64, "C")  # sums over the first axes are fastest
     with np.errstate(all="ignore"):
-        means, noise = blocks.mean((1, 3), np.float64), blocks.std((1, 3), np.float64)
+        means, noise = pixels.mean((0, 1)), pixels.std((0, 1))
         ratios = BLOCK * np.abs(np.diff(means)) / (0.954 * np.minimum(noise[:, 1:], noise[:, :-1]))
     return np.asarray(ratios[np.isfinite(ratios)])
 

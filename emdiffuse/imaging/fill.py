@@ -13,6 +13,10 @@ from numpy.typing import NDArray
 
 RUN = 16
 """Length of a run of equal pixels, along y or x, that counts as fill."""
+BLOCK = RUN // 2
+ALL_TRUE = np.ones(BLOCK, np.bool_).view(np.uint64)[0]
+FEW = 0.1
+"""Fraction of the lines up to which it pays to pick out those that may have runs."""
 
 
 def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
@@ -20,19 +24,34 @@ def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
 
     The result at a pixel depends only on pixels within `RUN` of it.
     """
-    mask = np.zeros(plane.shape, np.bool_)
-    for values, view in ((plane, mask), (plane.T, mask.T)):
-        if len(values) < RUN:
-            continue
-        runs = values[1:] == values[:-1]  # runs[i]: pixels from i on are equal; first 2, then 3, 5, 9, 16
-        for shift in (1, 2, 4, 7):
-            runs = runs[shift:] & runs[:-shift]
-            if not runs.any():
-                break
-        else:
-            covered = np.zeros_like(view)  # in its layout: transposed copies are slow
-            covered[: len(runs)] = runs
-            for shift in (1, 2, 4, 8):
-                covered[shift:] |= covered[:-shift].copy("K")
-            view |= covered
+    plane, mask = np.ascontiguousarray(plane), np.zeros(plane.shape, np.bool_)
+    for values, view, search in ((plane, mask, _likely_columns), (plane.T, mask.T, _likely_rows)):
+        if plane.size and len(values) >= RUN and (lines := search(plane)).size:
+            part = slice(None) if len(lines) > FEW * values.shape[1] else lines
+            view[:, part] |= _in_runs(values[:, part])
     return mask
+
+
+def _likely_columns(plane: NDArray[Any]) -> NDArray[np.intp]:
+    """Return the columns with a block of pixels that equal the next; every run includes a whole block."""
+    equal = (plane[1:] == plane[:-1])[: (len(plane) - 1) // BLOCK * BLOCK].view(np.uint8)
+    return np.flatnonzero(np.bitwise_and.reduce(equal.reshape(-1, BLOCK, plane.shape[1]), 1).max(0))
+
+
+def _likely_rows(plane: NDArray[Any]) -> NDArray[np.intp]:
+    """Return the rows with such a block, perhaps several times; its comparisons fill one word of memory."""
+    flat = plane.ravel()
+    equal = (flat[1:] == flat[:-1])[: (flat.size - 1) // BLOCK * BLOCK].view(np.uint64)
+    return np.flatnonzero(equal == ALL_TRUE) * BLOCK // plane.shape[1]
+
+
+def _in_runs(values: NDArray[Any]) -> NDArray[np.bool_]:
+    """Return the mask of pixels in runs along the first axis."""
+    runs = values[1:] == values[:-1]  # runs[i]: pixels from i on are equal; first 2, then 3, 5, 9, 16
+    for shift in (1, 2, 4, 7):
+        runs = runs[shift:] & runs[:-shift]
+    covered = np.zeros_like(values, np.bool_)  # in their layout: transposed copies are slow
+    covered[: len(runs)] = runs
+    for shift in (1, 2, 4, 8):
+        covered[shift:] |= covered[:-shift].copy("K")
+    return covered

@@ -9,6 +9,7 @@ counts only if it is a straight bar. A line of text must stand clear of other in
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from math import ceil, floor
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -76,7 +77,10 @@ class Ink(NamedTuple):
     def within(self, distance: float) -> Mask:
         """Return the mask of the pixels within a distance."""
         limit = self.value + distance * (self.median - self.value)
-        return self.plane <= limit if self.value < self.median else self.plane >= limit
+        dark = self.value < self.median
+        if self.plane.dtype.kind != "f":  # comparing with a float would convert every pixel
+            limit = floor(limit) if dark else ceil(limit)
+        return self.plane <= limit if dark else self.plane >= limit
 
     def headroom(self) -> float:
         """Return how close the tissue comes, ignoring the fifth of the cells that comes closest."""

@@ -116,9 +116,11 @@ def smoothed(image: NDArray[np.floating], sigma: float) -> Image:
 def correlation(first: NDArray[np.floating], second: NDArray[np.floating], valid: NDArray[np.bool_]) -> float:
     """Return the normalised cross-correlation of two images on the valid pixels; 0 if one is flat."""
     a, b = (image[valid].astype(np.float64) for image in (first, second))
-    if a.size < 2 or min(a.std(), b.std()) < 1e-9:
+    if a.size < 2:
         return 0.0
-    return float(np.mean((a - a.mean()) * (b - b.mean())) / (a.std() * b.std()))
+    a, b = a - a.mean(), b - b.mean()
+    deviations = np.sqrt([np.mean(a * a), np.mean(b * b)])
+    return 0.0 if deviations.min() < 1e-9 else float(np.mean(a * b) / deviations.prod())
 
 
 def binned(image: NDArray[np.generic], binning: int) -> NDArray[np.float32]:

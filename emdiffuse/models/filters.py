@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import cache, lru_cache
+from typing import Any
+
 import numpy as np
 import torch
 import torch.nn.functional as F
@@ -48,16 +51,34 @@ def _mirrored(images: Tensor, radius: int) -> Tensor:
     return images.contiguous().index_select(-2, torch.as_tensor(rows, device=images.device))
 
 
-def upsample(cells: Tensor, size: int, sides: tuple[slice, ...]) -> Tensor:
-    """Interpolate linearly between the centres of cells (..., y, x) of `size` pixels, in a box of pixels."""
-    columns = _interpolate_rows(cells.mT.contiguous(), size, sides[1])
-    return _interpolate_rows(columns.mT.contiguous(), size, sides[0])
+def upsample(cells: NDArray[Any], size: int, sides: tuple[slice, ...], device: torch.device) -> Tensor:
+    """Interpolate linearly between the centres of cells (y, x) of an even `size`, in a box of pixels.
+
+    The rows of cells are widened on the host, and the pixels between them are filled in on the device.
+    """
+    rows, height = _between_centres(len(cells), size, sides[0].start, sides[0].stop)
+    columns, width = _between_centres(cells.shape[1], size, sides[1].start, sides[1].stop)
+    corners = np.ascontiguousarray(cells.T[columns][:, None, rows], np.float32)
+    wide = (corners[1:] - corners[:-1]) * _fractions(size) + corners[:-1]
+    wide = np.ascontiguousarray(wide.reshape(-1, len(rows))[width].T)[:, None]
+    first, steps, fractions = (
+        torch.as_tensor(array, device=device) for array in (wide[:-1], wide[1:] - wide[:-1], _fractions(size))
+    )
+    return (steps * fractions).add_(first).flatten(0, 1)[height]
 
 
-def _interpolate_rows(rows: Tensor, size: int, side: slice) -> Tensor:
-    """Interpolate along the second to last axis, along which gathering is a fast copy of whole rows."""
-    position = np.clip((np.arange(side.start, side.stop) + 0.5) / size - 0.5, 0, rows.shape[-2] - 1)
-    below = torch.as_tensor(position.astype(np.int64), device=rows.device)
-    fraction = torch.as_tensor((position % 1).astype(np.float32), device=rows.device)
-    steps = torch.diff(rows, dim=-2, append=rows[..., -1:, :])
-    return steps.index_select(-2, below).mul_(fraction[:, None]).add_(rows.index_select(-2, below))
+@lru_cache(64)
+def _between_centres(count: int, size: int, start: int, stop: int) -> tuple[NDArray[np.intp], slice]:
+    """Return the cells whose centres enclose a range of pixels, and the range counted from the first centre.
+
+    The outermost of the `count` cells continue to the edges.
+    """
+    first, offset = divmod(start - size // 2, size)
+    cells = np.arange(first, -(-(stop - size // 2) // size) + 1)
+    return cells.clip(0, count - 1), slice(offset, offset + stop - start)
+
+
+@cache
+def _fractions(size: int) -> NDArray[np.float32]:
+    """Return the positions (size, 1) of the pixels between two centres, from 0 to 1."""
+    return ((np.arange(size)[:, None] + 0.5) / size).astype(np.float32)

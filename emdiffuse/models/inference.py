@@ -77,7 +77,7 @@ class RestorationModel:
                 restored = self.process.sharpen(self.network, batch, sampler, restored, partial(white, 0))
                 restored = restored.float()
         deviation = torch.zeros((), device=self.device).expand(batch.shape)
-        if self.description.samples_drawn(sampler):
+        if samples := self.description.samples_drawn(sampler):
             first, mean, deviation = self._sample(batch, sampler, white)
             restored = mean if restored is None else restored
             if sampler.texture:
@@ -86,7 +86,7 @@ class RestorationModel:
         if sampler.strength != 1:
             scan = batch.condition[:, batch.condition.shape[1] // 2, None]
             restored, deviation = torch.lerp(scan, restored, sampler.strength), deviation * sampler.strength
-        if not (restored.sum() + deviation.sum()).isfinite():
+        if not (restored.sum() + (deviation.sum() if samples else 0)).isfinite():
             raise ModelError(
                 f"{self.directory}: the network returns NaN or infinity; its weights are damaged, or "
                 "its training diverged; use another copy, or train again at a lower learning rate",

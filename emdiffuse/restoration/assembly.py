@@ -61,7 +61,9 @@ def blend(grid: BlockGrid, parts: Mapping[Tile, Part], quantity: int, box: Box) 
     def block_of(tile: Tile) -> tuple[int, int, int]:
         return tile.gap, tile.row // grid.block[1], tile.column // grid.block[2]
 
-    tiles = sorted((tile for tile in parts if overlaps(parts[tile].box, box)), key=lambda t: (block_of(t), t))
+    gaps = range(grid.z.gap_of(box[0].start), grid.z.gap_of(box[0].stop - 1) + 1)
+    inside = (tile for tile in parts if tile.gap in gaps and overlaps(parts[tile].box, box))
+    tiles = sorted(inside, key=lambda tile: (block_of(tile), tile))
     device = next((part.values.device for part in parts.values()), None)
     total = torch.zeros(shape_of(box), device=device)
     for _, group in groupby(tiles, block_of):
@@ -125,8 +127,9 @@ class _Assembly:
         padded = with_even_neighbours(self.grid, zs)
         values = read(padded)
         for z in _indices(zs):
-            if terms := [w * values[n - padded.start] for n, w in even_weights(self.grid, z).items()]:
-                values[z - padded.start].copy_(terms[0] + terms[1])
+            if terms := [(values[n - padded.start], w) for n, w in even_weights(self.grid, z).items()]:
+                (first, weight), (second, alpha) = terms  # powers of two, so the products are exact
+                torch.mul(first, weight, out=values[z - padded.start]).add_(second, alpha=alpha)
         return values[relative_to((zs,), (padded,))]
 
     def restored(self, zs: slice) -> Tensor:
@@ -145,8 +148,8 @@ class _Assembly:
             values = values[relative_to(box, padded)].contiguous()
         else:
             values = self.read_sums(1, box)
-        for _, image, weight in self._empty_slices(values, zs):
-            image.mul_(weight)
+        for _, gap, weight in self._gaps_with_empty_regions(values, zs):
+            values[gap].mul_(weight)
         values *= _like(values, plan.intensity.at(_indices(zs)).span / 2)
         for slices, gap in self._gaps(zs):
             if (mask := self.passthrough.at(slices)[1]).any():
@@ -173,8 +176,10 @@ class _Assembly:
     def _estimate(self, zs: slice) -> Tensor:
         """Return the generated intensities, before rounding."""
         values = self.read_sums(0, (zs, *self.sides))
-        for z, image, weight in self._empty_slices(values, zs):
-            image += self._fallback(z, values).sub_(image).mul_(1 - weight)
+        for slices, gap, weight in self._gaps_with_empty_regions(values, zs):
+            emptiness, fallbacks = 1 - weight, self._fallbacks(slices, _indices(zs)[gap], values)
+            for image, fallback in zip(values[gap], fallbacks, strict=True):
+                image += fallback.sub_(image).mul_(emptiness)
         scaling = self.plan.intensity.at(_indices(zs))
         values.add_(scaling.sign).mul_(_like(values, scaling.sign * scaling.span / 2))
         return values.add_(_like(values, scaling.low))
@@ -195,26 +200,27 @@ class _Assembly:
             correction[window].add_(_like(values, weights / np.sum(weights**2))[:, None, None] * residual)
         return values.add_(correction)[relative_to((zs,), (padded,))]
 
-    def _empty_slices(self, values: Tensor, zs: slice) -> Iterator[tuple[int, Tensor, Tensor]]:
-        """Yield the generated slices with empty regions to replace, and the weight of their own values."""
-        if self.plan.sampler.empty != "plain":
-            return
-        for slices, gap in self._gaps(zs):
+    def _gaps_with_empty_regions(
+        self, like: Tensor, zs: slice
+    ) -> Iterator[tuple[Sequence[int], slice, Tensor]]:
+        """Yield the `_gaps` that have empty regions to replace, and the weight of their own values."""
+        for slices, gap in self._gaps(zs) if self.plan.sampler.empty == "plain" else ():
             if (structure := self.empty.structure(slices)).min() < 1:
-                weight = self._to_pixels(structure, values)
-                yield from ((zs.start + n, values[n], weight) for n in _indices(gap))
+                yield slices, gap, self._to_pixels(structure, like)
 
-    def _fallback(self, z: int, like: Tensor) -> Tensor:
-        """Return what replaces the empty regions of an output slice, in network units."""
+    def _fallbacks(self, slices: Sequence[int], generated: range, like: Tensor) -> Iterator[Tensor]:
+        """Yield what replaces the empty regions of each generated slice of a gap, in network units."""
         if isinstance(self.grid, ImageStack):
-            return self._to_pixels(self.empty.analyse(z).means, like)
-        pixels = (self.empty.analyse(real).pixels for real in self.grid.beside(z))
-        before, after = (_like(like, plane)[self.empty.sides] for plane in pixels)
-        fraction = min(max(float(self.grid.position(self.grid.gap_of(z), z)), 0), 1)
-        return (after - before).mul_(fraction).add_(before)
+            yield self._to_pixels(self.empty.analyse(slices[0]).means, like)
+            return
+        before, after = (_like(like, self.empty.analyse(z).pixels)[self.empty.sides] for z in slices)
+        change = after - before
+        for z in generated:
+            fraction = float(self.grid.position(self.grid.gap_of(z), z))
+            yield (change * min(max(fraction, 0), 1)).add_(before)
 
     def _to_pixels(self, blocks: NDArray[Any], like: Tensor) -> Tensor:
-        return upsample(_like(like, blocks), BLOCK * self.plan.scale, self.empty.sides)
+        return upsample(blocks, BLOCK * self.plan.scale, self.empty.sides, like.device)
 
     def _gaps(self, zs: slice) -> Iterator[tuple[Sequence[int], slice]]:
         """Yield the real slices that bound each gap, and its generated slices, counted from `zs.start`."""

@@ -11,6 +11,7 @@ host, and interpolated and applied on the network's device. Values are in networ
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import cache, partial
 from math import log
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from emdiffuse.imaging.boxes import Box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.models.filters import upsample
 from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.volume import Volume
@@ -37,44 +39,80 @@ MIN_CONTRAST = 0.02
 """Smallest contrast, so that empty slices are not enhanced."""
 
 
-class BrightnessMatch(NamedTuple):
-    """What brings the four slices around a gap to their common target.
+class Brightness(NamedTuple):
+    """The brightness of a slice in a tile.
 
-    Each of the `corrections` (2, H, W) holds the change of a slice's local mean and of its log contrast;
-    `mean` (H, W) is the target's local mean. Slices are processed one by one, so that they fit a CPU's cache.
+    `cells` (2, y, x) holds the mean and contrast of the cells, among which the tile has the position `sides`.
+    `contrast` (H, W) is the logarithm of the contrast at its pixels.
     """
 
-    corrections: list[Tensor]
-    mean: Tensor
+    cells: NDArray[np.float32]
+    sides: Box
+    contrast: Tensor
 
-    def apply(self, slices: Sequence[Tensor]) -> Tensor:
-        """Return the slices (4, H, W) with the same local mean and contrast."""
-        matched = self.mean.new_empty((len(slices), *self.mean.shape))
-        for image, (offset, gain), out in zip(slices, self.corrections, matched, strict=True):
-            torch.lerp(self.mean, image + offset, _exp(gain), out=out)
-        return matched
+
+class BrightnessMatch(NamedTuple):
+    """The local mean (H, W) of the matched slices, and what was done to the slice before the gap.
+
+    Its mean changed by `offset` and its log contrast by `gain`; the slice after the gap got the opposite.
+    """
+
+    mean: Tensor
+    offset: Tensor
+    gain: Tensor
 
     def undo(self, positions: Iterable[float], values: Tensor, *deviations: Tensor) -> None:
         """Give restored slices (D, H, W), and any deviation, the brightness of their positions, in place."""
-        offset, gain = self.corrections[1]  # those of the slice after the gap are the opposite
-        for n, position in enumerate(positions):
+        power = cache(partial(_exp, self.gain))  # slices are evenly spaced, so their factors have one ratio
+        factor, previous = torch.ones_like(self.gain), 0.0
+        for n, (position, image) in enumerate(zip(positions, values, strict=True)):
             weight = 2 * min(max(position, 0), 1) - 1
-            factor = _exp(gain, weight)
-            torch.lerp(self.mean, values[n], factor, out=values[n]).add_(offset, alpha=weight)
+            factor, previous = factor.mul_(power(round(weight - previous, 6))), weight
+            torch.lerp(self.mean, image, factor, out=image).add_(self.offset, alpha=weight)
             for deviation in deviations:
                 deviation[n].mul_(factor)
 
 
-def _exp(values: Tensor, weight: float = 1.0) -> Tensor:
+def match_brightness(
+    slices: Sequence[Tensor], fields: Sequence[Brightness]
+) -> tuple[Tensor, BrightnessMatch | None]:
+    """Return the four slices around a gap (4, H, W) with the same local mean and contrast, and the way back.
+
+    The latter is None if the two slices that bound the gap are left alone. Slices are processed one by one,
+    so that the work stays in a CPU's cache.
+    """
+    before, after = fields[1:3]
+    matched = slices[0].new_empty((len(slices), *slices[0].shape))
+    means = (before.cells[0] + after.cells[0]) / 2
+    to_pixels = partial(upsample, size=CELL, sides=before.sides, device=matched.device)
+    mean, contrast = to_pixels(means), torch.lerp(before.contrast, after.contrast, 0.5)
+
+    def correction(own: Brightness) -> tuple[Tensor, Tensor]:
+        return _firm_threshold(to_pixels(means - own.cells[0])), _firm_threshold(contrast - own.contrast)
+
+    def apply(n: int, offset: Tensor, gain: Tensor, sign: int = 1) -> None:
+        shifted = torch.add(slices[n], offset, alpha=sign, out=matched[n])
+        torch.lerp(mean, shifted, _exp(gain, sign), out=shifted)
+
+    for outer in (0, 3):
+        apply(outer, *correction(fields[outer]))
+    if _alike(before.cells, after.cells):
+        torch.stack(list(slices[1:3]), out=matched[1:3])
+        return matched, None
+    inner = correction(before)
+    apply(1, *inner)
+    apply(2, *inner, sign=-1)
+    return matched, BrightnessMatch(mean, *inner)
+
+
+def _alike(first: NDArray[np.float32], second: NDArray[np.float32]) -> bool:
+    """Return whether all cells of two slices, and so all pixels, are within `TOLERANCE` of their middle."""
+    return bool(np.abs([first[0] - second[0], np.log(first[1] / second[1])]).max() <= 2 * TOLERANCE)
+
+
+def _exp(values: Tensor, weight: float) -> Tensor:
     """Return ``exp(weight * values)`` as a power of two, which a CPU computes twice as fast."""
     return (values * (weight / log(2))).exp2_()
-
-
-def match_brightness(fields: Sequence[Tensor]) -> BrightnessMatch:
-    """Compare the `local_brightness` of the four slices around a gap."""
-    target = torch.lerp(fields[1], fields[2], 0.5)
-    first, before, last = (_firm_threshold(target - fields[n]) for n in (0, 1, 3))
-    return BrightnessMatch([first, before, -before, last], target[0])
 
 
 def _firm_threshold(difference: Tensor) -> Tensor:
@@ -84,12 +122,11 @@ def _firm_threshold(difference: Tensor) -> Tensor:
 
 def local_brightness(
     volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], device: torch.device
-) -> Tensor:
-    """Return the local mean and the log of the local contrast (2, H, W) of a slice in a tile."""
+) -> Brightness:
+    """Measure the brightness of a slice in a tile."""
     sides = tuple(slice(CELL + o % CELL, CELL + o % CELL + n) for o, n in zip(origin, shape, strict=True))
-    fields = upsample(torch.as_tensor(_cell_statistics(volume, z, origin, shape), device=device), CELL, sides)
-    fields[1].log_()
-    return fields
+    cells = _cell_statistics(volume, z, origin, shape)
+    return Brightness(cells, sides, upsample(cells[1], CELL, sides, device).log_())
 
 
 def _cell_statistics(
@@ -109,36 +146,27 @@ def _cell_statistics(
 
 def _cell_moments(volume: Volume, z: int, rows: range, columns: range) -> NDArray[np.float64]:
     """Return number, sum and sum of squares of the pixels of cells, (3, rows, columns); 0 outside."""
-    total = np.zeros((3, len(rows), len(columns)))
-    sides = [
-        (max(cells.start * CELL, side.start), min(cells.stop * CELL, side.stop))
-        for cells, side in zip((rows, columns), volume.valid, strict=True)
-    ]
-    (top, bottom), (left, right) = sides
-    if top >= bottom or left >= right:
-        return total
-    values = volume.array[slice(z, z + 1), slice(top, bottom), slice(left, right)][0]
-    coordinates = [np.arange(-(-a // STRIDE) * STRIDE, b, STRIDE) for a, b in sides]
-    samples = values[coordinates[0][0] - top :: STRIDE, coordinates[1][0] - left :: STRIDE]
-    unit = np.clip(to_unit(samples, volume.intensity.at(z)).astype(np.float64), -CLIP, CLIP)
-    finite = np.isfinite(unit)
-    unit = np.where(finite, unit, 0)
-    y, x = (
-        coordinate // CELL - cells.start
-        for coordinate, cells in zip(coordinates, (rows, columns), strict=True)
-    )
-    starts = [np.flatnonzero(np.diff(coordinate, prepend=-1)) for coordinate in (y, x)]
-    for number, part in enumerate((finite, unit, unit**2)):
-        cells = np.add.reduceat(np.add.reduceat(part.astype(np.float64), starts[0], 0), starts[1], 1)
-        total[number][np.ix_(y[starts[0]], x[starts[1]])] = cells
-    return total
+    side = CELL // STRIDE
+    grid = tuple(slice(side * cells.start, side * cells.stop) for cells in (rows, columns))
+    inside = intersect(grid, tuple(slice(-(-v.start // STRIDE), -(-v.stop // STRIDE)) for v in volume.valid))
+    moments = np.zeros((2, *shape_of(grid)), np.float32)
+    if overlaps(grid, inside):
+        box = (slice(STRIDE * part.start, STRIDE * (part.stop - 1) + 1) for part in inside)
+        samples = volume.array[(slice(z, z + 1), *box)][0, ::STRIDE, ::STRIDE]
+        unit = to_unit(samples, volume.intensity.at(z))
+        known, values = moments[:, *relative_to(inside, grid)]
+        known[:] = ~np.isnan(unit)
+        np.clip(np.nan_to_num(unit) if samples.dtype.kind == "f" else unit, -CLIP, CLIP, out=values)
+    known, values = moments.reshape(2, len(rows), side, -1)
+    values = values.astype(np.float64)
+    strips = np.stack([known.sum(1), values.sum(1), np.einsum("rsx,rsx->rx", values, values)])
+    return np.asarray(sum(strips[..., first::side] for first in range(side)))
 
 
 def _smooth(sums: NDArray[np.float64]) -> NDArray[np.float64]:
     """Smooth by a Gaussian along rows and columns, without the outermost `RADIUS` cells."""
     weights = np.exp(-((np.arange(-RADIUS, RADIUS + 1) / SIGMA) ** 2) / 2)
-    for axis in (1, 2):
-        length = sums.shape[axis] - 2 * RADIUS
-        parts = (w * np.take(sums, range(i, i + length), axis) for i, w in enumerate(weights))
-        sums = sum(parts)
+    for _ in range(2):
+        length = sums.shape[1] - 2 * RADIUS
+        sums = np.ascontiguousarray(sum(w * sums[:, i : i + length] for i, w in enumerate(weights)).mT)
     return sums

@@ -69,6 +69,6 @@ def read_image(
         min(b + n // scale, side) for b, n, side in zip(begin, shape, volume.array.shape[1:], strict=True)
     ]
     values = volume.tissue((slice(z, z + 1), slice(begin[0], ends[0]), slice(begin[1], ends[1])))
-    unit = enlarge(network_input(values, volume.intensity.at([z])), scale)
+    unit = enlarge(network_input(values, volume.intensity.at(z)), scale)
     missing = [(0, n - have) for n, have in zip(shape, unit.shape[1:], strict=True)]
-    return np.ascontiguousarray(np.pad(unit, [(0, 0), *missing], mode="symmetric"))
+    return unit if unit.shape[1:] == shape else np.pad(unit, [(0, 0), *missing], mode="symmetric")

@@ -31,7 +31,7 @@ from emdiffuse.stores.volume import Volume
 BLOCK = 4
 """Side of a block of averaged pixels."""
 RADIUS = 4
-"""Half width of a window, in blocks; `_window_mean` is written for this value."""
+"""Half width of a window, in blocks; `_window_means` is written for this value."""
 CONTRAST = 0.05
 """Standard deviation of the means that counts as structure, without noise: 2.5 % of the range. In real resin
 (mussel, SEM) it was 0.02 to 0.04, in neuropil above 0.15 in 99 of 100 windows."""
@@ -59,22 +59,25 @@ def detect_structure(unit: Image) -> tuple[Blocks, Blocks]:
     padded = np.pad(unit, ((0, rows), (0, columns)), mode="edge") if rows or columns else unit
     strips = reduce(np.add, (padded[i::BLOCK] for i in range(BLOCK)))  # in an order that no shape changes
     means = reduce(np.add, (strips[:, i::BLOCK] for i in range(BLOCK))).astype(np.float64) / BLOCK**2
-    variance = _window_mean(means**2) - _window_mean(means) ** 2
     extended = np.pad(means, ((0, 1), (0, 1)), mode="edge")
     diagonal = (extended[:-1, :-1] - extended[1:, :-1] - extended[:-1, 1:] + extended[1:, 1:]) ** 2 / 4
-    noise = np.minimum(_window_mean(diagonal), MAX_NOISE**2)
-    ratio = variance / (CONTRAST**2 + NOISE_FACTOR * noise)
+    squares, centres, noise = _window_means(np.stack([means**2, means, diagonal]))
+    ratio = (squares - centres**2) / (CONTRAST**2 + NOISE_FACTOR * np.minimum(noise, MAX_NOISE**2))
     return np.clip((ratio - 1) / (STRUCTURED - 1), 0, 1), means
 
 
-def _window_mean(blocks: Blocks) -> Blocks:
-    """Return means over windows, mirrored at the edges, identical in any part of a slice."""
-    sums = np.pad(blocks, RADIUS, mode="reflect")
-    # three sums of three along each axis; the rounding of a running sum would depend on where a part begins
-    for step in (1, 3):
-        sums = sums[: -2 * step] + sums[step:-step] + sums[2 * step :]
-        sums = sums[:, : -2 * step] + sums[:, step:-step] + sums[:, 2 * step :]
-    return sums / (2 * RADIUS + 1) ** 2
+def _window_means(blocks: Blocks) -> Blocks:
+    """Return means over windows (n, y, x), mirrored at the edges, identical in any part of a slice."""
+    padded = np.pad(blocks, ((0, 0), (RADIUS, RADIUS), (RADIUS, RADIUS)), mode="reflect")
+    width = padded.shape[2]
+    for plane in padded:
+        sums = flat = plane.ravel()  # one long row is added fastest; what wraps around is cut off below
+        # three sums of three along each axis; a running sum would be rounded differently in each part
+        for step in (width, 1, 3 * width, 3):
+            sums, last = sums[: -2 * step] + sums[step:-step], sums[2 * step :]
+            sums += last
+        np.divide(sums, (2 * RADIUS + 1) ** 2, out=flat[: len(sums)])
+    return padded[:, : -2 * RADIUS, : -2 * RADIUS]
 
 
 class Analysis(NamedTuple):
@@ -108,7 +111,7 @@ class EmptyRegions:
 
         def compute() -> Analysis:
             values = self.volume.array[(slice(z, z + 1), *self._area)]
-            (unit,) = network_input(values, self.volume.intensity.at([z]))
+            (unit,) = network_input(values, self.volume.intensity.at(z))
             return Analysis(*detect_structure(unit), unit)
 
         return self._recent.get(z, compute)

@@ -12,7 +12,7 @@ from contextlib import closing
 from dataclasses import replace
 from functools import cached_property
 from itertools import tee
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from emdiffuse.restoration.geometry import Tile, in_batches
 from emdiffuse.restoration.plan import Plan
@@ -22,8 +22,6 @@ from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.volume import Volume
 
 if TYPE_CHECKING:
-    from torch import Tensor
-
     from emdiffuse.models.inference import RestorationModel
     from emdiffuse.restoration.assembly import Part
 
@@ -42,7 +40,7 @@ class Engine:
 
     def __init__(self, load_model: Callable[[], RestorationModel], batch: int | None = None) -> None:
         self._load_model, self._batch = load_model, batch
-        self._recent: Memo[Tensor] = Memo(RECENT_INPUTS)
+        self._recent: Memo[Any] = Memo(RECENT_INPUTS)
 
     @cached_property
     def model(self) -> RestorationModel:

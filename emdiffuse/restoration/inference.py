@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from itertools import repeat
 from typing import Any, NamedTuple, TypeVar
 
@@ -29,7 +29,7 @@ from emdiffuse.models.devices import pinned, to_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.assembly import Part
-from emdiffuse.restoration.brightness import local_brightness, match_brightness
+from emdiffuse.restoration.brightness import Brightness, BrightnessMatch, local_brightness, match_brightness
 from emdiffuse.restoration.conditions import read_image, stack_slices
 from emdiffuse.restoration.denoising import denoise_first, restore_with_neighbours
 from emdiffuse.restoration.device_noise import device_noise
@@ -58,7 +58,7 @@ class Inputs(NamedTuple):
 
     tile: Tile
     slices: list[tuple[int, Tensor]]
-    brightness: list[Tensor]
+    brightness: list[Brightness]
 
 
 @dataclass(frozen=True)
@@ -69,7 +69,7 @@ class Evaluation:
     volume: Volume
     model: RestorationModel
     batch: int
-    recent: Memo[Tensor]
+    recent: Memo[Any]
 
     def run(self, batches: Iterable[Sequence[Tile]], on_progress: Callable[[int], None]) -> Generator[Part]:
         """Yield the tiles of all batches; closing the generator ends the work after the current evaluations.
@@ -89,7 +89,7 @@ class Evaluation:
             with after_each_evaluation(after_evaluation), _exclusive(self.model.device):
                 return self.restore(inputs)
 
-        threads = simultaneous(self.plan.grid, self.model)
+        threads = simultaneous(self.grid, self.model)
         if self.model.device.type == "cpu":
             results = on_threads(lambda tiles: compute(self.read(tiles)), batches, threads)
         else:
@@ -109,12 +109,8 @@ class Evaluation:
         """Return the plan's quantities of a batch of tiles, windowed."""
         if self.plan.sampler.neighbours:
             return [self._windowed(tile, self._with_neighbours(tile, slices)) for tile, slices, _ in inputs]
-        grid, sampler = self.plan.grid, self.plan.sampler
-        matches = [match_brightness(fields) if fields else None for _, _, fields in inputs]
-        conditions = [
-            (match.apply if match else torch.stack)(self._condition(tile, slices))
-            for (tile, slices, _), match in zip(inputs, matches, strict=True)
-        ]
+        grid, sampler = self.grid, self.plan.sampler
+        conditions, matches = zip(*map(self._matched, inputs), strict=True)
         padding = self.batch - len(inputs)
         tiles = [tile for tile, _, _ in inputs] + [inputs[-1].tile] * padding
         batch = Batch(
@@ -132,23 +128,28 @@ class Evaluation:
             parts.append(self._windowed(tiles[n], values))
         return parts
 
-    @property
+    @cached_property
+    def grid(self) -> BlockGrid:
+        """The tiles of the plan."""
+        return self.plan.grid
+
+    @cached_property
     def _shape(self) -> tuple[int, int]:
-        return self.plan.grid.y.tile, self.plan.grid.x.tile
+        return self.grid.y.tile, self.grid.x.tile
 
     def _origin(self, tile: Tile) -> tuple[int, int]:
-        return self.plan.grid.y.starts[tile.row], self.plan.grid.x.starts[tile.column]
+        return self.grid.y.starts[tile.row], self.grid.x.starts[tile.column]
 
     def _upload(self, array: NDArray[Any]) -> Tensor:
         return to_device(pinned(torch.from_numpy(array), self.model.device), self.model.device)
 
     def _read(self, tile: Tile) -> Inputs:
-        plan, volume, grid, origin = self.plan, self.volume, self.plan.grid.z, self._origin(tile)
+        plan, volume, grid, origin = self.plan, self.volume, self.grid.z, self._origin(tile)
 
         def image(z: int) -> Tensor:
             return self._upload(read_image(volume, z, origin, self._shape, plan.scale)[0])
 
-        def brightness(z: int) -> Tensor:
+        def brightness(z: int) -> Brightness:
             return local_brightness(volume, z, origin, self._shape, self.model.device)
 
         numbers: Sequence[int] = [tile.gap]
@@ -171,6 +172,13 @@ class Evaluation:
         denoise = partial(denoise_first, denoiser)
         return [self.recent.get((denoiser, z, origin), partial(denoise, image)) for z, image in slices]
 
+    def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
+        """Return the condition (C, H, W) of a tile, and how its brightness was matched."""
+        slices = self._condition(inputs.tile, inputs.slices)
+        return (
+            match_brightness(slices, inputs.brightness) if inputs.brightness else (torch.stack(slices), None)
+        )
+
     def _with_neighbours(self, tile: Tile, slices: Sequence[tuple[int, Tensor]]) -> list[Tensor]:
         stack, white = torch.stack(self._condition(tile, slices)), partial(self._noise, [tile])
         quantities = restore_with_neighbours(self.model, stack, self.plan.sampler, white)
@@ -178,11 +186,15 @@ class Evaluation:
 
     def _windowed(self, tile: Tile, quantities: Sequence[Tensor]) -> Part:
         """Crop the quantities (D, H, W) of a tile to its support, and weight them with its window."""
-        grid, box = self.plan.grid, support(self.plan.grid, tile)
+        grid, box = self.grid, support(self.grid, tile)
+
+        def window() -> Tensor:
+            return self._upload(grid.y.window(tile.row))[:, None] * self._upload(grid.x.window(tile.column))
+
         sides = tuple(
             slice(start, start + n) for start, n in zip(self._origin(tile), self._shape, strict=True)
         )
-        weights = self._upload(grid.y.window(tile.row))[:, None] * self._upload(grid.x.window(tile.column))
+        weights: Tensor = self.recent.get(("window", tile.row, tile.column), window)
         windowed = weights.new_empty((len(quantities), *shape_of(box)))
         for values, out in zip(quantities, windowed, strict=True):
             torch.mul(values[:, *relative_to(box[1:], sides)], weights, out=out)
@@ -190,7 +202,7 @@ class Evaluation:
 
     def _noise(self, tiles: Sequence[Tile], sample: int, step: int) -> Tensor:
         """Return the noise of tiles (N, D, H, W), cut from the global field."""
-        grid, seed, device = self.plan.grid.z, self.plan.sampler.seed, self.model.device
+        grid, seed, device = self.grid.z, self.plan.sampler.seed, self.model.device
         shape = (len(grid.generated(tiles[0].gap)), *self._shape)
         origins = [(grid.generated(tile.gap).start, *self._origin(tile)) for tile in tiles]
         if device.type == "cuda":

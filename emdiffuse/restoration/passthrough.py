@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -46,7 +47,7 @@ class Passthrough:
         (plane, mask), *others = self._previous.values()
         for other, other_mask in others if mask.any() else ():
             mask = mask & other_mask & ((other == plane) | (other != other))
-        return self._upsample(plane), self._upsample(mask | self._outside_image() | self._annotated(slices))
+        return self._upsample(plane), self._upsample(mask | self._annotated(slices))
 
     def _upsample(self, part: NDArray[Any]) -> NDArray[Any]:
         """Return a part of the input, enlarged to the pixel grid of the box."""
@@ -73,13 +74,14 @@ class Passthrough:
             mask |= particle_mask
         return plane, mask | np.isnan(plane) if plane.dtype.kind == "f" else mask
 
-    def _annotated(self, slices: Sequence[int]) -> Mask | np.bool_:
-        """Return the mask of pixels that are annotated in all the given slices."""
+    def _annotated(self, slices: Sequence[int]) -> Mask:
+        """Return the mask of pixels that are outside the image, or annotated in all the given slices."""
         annotations = self.volume.annotations
-        if annotations is None:
-            return np.False_
-        return np.logical_and.reduce([annotations.mask(z, *self.sides) for z in slices])
+        if annotations is None or not all(map(annotations.patches, slices)):
+            return self._outside_image
+        return self._outside_image | np.logical_and.reduce([annotations.mask(z, *self.sides) for z in slices])
 
+    @cached_property
     def _outside_image(self) -> Mask:
         """Return the mask of pixels outside the image."""
         outside = [

@@ -195,9 +195,10 @@ def open_input(plan: Plan) -> Volume:
     array, annotations = volume.array, None
     cached = CachedArray(array, INPUT_CELL, INPUT_CELLS)
     if plan.sampler.hide_annotations:  # which are searched in whole slices
-        _, height, width = array.shape
+        count, height, width = array.shape
         depth = min(CACHE_BYTES // (2 * height * width * array.dtype.itemsize), CHUNK[0])
         slices = CachedArray(array, (depth, height, width)) if depth else cached
+        cached = slices if depth >= min(CHUNK[0], count) else cached  # so that no chunk is decoded twice
         annotations = Annotations(slices, volume.valid, str(volume.path))
     return replace(volume, array=cast(Array, cached), annotations=annotations)
 

@@ -107,7 +107,9 @@ class Region:
         box, read_sums = self.shards.box(index), partial(blend, self.plan.grid, parts)
         for name, array in self.shards.outputs.items():
             if not array.exists(index):
-                array[box] = assemble(self.plan, self.volume, read_sums, name, box)
+                values = assemble(self.plan, self.volume, read_sums, name, box)
+                values.flags.writeable = False  # which saves a copy
+                array[box] = values
         for tile in parts:
             if tile in self.strips and all(map(self.shards.written, self.shards.users(tile))):
                 self.strips.remove(tile)

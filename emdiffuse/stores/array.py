@@ -100,8 +100,9 @@ class Array:
         return AccessError(describe_failure(self.path, "read", os_error(error), first_line(error)))
 
     def __setitem__(self, box: Box, values: NDArray[Any]) -> None:
+        constant = isinstance(values, np.ndarray) and not values.flags.writeable  # need not be copied
         try:
-            self._store[box].write(values).result()
+            self._store[box].write(values, can_reference_source_data_indefinitely=constant).result()
         except ValueError as error:
             if is_usage_error(error):
                 raise

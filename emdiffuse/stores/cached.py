@@ -32,10 +32,18 @@ class CachedArray:
         )
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
+        """Return a box, which must not be changed: within one cell it is a view."""
         box = tuple(slice(*side.indices(n)[:2]) for side, n in zip(box, self.shape, strict=True))
+        cells = list(cells_in(box, self.cell, self.shape))
+        if len(cells) == 1:
+            return self._decoded(*cells[0])[relative_to(box, cells[0][1])]
         values = np.empty(shape_of(box), self.dtype)
-        for index, cell in cells_in(box, self.cell, self.shape):
+        for index, cell in cells:
             overlap = intersect(cell, box)
-            decoded = self._cells.get(index, partial(self.array.__getitem__, cell))
-            values[relative_to(overlap, box)] = decoded[relative_to(overlap, cell)]
+            values[relative_to(overlap, box)] = self._decoded(index, cell)[relative_to(overlap, cell)]
+        return values
+
+    def _decoded(self, index: tuple[int, ...], cell: Box) -> NDArray[Any]:
+        values = self._cells.get(index, partial(self.array.__getitem__, cell)).view()
+        values.flags.writeable = False
         return values

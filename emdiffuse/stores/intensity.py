@@ -77,6 +77,9 @@ class Intensity(BaseModel):
         sign = -1 if self.invert else 1
         if slices is None:
             return Scaling(np.array(self.low), np.array(self.high), sign)
+        if isinstance(slices, int) and (self.start, self.distance, self.centres) == (0, 1, ()):  # a shortcut
+            entry = min(max(slices, 0), self.ranges.shape[1] - 1)
+            return Scaling(self.ranges[0, entry, ...], self.ranges[1, entry, ...], sign)
         numbers = slices if np.isscalar(slices) else list(slices)  # type: ignore[arg-type]
         positions = (np.asarray(numbers, np.float64) - self.start) / self.distance
         if self.centres:
@@ -116,7 +119,9 @@ def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) ->
         return ranges[:, positions.astype(int)]
     if last < 2:
         return np.stack([np.interp(positions, np.arange(last + 1), ends) for ends in ranges])
-    steps = np.diff(ranges)
+    lowest = max(min(int(positions.min()), last - 1) - 2, 0)  # slopes depend on two slices on each side
+    ranges, positions = ranges[:, lowest : int(positions.max()) + 4], positions - lowest
+    last, steps = ranges.shape[1] - 1, np.diff(ranges)
     before, after = (2 * steps[:, :1] - steps[:, 1:2], 2 * steps[:, -1:] - steps[:, -2:-1])
     steps = np.concatenate([2 * before - steps[:, :1], before, steps, after, 2 * after - steps[:, -1:]], 1)
     roughness = np.abs(np.diff(steps)) + np.abs(steps[:, 1:] + steps[:, :-1]) / 2
@@ -171,7 +176,8 @@ def to_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     # floats may be far from 0, or tiny: their differences need float64 precision
     exact = np.float64 if values.dtype.kind == "f" else np.float32
     factor = (scaling.sign * 2 / scaling.span).astype(exact)
-    unit = np.subtract(values, scaling.low.astype(exact), dtype=exact)
+    unit = values.astype(exact)
+    unit -= scaling.low.astype(exact)
     unit *= factor
     result: NDArray[np.float32] = unit.astype(np.float32, copy=False)
     result -= np.float32(scaling.sign)
@@ -208,8 +214,11 @@ def network_input(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     """
     with np.errstate(over="ignore", invalid="ignore"):
         unit = to_unit(values, scaling)
+    fills = [fill(plane) for plane in np.asarray(values)]
+    if not any(map(np.any, fills)) and unit.min() >= -INPUT_LIMIT and unit.max() <= INPUT_LIMIT:
+        return unit
     magnitude = np.abs(unit)
-    padding = np.stack([fill(plane) for plane in np.asarray(values)]) & (magnitude > 1)
+    padding = np.stack(fills) & (magnitude > 1)
     hidden = padding | ~(magnitude <= INPUT_LIMIT)
     if not hidden.any():
         return unit

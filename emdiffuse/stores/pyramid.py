@@ -24,6 +24,8 @@ SMALLEST_LEVEL = 64
 """The last level is the first whose lateral sides are at most this, in pixels."""
 SHARDS_PER_WORKER = 4
 """Fewest shards of a coarse level that a worker should own, so that the shares are about equal."""
+CACHED_SLICES = 2
+"""Slices of a row of chunks that are averaged at a time, so that they stay in a CPU's cache."""
 Index = tuple[int, ...]
 
 
@@ -120,7 +122,9 @@ def average_box(source: Any, box: Box, step: tuple[int, ...]) -> NDArray[Any]:
     values = np.empty(shape_of(box), source.dtype)
     for _, cell in cells_in(box, (*CHUNK[:2], box[2].stop), [side.stop for side in box]):
         row = intersect(cell, box)
-        values[relative_to(row, box)] = _average(source[_finer(row, step, source.shape)], step)
+        finer, out = source[_finer(row, step, source.shape)], values[relative_to(row, box)]
+        for z in range(0, len(out), CACHED_SLICES):
+            out[z : z + CACHED_SLICES] = _average(finer[z * step[0] : (z + CACHED_SLICES) * step[0]], step)
     return values
 
 
@@ -132,8 +136,10 @@ def _average(values: NDArray[Any], step: tuple[int, ...]) -> NDArray[Any]:
     scale = np.float32(1 / prod(step))
     if dtype.kind == "f":  # the sum of two spikes may be infinite
         values, scale = values * scale, np.float32(1)
-    wide = np.int16 if dtype.itemsize == 1 else np.float32  # holds sums of eight integers exactly
+    values = values.astype(
+        np.int16 if dtype.itemsize == 1 else np.float32, copy=False
+    )  # holds the sums exactly
     for axis in np.flatnonzero(np.equal(step, 2)):
         even, odd = (values[(*[slice(None)] * axis, slice(first, None, 2))] for first in (0, 1))
-        values = np.add(even, odd, dtype=wide)
+        values = even + odd
     return cast_to(values * scale, dtype)

@@ -7,11 +7,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from numpy.typing import NDArray
 from torch import Tensor
 
@@ -34,18 +36,33 @@ class Bands:
         """Return the spectra of images (n, y, x)."""
         return self._y.forward(self._x.forward(images - images.mean((1, 2), keepdim=True)).mT)
 
-    def covariance(self, first: Tensor, second: Tensor) -> Floats:
-        """Return the covariances (band, n, m) between n and m spectra."""
+    def covariances(self, spectra: Tensor) -> Floats:
+        """Return the covariances (band, n, n) among n spectra."""
+        rows, columns = np.triu_indices(len(spectra))
+        matrices = np.empty((len(self.sizes), len(spectra), len(spectra)))
+        means = self._means(spectra[n] * spectra[n:] for n in range(len(spectra)))
+        matrices[:, rows, columns] = matrices[:, columns, rows] = means
+        return matrices
+
+    def covariance(self, spectrum: Tensor, others: Tensor) -> Floats:
+        """Return the covariances (band, n) of a spectrum with n others."""
+        return self._means([spectrum * others])
+
+    def _means(self, products: Iterable[Tensor]) -> Floats:
+        """Return the means (band, n) of n products of spectra, which come in groups."""
         wide = widest_float(self.device)  # neighbouring slices are so alike that their differences need it
-        along_y = torch.stack([(spectrum * second) @ self._y.shares for spectrum in first]).to(wide)
-        sums = (along_y.mT @ self._x.shares.to(wide)).flatten(2).cpu().numpy()
-        return np.asarray(sums.transpose(2, 0, 1) / self.sizes[:, None, None])
+        along_y = torch.cat([F.linear(group, self._y.shares) for group in products]).to(wide)
+        sums = F.linear(along_y.mT, self._x.shares.to(wide)).cpu().numpy()
+        return np.asarray(sums.reshape(len(sums), -1).T / self.sizes[:, None])
 
     def mix(self, spectra: Tensor, weights: Floats) -> Tensor:
         """Return m images (m, y, x), each the sum of n spectra with its weights (m, band, n)."""
         grids = weights.reshape(len(weights), len(CENTRES), len(CENTRES), -1).transpose(0, 3, 2, 1)
-        along_x = self._x.gains @ as_tensor(grids, self.device)
-        totals = torch.stack([(rows @ self._y.gains.T).mul_(spectra).sum(0) for rows in along_x])
+        along_x = self._x.gains.T @ as_tensor(grids, self.device)
+        totals, terms = spectra.new_zeros((len(weights), *spectra.shape[1:])), spectra.unbind()
+        for total, gains in zip(totals.unbind(), along_x.unbind(), strict=True):
+            for rows, spectrum in zip(gains.unbind(), terms, strict=True):  # one by one, for a CPU's cache
+                total.addcmul_(rows @ self._y.gains, spectrum)
         return self._x.inverse(self._y.inverse(totals).mT)
 
 
@@ -69,8 +86,8 @@ class _CosineTransform:
         gains = np.stack([np.interp(frequencies / length, CENTRES, peak) for peak in np.eye(len(CENTRES))], 1)
         shares = gains * (np.arange(len(frequencies)) <= length)[:, None] * (frequencies < length)[:, None]
         self.sizes = shares.sum(0)
-        self.gains, self.shares = as_tensor(gains, device), as_tensor(shares, device)
-        """Weights (coefficient, band) for filtering, and for sums, which leave out the zero and the copy."""
+        self.gains, self.shares = (as_tensor(each.T.copy(), device) for each in (gains, shares))
+        """Weights (band, coefficient) for filtering, and for sums, which leave out the zero and the copy."""
 
     def forward(self, x: Tensor) -> Tensor:
         """Return the coefficients of signals (..., length)."""

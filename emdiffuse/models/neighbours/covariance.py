@@ -41,7 +41,7 @@ class StackCovariance:
         stack = as_tensor(stack)
         self.image, self.bands = stack[0], bands_of(tuple(stack.shape[1:]), stack.device)
         spectra = self.bands.spectra(stack)
-        covariance = self.bands.covariance(spectra, spectra)
+        covariance = self.bands.covariances(spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
         usable = _independent(covariance)
         rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
@@ -51,7 +51,7 @@ class StackCovariance:
 
     def shared(self, image: Tensor | Floats) -> Floats:
         """Return the covariances (band, n) of an image with the slices."""
-        return self.bands.covariance(self.bands.spectra(as_tensor(image)[None]), self.spectra)[:, 0]
+        return self.bands.covariance(self.bands.spectra(as_tensor(image)[None]), self.spectra)
 
     def evidence(self, alone: Tensor | Floats) -> Evidence:
         """Return the evidence about the noise of the first slice, given that slice denoised `alone`.
@@ -63,20 +63,26 @@ class StackCovariance:
         power, unpredictable = self.covariance[:, 0, 0], 1 / self.precision[:, 0, 0]
         correlation = _correlation(self.covariance)
         eigenvalues = np.linalg.eigvalsh(correlation) * (power / unpredictable)[:, None]
-        ranked = np.sort(np.pad(np.abs(correlation[:, 0, 1:]), ((0, 0), (3, 0))))
+        ranked = np.sort(np.hstack([np.zeros((len(power), 3)), np.abs(correlation[:, 0, 1:])]))
         removed = self.shared(self.image - as_tensor(alone))[:, 0] / unpredictable
         features = [
-            np.log(unpredictable / np.median(unpredictable)),
+            np.log(unpredictable / _quantiles(np.sort(unpredictable), [0.5])),
             np.log(power / unpredictable),
-            *2 * np.log(np.quantile(eigenvalues, (0, 0.2, 0.5), axis=1)),
+            *2 * np.log(_quantiles(eigenvalues.T, [0, 0.2, 0.5])),
             *2 * ranked[:, -3:].T,
             2 * np.clip(removed, -1, 3) - 1,
             np.log(np.clip(removed, 0.02, 20)),
             np.full_like(power, self.covariance.shape[1] / 3 - 2),
         ]
         slopes = self.covariance[FINE, 0] / power[FINE, None]
-        coupling = np.average(slopes, axis=0, weights=self.bands.sizes[FINE])
+        coupling = self.bands.sizes[FINE] @ slopes / self.bands.sizes[FINE].sum()
         return Evidence(np.clip(features, -8, 8), self.precision, coupling)
+
+
+def _quantiles(ordered: Floats, fractions: list[float]) -> Floats:
+    """Return quantiles along the first axis, which is sorted; `np.quantile` would take most of the time."""
+    distances = np.subtract.outer(np.multiply(fractions, len(ordered) - 1), np.arange(len(ordered)))
+    return np.asarray(np.maximum(1 - np.abs(distances), 0) @ ordered)
 
 
 def _correlation(covariance: Floats) -> Floats:

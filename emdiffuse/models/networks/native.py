@@ -67,7 +67,7 @@ def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
     """
     before, after = condition[:, 1:2], condition[:, 2:3]
     t = positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
-    return (t * (after - before)).add_(before)
+    return torch.addcmul(before, t, after - before)
 
 
 def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:

@@ -113,7 +113,8 @@ class NativeProcess:
         if sampler.steps == 1:  # at pure noise, the flow is minus the posterior mean
             gamma = torch.zeros(len(base), device=base.device)
             flow = _bound(network, batch)(base.new_zeros(()).expand_as(base), gamma)
-            return torch.add(base, flow.to(base.dtype), alpha=-self.scale)
+            reusable = base.shape[1] > 1 and not torch.is_grad_enabled()  # an image is the condition itself
+            return torch.add(base, flow.to(base.dtype), alpha=-self.scale, out=base if reusable else None)
         levels = log_snr_levels(step_count(sampler), 0.0, GAMMA_LAST)
         return base + self.scale * run_sampler(sampler, self.denoiser(network, batch), levels, white)
 

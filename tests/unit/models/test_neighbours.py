@@ -51,7 +51,7 @@ def test_frequency_bands_divide_the_cosine_transform(shape):
     parts = bands.mix(spectrum, np.eye(len(weights))[..., None])
     assert np.allclose(parts, idctn(weights * expected, axes=(1, 2), norm="ortho"), atol=1e-5)
     power = (weights * expected**2).sum((1, 2)) / weights.sum((1, 2))
-    assert np.allclose(bands.covariance(spectrum, spectrum)[:, 0, 0], power, rtol=1e-4)
+    assert np.allclose(bands.covariances(spectrum)[:, 0, 0], power, rtol=1e-4)
 
 
 def test_blur_equals_the_gaussian_of_scipy():
