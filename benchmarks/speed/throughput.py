@@ -4,7 +4,8 @@
 
 Real tissue is tiled to a stack of 8-bit slices and restored with the settings that `init` writes:
 gaps of six slices by `linear` and `vemdiffuse`, and a noisy stack by the denoiser with neighbours. All times
-are CPU times of one thread per output voxel, without imports and model loading.
+are CPU times of one thread per output voxel, without imports, model loading and the first
+growth of the heap, which happen once per job.
 The stage `restore` is divided into three:
 
 * network: inside the networks;
@@ -198,7 +199,8 @@ def measure(case: str, shape: tuple[int, int, int], folder: Path, workers: int) 
         "pyramid": finishing.cpu,
         "plain copy": copying.cpu,
     }
-    ratios = {"disk": max(samples)[0] / disk_use(plan.restored)[0], "tiles": len(tiles) / len(set(tiles))}
+    peak, source, result = max(samples)[0], disk_use(volume)[0], disk_use(plan.restored)[0]
+    ratios = {"disk": peak / result, "input": source / result, "tiles": len(tiles) / len(set(tiles))}
     return {name: 1e9 * cpu / prod(plan.shape) for name, cpu in seconds.items()} | ratios
 
 
@@ -210,12 +212,14 @@ def main(
     keep_freed_memory()
     torch.set_num_threads(1)
     results = {}
+    with temporary_folder() as folder:  # for the heap
+        measure("linear", CASES["linear"][1], folder / "warm-up", 1)
     for case in cases:
         with temporary_folder() as folder:
             measure(case, WARM_UP, folder / "warm-up", 1)
             results[case] = measure(case, CASES[case][1], folder / "run", workers)
     stages = Table("stage", *(f"{case} (ns per voxel; hours at 10^12)" for case in cases))
-    for stage in list(results[cases[0]])[:-2]:
+    for stage in list(results[cases[0]])[:-3]:
         times = (result[stage] for result in results.values())
         stages.row(stage, *(f"{ns:.1f}; {ns * TERAVOXEL_HOURS:.1f}" for ns in times))
     outside = ("acquire", "restore: device", "restore: host", "stitch", "pyramid")
@@ -224,6 +228,7 @@ def main(
         "on the host in a GPU job (ns)": lambda result: result["restore: host"],
         "total on a CPU (ns)": lambda result: sum(result[stage] for stage in (*outside, "restore: network")),
         "peak disk use with the input, over the result's size": lambda result: result["disk"],
+        "the same without the input": lambda result: result["disk"] - result["input"],
         "tiles computed, over tiles needed": lambda result: result["tiles"],
     }
     summary = Table("", *cases)

@@ -40,6 +40,7 @@ class Annotations:
     def __init__(self, array: Voxels, valid: tuple[slice, slice], name: str = "the image") -> None:
         self.array, self.valid, self.name = array, valid, name
         self._patches: Memo[list[Patch]] = Memo(CACHED_SLICES)
+        self._plain: set[int] = set()  # slices without annotations, which are never searched again
 
     def reading(self, array: Voxels) -> Annotations:
         """Return the annotations of another view of the same stack, which share this cache."""
@@ -49,7 +50,10 @@ class Annotations:
 
     def patches(self, z: int) -> list[Patch]:
         """Return the annotations of a slice."""
-        return self._patches.get(z, partial(self._find, z))
+        patches = [] if z in self._plain else self._patches.get(z, partial(self._find, z))
+        if not patches:
+            self._plain.add(z)
+        return patches
 
     def _find(self, z: int) -> list[Patch]:
         from emdiffuse.imaging.annotations import MAX_PIXELS, find_annotations  # loads OpenCV

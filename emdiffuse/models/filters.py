@@ -40,6 +40,7 @@ def blur(images: Tensor, sigma: float) -> Tensor:
     return images
 
 
+@lru_cache(16)
 def _taps(sigma: float, radius: int) -> NDArray[np.float64]:
     weights = np.exp(-0.5 * (np.arange(-radius, radius + 1) / sigma) ** 2)
     return np.asarray(weights / weights.sum())
@@ -47,8 +48,13 @@ def _taps(sigma: float, radius: int) -> NDArray[np.float64]:
 
 def _mirrored(images: Tensor, radius: int) -> Tensor:
     """Extend images (..., y, x) along y by their mirror images."""
-    rows = np.pad(np.arange(images.shape[-2]), radius, "symmetric")
+    rows = _mirrored_rows(images.shape[-2], radius)
     return images.contiguous().index_select(-2, torch.as_tensor(rows, device=images.device))
+
+
+@lru_cache(16)
+def _mirrored_rows(count: int, radius: int) -> NDArray[np.intp]:
+    return np.pad(np.arange(count), radius, "symmetric")
 
 
 def upsample(cells: NDArray[Any], size: int, sides: tuple[slice, ...], device: torch.device) -> Tensor:

@@ -181,8 +181,10 @@ class _Assembly:
             for image, fallback in zip(values[gap], fallbacks, strict=True):
                 image += fallback.sub_(image).mul_(emptiness)
         scaling = self.plan.intensity.at(_indices(zs))
-        values.add_(scaling.sign).mul_(_like(values, scaling.sign * scaling.span / 2))
-        return values.add_(_like(values, scaling.low))
+        sign = scaling.sign
+        for image, span, low in zip(values, scaling.span.flat, scaling.low.flat, strict=True):
+            image.add_(sign).mul_(float(sign * span / 2)).add_(float(low))  # one by one, for a CPU's cache
+        return values
 
     def _consistent_estimate(self, zs: slice) -> Tensor:
         """Return the estimate, corrected so that it averages to the trusted thick slices.

@@ -20,6 +20,7 @@ from contextlib import suppress
 from dataclasses import replace
 from fractions import Fraction
 from functools import lru_cache
+from math import ceil
 from pathlib import Path
 from typing import Any, Literal, cast
 
@@ -47,6 +48,8 @@ REMOVED = "removed"
 """An output of denoisers that is viewed but never stored: the scan minus the result, float32."""
 INPUT_CELL, INPUT_CELLS = (CHUNK[0], 512, 512), 18
 """Shape of the cells in which the input is cached, and the fewest of them that a tile needs."""
+SHARED_SLABS = 4
+"""Slabs of whole slices that a shard may need: with so many in the cache, tiles are read from them too."""
 WORK_PREFIX = ".work-"
 MARKS = {"restore": "restored-*.done", "stitch": "stitched-*.done"}
 
@@ -196,9 +199,10 @@ def open_input(plan: Plan) -> Volume:
     cached = CachedArray(array, INPUT_CELL, INPUT_CELLS)
     if plan.sampler.hide_annotations:  # which are searched in whole slices
         count, height, width = array.shape
-        depth = min(CACHE_BYTES // (2 * height * width * array.dtype.itemsize), CHUNK[0])
+        depth = min(CACHE_BYTES // (height * width * array.dtype.itemsize), CHUNK[0])
         slices = CachedArray(array, (depth, height, width)) if depth else cached
-        cached = slices if depth >= min(CHUNK[0], count) else cached  # so that no chunk is decoded twice
+        if depth >= min(CHUNK[0], count) and slices.capacity >= min(SHARED_SLABS, ceil(count / depth)):
+            cached = slices  # so that no chunk is decoded twice
         annotations = Annotations(slices, volume.valid, str(volume.path))
     return replace(volume, array=cast(Array, cached), annotations=annotations)
 

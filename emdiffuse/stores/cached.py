@@ -27,9 +27,8 @@ class CachedArray:
     def __init__(self, array: Voxels, cell: Sequence[int], fewest: int = 1) -> None:
         self.array, self.shape, self.dtype = array, array.shape, array.dtype
         self.cell = tuple(map(min, cell, array.shape))
-        self._cells: Memo[NDArray[Any]] = Memo(
-            max(CACHE_BYTES // (prod(self.cell) * self.dtype.itemsize), fewest)
-        )
+        self.capacity = max(CACHE_BYTES // (prod(self.cell) * self.dtype.itemsize), fewest)
+        self._cells: Memo[NDArray[Any]] = Memo(self.capacity)
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
         """Return a box, which must not be changed: within one cell it is a view."""

@@ -176,7 +176,7 @@ def to_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     # floats may be far from 0, or tiny: their differences need float64 precision
     exact = np.float64 if values.dtype.kind == "f" else np.float32
     factor = (scaling.sign * 2 / scaling.span).astype(exact)
-    unit = values.astype(exact)
+    unit: NDArray[Any] = values.astype(exact)
     unit -= scaling.low.astype(exact)
     unit *= factor
     result: NDArray[np.float32] = unit.astype(np.float32, copy=False)

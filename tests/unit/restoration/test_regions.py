@@ -69,7 +69,7 @@ def computed(monkeypatch):
 
 
 def strips(plan):
-    return sorted(plan.strips.glob("*/*.npz"))
+    return sorted(plan.strips.glob("*/*.strip"))
 
 
 def finish(plan):
