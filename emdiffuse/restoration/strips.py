@@ -35,7 +35,7 @@ class Strips:
         box = intersect(box, part.box)
         values = part.values[:, *relative_to(box, part.box)].contiguous().cpu().numpy()
         with replaced_file(self._path(tile)) as temporary, temporary.open("wb") as file:
-            corner = [side.start for side in box]
+            corner = [int(side.start) for side in box]
             np.save(file, [*corner, _checksum(corner, values)])
             np.save(file, values)
 
