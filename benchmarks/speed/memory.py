@@ -26,8 +26,9 @@ def run_stage(stage: str, plan: Path, *others: Any) -> float:
 
     Each stage imports only what it needs, because libraries count towards the peak.
     """
-    from emdiffuse.runtime.allocator import return_freed_memory
+    from emdiffuse.runtime.allocator import keep_freed_memory
 
+    keep_freed_memory()
     if stage == "plan":
         from emdiffuse.config import Restoration
         from emdiffuse.restoration.planning import make_plan
@@ -44,7 +45,6 @@ def run_stage(stage: str, plan: Path, *others: Any) -> float:
     else:
         from emdiffuse.restoration.stitch import pyramid, stitch
 
-        return_freed_memory()
         if stage == "stitch":
             stitch(plan, 1, 1)
         else:

@@ -163,9 +163,9 @@ def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
     """Build a worker's share of the coarser levels, the layer of empty regions and the scores."""
     from emdiffuse.restoration.plan import read_plan
     from emdiffuse.restoration.stitch import stitch as run
-    from emdiffuse.runtime.allocator import return_freed_memory
+    from emdiffuse.runtime.allocator import keep_freed_memory
 
-    return_freed_memory()
+    keep_freed_memory()
     run(plan, *parse_share(worker))
     write_flag(done, read_plan(plan).hash)
 
@@ -174,9 +174,9 @@ def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
 def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
     from emdiffuse.restoration.stitch import pyramid as run
-    from emdiffuse.runtime.allocator import return_freed_memory
+    from emdiffuse.runtime.allocator import keep_freed_memory
 
-    return_freed_memory()
+    keep_freed_memory()
     run(plan)
 
 

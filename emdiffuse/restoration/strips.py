@@ -6,14 +6,12 @@ small is simply computed again, and no worker ever waits for another.
 
 from __future__ import annotations
 
-import zlib
+import zipfile
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import torch
-from numpy.typing import NDArray
 
 from emdiffuse.imaging.boxes import Box, intersect, relative_to
 from emdiffuse.restoration.assembly import Part
@@ -22,7 +20,7 @@ from emdiffuse.runtime.files.atomic import replaced_file
 
 
 class Strips:
-    """A folder with one file per tile, of two NumPy arrays: its corner with a checksum, and its values."""
+    """A folder with one uncompressed ``.npz`` file per tile, whose checksum reveals damage."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -35,18 +33,14 @@ class Strips:
         box = intersect(box, part.box)
         values = part.values[:, *relative_to(box, part.box)].contiguous().cpu().numpy()
         with replaced_file(self._path(tile)) as temporary, temporary.open("wb") as file:
-            corner = [int(side.start) for side in box]
-            np.save(file, [*corner, _checksum(corner, values)])
-            np.save(file, values)
+            np.savez(file, corner=[side.start for side in box], values=values)
 
     def load(self, tile: Tile, box: Box, device: torch.device) -> Part | None:
         """Return the stored part of a tile, or None unless it can be read and covers the box."""
         try:
-            with self._path(tile).open("rb") as file:
-                (*corner, checksum), values = np.load(file).tolist(), np.load(file)
-            if checksum != _checksum(corner, values):
-                return None
-        except Exception:  # a damaged header raises many kinds
+            with self._path(tile).open("rb") as file, np.load(file) as content:
+                corner, values = content["corner"].tolist(), content["values"]
+        except (OSError, EOFError, ValueError, KeyError, zipfile.BadZipFile):
             return None
         stored = tuple(slice(start, start + n) for start, n in zip(corner, values.shape[1:], strict=True))
         return Part(stored, torch.as_tensor(values, device=device)) if intersect(box, stored) == box else None
@@ -57,10 +51,4 @@ class Strips:
             self._path(tile).unlink()
 
     def _path(self, tile: Tile) -> Path:
-        return self.folder / str(tile.gap) / f"{tile.row}-{tile.column}.strip"
-
-
-def _checksum(corner: list[int], values: NDArray[Any]) -> int:
-    """Return a CRC of the sums of all rows; one of all values would take longer than storing them."""
-    sums = values.view(np.uint32).sum(-1, np.uint32)
-    return zlib.crc32(sums.tobytes(), zlib.crc32(repr((corner, values.shape, values.dtype.str)).encode()))
+        return self.folder / str(tile.gap) / f"{tile.row}-{tile.column}.npz"

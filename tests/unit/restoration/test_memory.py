@@ -22,7 +22,7 @@ from emdiffuse.config import Restoration
 from emdiffuse.restoration.plan import read_plan
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.runtime.allocator import return_freed_memory
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.stores.array import Array
 
 def peak():
@@ -34,8 +34,8 @@ if stage == "restore":
     import torch
     from emdiffuse.restoration.tiles import restore
     torch.set_num_threads(1)
-else:
-    return_freed_memory()  # as the commands do
+if stage != "plan":
+    keep_freed_memory()  # as the commands do
 peaks = [peak()]
 for path in map(Path, paths):
     plan = read_plan(path)
