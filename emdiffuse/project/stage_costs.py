@@ -18,7 +18,11 @@ from emdiffuse.evaluation import blocks
 from emdiffuse.project.estimate import Estimate, RestorationCost, TrainingCost
 from emdiffuse.project.speed import Trials
 from emdiffuse.project.workload import helper_count
+from emdiffuse.restoration.footprint import held_voxels
+from emdiffuse.restoration.geometry import tiles_in
+from emdiffuse.restoration.regions import CHECKPOINT_SECONDS
 from emdiffuse.runtime.machine import cores
+from emdiffuse.stores.array import SHARD
 
 
 class Rate(NamedTuple):
@@ -66,6 +70,8 @@ TRAINING_THREADS = 8
 """Maximum number of threads that speed up a training."""
 FLOAT_COMPRESSION, STRIPS = 0.85, 0.1
 """Compressed size of computed floats, and temporary files of workers as a fraction of their result."""
+PACKED_SEAMS = 0.3
+"""Bytes per voxel that seams add to a stored tile."""
 
 
 @dataclass(frozen=True)
@@ -95,7 +101,8 @@ def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> 
     works = [work for name in config.datasets for work in _dataset_work(estimate, name, trials)]
     works += [_import_work(model.weights) for model in config.models.values() if model.weights]
     works += [work for cost in estimate.training_runs for work in _training_work(cost, trials)]
-    works += [work for cost in estimate.restorations for work in _restoration_work(config, cost, trials)]
+    for cost in estimate.restorations:
+        works += _restoration_work(config, cost, trials, workers)
     evaluated = [cost for cost in estimate.restorations if config.truth(cost.item)]
     baselines = {(cost.item.dataset, config.baselines(cost.item)): cost for cost in evaluated}
     works += [_sampled_work("baselines", cost) for cost in baselines.values()]
@@ -157,12 +164,13 @@ def _training_work(cost: TrainingCost, trials: Trials) -> Iterator[Work]:
         yield Work("train", seconds, TRAINING_THREADS, bytes=speed.state_bytes)
 
 
-def _restoration_work(config: Config, cost: RestorationCost, trials: Trials) -> Iterator[Work]:
+def _restoration_work(config: Config, cost: RestorationCost, trials: Trials, workers: int) -> Iterator[Work]:
     speed, voxels, shape = trials.speed(cost), cost.voxels, cost.grid.volume
     exact, floats = cost.voxel_bytes
     size = voxels * (exact * trials.ratio(cost.extent) + floats * FLOAT_COMPRESSION)
-    temporary = cost.scratch_bytes * FLOAT_COMPRESSION or STRIPS * size
     network = cost.pixels * speed.seconds
+    checkpoints = _checkpoint_bytes(cost, network, workers)
+    temporary = cost.scratch_bytes * FLOAT_COMPRESSION or max(STRIPS * size, checkpoints)
     yield Work("plan")
     if speed.on_gpu:
         yield Work("restore", voxels * GPU_HOST_SECONDS, cost.units, network, size + temporary)
@@ -176,6 +184,15 @@ def _restoration_work(config: Config, cost: RestorationCost, trials: Trials) -> 
         yield Work("check", CHECKED_PIXELS * speed.seconds)
     if cost.item.calibration:
         yield _sampled_work("calibrate", cost)
+
+
+def _checkpoint_bytes(cost: RestorationCost, seconds: float, workers: int) -> float:
+    """Return the size of the tiles that workers store if the first shard of each is slow to finish."""
+    first_shard = tuple(slice(0, min(sides)) for sides in zip(cost.grid.volume, SHARD, strict=True))
+    if seconds * len(tiles_in(cost.grid, first_shard)) <= CHECKPOINT_SECONDS * cost.tiles:
+        return 0.0
+    voxels = min(workers * held_voxels(cost.grid), cost.voxels)
+    return voxels * (cost.extent.source.dtype.itemsize + PACKED_SEAMS + 4 * (cost.quantities - 1))
 
 
 def _sampled_work(stage: str, cost: RestorationCost) -> Work:

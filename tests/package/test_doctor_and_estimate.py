@@ -196,6 +196,16 @@ def test_workers_shorten_the_wall_time_until_each_has_one_unit(config):
     assert one.gpu == 0
 
 
+def test_slow_shards_need_disk_space_for_checkpoints(config):
+    values = yaml.safe_load(config.read_text())
+    values["models"] = {"shipped": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}
+    values["restorations"] = [{"dataset": "thick", "model": "shipped"}]
+    config.write_text(yaml.safe_dump(values))
+    counted = estimate(read_config(config))
+    fast, slow = (with_speed(counted, seconds, False, 1)["restore"].bytes for seconds in (1e-9, 1.0))
+    assert fast < slow < fast + 2 * sum(cost.voxels for cost in counted.restorations)
+
+
 def test_networks_count_as_gpu_time_on_a_gpu(config):
     counted = estimate(read_config(config))
     stages = with_speed(counted, 1.0, True, 2)
