@@ -37,6 +37,7 @@ from emdiffuse.restoration.intervals import floors, interval
 from emdiffuse.restoration.passthrough import Passthrough
 from emdiffuse.restoration.plan import BOUNDS, REMOVED, Plan
 from emdiffuse.restoration.slice_grid import ImageStack
+from emdiffuse.stores.intensity import Scaling
 from emdiffuse.stores.volume import Volume, open_volume
 
 SLAB = 16
@@ -109,7 +110,7 @@ class _Assembly:
         values = self.evened(self.restored, zs)
         if plan.sampler.even:
             self._finish_evened(values, zs)
-        restored = _download(values, dtype)
+        restored = download(values, dtype)
         if name == REMOVED:
             return self.volume.array[(zs, *self.sides)].astype(np.float32) - restored.astype(np.float32)
         if name not in BOUNDS:
@@ -118,7 +119,7 @@ class _Assembly:
         floor = floors(plan.intensity.at(_indices(zs)))
         bounds = interval(restored, self.uncertainty(zs).cpu().numpy(), plan.calibration.scale, floor)
         bound = torch.from_numpy(bounds[BOUNDS.index(name)].astype(np.float32))
-        return _download(self.copy_unchanged(bound, zs), dtype)
+        return download(self.copy_unchanged(bound, zs), dtype)
 
     def evened(self, read: Callable[[slice], Tensor], zs: slice) -> Tensor:
         """Return the slices that `read` gives, with the real ones interpolated if the sampler says so."""
@@ -135,7 +136,7 @@ class _Assembly:
     def restored(self, zs: slice) -> Tensor:
         """Return the rounded result, with the real slices as measured."""
         estimate = self._consistent_estimate(zs) if self.plan.sampler.consistent else self._estimate(zs)
-        return self.copy_unchanged(_round(estimate, self.volume.array.dtype), zs)
+        return self.copy_unchanged(rounded(estimate, self.volume.array.dtype), zs)
 
     def uncertainty(self, zs: slice) -> Tensor:
         """Return the standard deviation of the samples, in intensities."""
@@ -169,7 +170,7 @@ class _Assembly:
         """Round the real slices, which `evened` has interpolated, and copy their annotations."""
         for z, image in zip(_indices(zs), values, strict=True):
             if (real := self.grid.real(z)) is not None:
-                _round(image, self.volume.array.dtype)
+                rounded(image, self.volume.array.dtype)
                 if annotations := self.volume.annotations:
                     _copy_where(image, self._slice(self.volume, real), annotations.mask(real, *self.sides))
 
@@ -180,11 +181,7 @@ class _Assembly:
             emptiness, fallbacks = 1 - weight, self._fallbacks(slices, _indices(zs)[gap], values)
             for image, fallback in zip(values[gap], fallbacks, strict=True):
                 image += fallback.sub_(image).mul_(emptiness)
-        scaling = self.plan.intensity.at(_indices(zs))
-        sign = scaling.sign
-        for image, span, low in zip(values, scaling.span.flat, scaling.low.flat, strict=True):
-            image.add_(sign).mul_(float(sign * span / 2)).add_(float(low))  # one by one, for a CPU's cache
-        return values
+        return to_intensities(values, self.plan.intensity.at(_indices(zs)))
 
     def _consistent_estimate(self, zs: slice) -> Tensor:
         """Return the estimate, corrected so that it averages to the trusted thick slices.
@@ -255,14 +252,21 @@ def _copy_where(images: Tensor, plane: NDArray[Any], mask: NDArray[np.bool_]) ->
         images.copy_(torch.where(torch.as_tensor(mask, device=images.device), _like(images, plane), images))
 
 
-def _round(values: Tensor, dtype: np.dtype[Any]) -> Tensor:
+def to_intensities(values: Tensor, scaling: Scaling) -> Tensor:
+    """Map slices (z, y, x) from network units to intensities in place; one by one, for a CPU's cache."""
+    for image, span, low in zip(values, scaling.span.flat, scaling.low.flat, strict=True):
+        image.add_(scaling.sign).mul_(float(scaling.sign * span / 2)).add_(float(low))
+    return values
+
+
+def rounded(values: Tensor, dtype: np.dtype[Any]) -> Tensor:
     """Round and clip values in place to those that an integer type can hold."""
     if dtype.kind == "f":
         return values
     return values.round_().clamp_(np.iinfo(dtype).min, np.iinfo(dtype).max)
 
 
-def _download(values: Tensor, dtype: np.dtype[Any]) -> NDArray[Any]:
+def download(values: Tensor, dtype: np.dtype[Any]) -> NDArray[Any]:
     """Return rounded values as an array; they leave the device in their final type."""
     if dtype == np.uint16:  # which not every device supports
         return values.to(torch.int32).to(torch.int16).cpu().numpy().view(np.uint16)

@@ -31,7 +31,7 @@ class Region:
     """Unwritten shards that a worker restores in one pass, in the given order."""
 
     def __init__(self, plan: Plan, volume: Volume, shards: Shards, indices: Sequence[Index]) -> None:
-        self.plan, self.volume, self.shards, self.strips = plan, volume, shards, Strips(plan.strips)
+        self.plan, self.volume, self.shards, self.strips = plan, volume, shards, Strips(plan, volume)
         own = set(indices)
         # tiles that lie mostly in another worker's shards come last, so that it has time to store them
         self._needs = {

@@ -16,14 +16,17 @@ import torch
 from emdiffuse.imaging.boxes import Box, intersect, relative_to
 from emdiffuse.restoration.assembly import Part
 from emdiffuse.restoration.geometry import Tile
+from emdiffuse.restoration.packing import pack, unpack
+from emdiffuse.restoration.plan import Plan
 from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.stores.volume import Volume
 
 
 class Strips:
-    """A folder with one uncompressed ``.npz`` file per tile, whose checksum reveals damage."""
+    """The strips of a plan: one uncompressed ``.npz`` file per tile, whose checksums reveal damage."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, plan: Plan, volume: Volume) -> None:
+        self.plan, self.volume, self.folder = plan, volume, plan.strips
 
     def __contains__(self, tile: Tile) -> bool:
         return self._path(tile).exists()
@@ -31,19 +34,22 @@ class Strips:
     def save(self, tile: Tile, part: Part, box: Box) -> None:
         """Store the values of a tile within a box."""
         box = intersect(box, part.box)
-        values = part.values[:, *relative_to(box, part.box)].contiguous().cpu().numpy()
+        packed = pack(self.plan, self.volume, tile, Part(box, part.values[:, *relative_to(box, part.box)]))
         with replaced_file(self._path(tile)) as temporary, temporary.open("wb") as file:
-            np.savez(file, corner=[side.start for side in box], values=values)
+            np.savez(file, allow_pickle=False, **packed)
 
     def load(self, tile: Tile, box: Box, device: torch.device) -> Part | None:
         """Return the stored part of a tile, or None unless it can be read and covers the box."""
         try:
             with self._path(tile).open("rb") as file, np.load(file) as content:
-                corner, values = content["corner"].tolist(), content["values"]
+                part = unpack(self.plan, content, device)
         except (OSError, EOFError, ValueError, KeyError, zipfile.BadZipFile):
             return None
-        stored = tuple(slice(start, start + n) for start, n in zip(corner, values.shape[1:], strict=True))
-        return Part(stored, torch.as_tensor(values, device=device)) if intersect(box, stored) == box else None
+        return (
+            part
+            if intersect(box, part.box) == box and len(part.values) == len(self.plan.quantities)
+            else None
+        )
 
     def remove(self, tile: Tile) -> None:
         """Delete the strip of a tile, unless another process has it open on Windows."""

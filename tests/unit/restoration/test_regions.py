@@ -12,9 +12,15 @@ from helpers import write_volume
 from restoring import content, cut, flip, image_model, run, settings, volumes
 
 import emdiffuse
+from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.imaging.boxes import shape_of
 from emdiffuse.restoration import planning, regions, shards, summaries
+from emdiffuse.restoration.assembly import Part, assemble, blend
+from emdiffuse.restoration.geometry import support, tiles_in
 from emdiffuse.restoration.inference import Evaluation
+from emdiffuse.restoration.packing import pack, unpack
+from emdiffuse.restoration.plan import open_input
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.shards import Shards
 from emdiffuse.restoration.stitch import pyramid, stitch
@@ -69,7 +75,7 @@ def computed(monkeypatch):
 
 
 def strips(plan):
-    return sorted(plan.strips.glob("*/*.strip"))
+    return sorted(plan.strips.glob("*/*.npz"))
 
 
 def finish(plan):
@@ -134,6 +140,31 @@ def test_direct_writing_equals_the_tile_store(medulla, small_model, tmp_path, mo
         results.append(content(run(volume, model, plan.folder, workers=2, **sampler).restored))
         assert not plan.tiles.exists()
     assert results[0] == results[1]
+
+
+@pytest.mark.parametrize(("dtype", "invert"), [("u1", False), ("i1", True), ("u2", True), ("f4", False)])
+def test_packed_tiles_are_small_and_give_the_same_voxels(medulla, tmp_path, dtype, invert):
+    """With an empty corner, ranges that vary along z, and values beyond those of the type."""
+    low, span = {"u1": (0, 255), "i1": (-128, 255), "u2": (30_000, 35_000), "f4": (0, 1)}[dtype]
+    values = np.tile(medulla[:7:6], (1, 4, 4))[:, :400, :240].copy()
+    values[:, 350:, 180:] = np.random.default_rng(0).integers(120, 123, (2, 50, 60))
+    ranges = {"low": low, "high": low + span, "lows": [low, low + span / 9], "highs": [low + span] * 2}
+    scaled = (low + values / 255 * span).astype(dtype)
+    path = write_volume(tmp_path / "a.ome.zarr", scaled, (60, 10, 10), intensity=ranges | {"invert": invert})
+    wanted = Restoration.model_validate({"dataset": "a", "model": "m", "sampler": {"even": True}})
+    plan = make_plan(path, LINEAR, wanted, tmp_path / "plan.json")
+    volume, whole = open_input(plan), tuple(slice(0, n) for n in plan.shape)
+    boxes = {tile: support(plan.grid, tile) for tile in tiles_in(plan.grid, whole)}
+    torch.manual_seed(0)
+    parts = {tile: Part(box, torch.randn(1, *shape_of(box))) for tile, box in boxes.items()}
+    packed = {tile: pack(plan, volume, tile, part) for tile, part in parts.items()}
+    unpacked = {tile: unpack(plan, arrays, "cpu") for tile, arrays in packed.items()}
+    results = (
+        assemble(plan, volume, partial(blend, plan.grid, p), "restored", whole) for p in (parts, unpacked)
+    )
+    np.testing.assert_array_equal(*results)
+    size = sum(array.nbytes for arrays in packed.values() for array in arrays.values())
+    assert len(parts) == 2 and size < (scaled.itemsize + 1) * 5 * 416 * 240
 
 
 @pytest.mark.parametrize("damage", [flip, cut, lambda path: path.write_bytes(b"")])

@@ -1,0 +1,72 @@
+"""Pack a part of a tile into little more than the space of its finished voxels, without changing the result.
+
+Most values of a tile are only scaled and rounded when the volume is assembled, so the rounded intensity can
+stand in for them. Values that are first mixed with others stay float32: those in seams and in empty regions,
+those that `consistent` corrects, and the uncertainty.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from emdiffuse.imaging.boxes import Box
+from emdiffuse.models.filters import upsample
+from emdiffuse.restoration.assembly import Part, download, rounded, to_intensities
+from emdiffuse.restoration.empty import BLOCK, EmptyRegions
+from emdiffuse.restoration.geometry import Tile, TileAxis
+from emdiffuse.restoration.plan import Plan
+from emdiffuse.stores.intensity import to_unit
+from emdiffuse.stores.volume import Volume
+
+Packed = Mapping[str, NDArray[Any]]
+
+
+@torch.inference_mode()
+def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> Packed:
+    """Return the arrays that represent a part of a tile; `volume` is the plan's input."""
+    (box, values), dtype = part, volume.array.dtype
+    packed = {"corner": np.array([side.start for side in box])}
+    if dtype.kind != "f" and not plan.sampler.consistent:
+        mixed = _mixed(plan, volume, tile, box)
+        restored, values = values[0].clone(memory_format=torch.contiguous_format), values[1:]
+        pixels = torch.as_tensor(np.flatnonzero(mixed), device=restored.device)
+        packed["mixed"] = np.packbits(mixed)
+        packed["exact"] = restored.flatten(1).index_select(1, pixels).cpu().numpy()
+        scaling = plan.intensity.at(range(box[0].start, box[0].stop))
+        packed["rounded"] = download(rounded(to_intensities(restored, scaling), dtype), dtype)
+    return packed | {"values": values.contiguous().cpu().numpy()}
+
+
+def unpack(plan: Plan, packed: Packed, device: torch.device) -> Part:
+    """Return a part that is assembled to the same voxels as the one that was packed."""
+    values, corner = packed["values"], packed["corner"].tolist()
+    box = tuple(slice(start, start + n) for start, n in zip(corner, values.shape[1:], strict=True))
+    if "rounded" in packed:
+        restored = to_unit(packed["rounded"], plan.intensity.at(range(box[0].start, box[0].stop)))
+        restored.reshape(len(restored), -1)[:, np.flatnonzero(np.unpackbits(packed["mixed"]))] = packed[
+            "exact"
+        ]
+        values = np.concatenate([restored[None], values]) if len(values) else restored[None]
+    return Part(box, torch.as_tensor(values, device=device))
+
+
+def _mixed(plan: Plan, volume: Volume, tile: Tile, box: Box) -> NDArray[np.bool_]:
+    """Return the mask (y, x) of the pixels of a box in seams, and in empty regions that are replaced."""
+    grid = plan.grid
+    mixed = _in_seams(grid.y, tile.row, box[1])[:, None] | _in_seams(grid.x, tile.column, box[2])
+    if plan.sampler.empty == "plain":
+        regions = EmptyRegions(plan, volume, box[1:])
+        structure = regions.structure(grid.z.beside(box[0].start))
+        mixed |= upsample(structure, BLOCK * plan.scale, regions.sides, torch.device("cpu")).numpy() != 1
+    return mixed
+
+
+def _in_seams(axis: TileAxis, number: int, side: slice) -> NDArray[np.bool_]:
+    """Return which positions of a range a tile shares with its neighbours."""
+    seams, positions = axis.seams[max(number - 1, 0) : number + 1], np.arange(side.start, side.stop) + 0.5
+    return np.asarray((np.abs(np.subtract.outer(positions, seams)) < axis.blend / 2).any(1))
