@@ -121,9 +121,8 @@ def artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ...]:
 def stripes(image: Image, sigma: float = WIDEST / 2) -> NDArray[np.float64]:
     """Return the covariances of the column profiles of bands, one for each pair of bands."""
     bands = (np.sort(band, 0) for band in np.array_split(image, BANDS))  # faster than `np.median`
-    profiles = np.stack(
-        [band[[(len(band) - 1) // 2, len(band) // 2]].mean(0) for band in bands], dtype=np.float64
-    )
+    medians = [band[[(len(band) - 1) // 2, len(band) // 2]].mean(0) for band in bands]
+    profiles = np.stack(medians, dtype=np.float64)
     return _covariances(profiles - _smooth(profiles, sigma))
 
 

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 RUN = 16
 """Length of a run of equal pixels, along y or x, that counts as fill."""
 BLOCK = RUN // 2
+"""Length of the aligned blocks that are tested first: every run includes a whole one."""
 ALL_TRUE = np.ones(BLOCK, np.bool_).view(np.uint64)[0]
 FEW = 0.1
 """Fraction of the lines up to which it pays to pick out those that may have runs."""
@@ -33,7 +34,7 @@ def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
 
 
 def _likely_columns(plane: NDArray[Any]) -> NDArray[np.intp]:
-    """Return the columns with a block of pixels that equal the next; every run includes a whole block."""
+    """Return the columns with a block in which every pixel equals the next."""
     equal = (plane[1:] == plane[:-1])[: (len(plane) - 1) // BLOCK * BLOCK].view(np.uint8)
     return np.flatnonzero(np.bitwise_and.reduce(equal.reshape(-1, BLOCK, plane.shape[1]), 1).max(0))
 

@@ -76,9 +76,9 @@ class BrightnessMatch(NamedTuple):
 def match_brightness(
     slices: Sequence[Tensor], fields: Sequence[Brightness]
 ) -> tuple[Tensor, BrightnessMatch | None]:
-    """Return the four slices around a gap (4, H, W) with the same local mean and contrast, and the way back.
+    """Return the four slices around a gap (4, H, W) with equal local mean and contrast, and their match.
 
-    The latter is None if the two slices that bound the gap are left alone. Slices are processed one by one,
+    The match is None if the two slices that bound the gap are left alone. Slices are processed one by one,
     so that the work stays in a CPU's cache.
     """
     before, after = fields[1:3]

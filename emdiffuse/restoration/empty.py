@@ -68,7 +68,7 @@ def detect_structure(unit: Image) -> tuple[Blocks, Blocks]:
 
 def _window_means(blocks: Blocks) -> Blocks:
     """Return means over windows (n, y, x), mirrored at the edges, identical in any part of a slice."""
-    padded = np.pad(blocks, ((0, 0), (RADIUS, RADIUS), (RADIUS, RADIUS)), mode="reflect")
+    padded = np.ascontiguousarray(np.pad(blocks, [(0, 0), *[(RADIUS, RADIUS)] * 2], mode="reflect"))
     width = padded.shape[2]
     for plane in padded:
         sums = flat = plane.ravel()  # one long row is added fastest; what wraps around is cut off below

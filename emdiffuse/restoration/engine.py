@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 OnProgress = Callable[[int], None]
 """Called after each network evaluation with the number of tiles in it; may raise to cancel the work."""
 RECENT_INPUTS = 48
-"""Number of prepared input slices of tiles that are kept: each one is needed by up to seven tiles."""
+"""Number of prepared input slices and windows that are kept: each slice is needed by up to seven tiles."""
 
 
 class Engine:

@@ -175,9 +175,9 @@ class Evaluation:
     def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
         """Return the condition (C, H, W) of a tile, and how its brightness was matched."""
         slices = self._condition(inputs.tile, inputs.slices)
-        return (
-            match_brightness(slices, inputs.brightness) if inputs.brightness else (torch.stack(slices), None)
-        )
+        if inputs.brightness:
+            return match_brightness(slices, inputs.brightness)
+        return torch.stack(slices), None
 
     def _with_neighbours(self, tile: Tile, slices: Sequence[tuple[int, Tensor]]) -> list[Tensor]:
         stack, white = torch.stack(self._condition(tile, slices)), partial(self._noise, [tile])

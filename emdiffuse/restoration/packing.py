@@ -48,9 +48,8 @@ def unpack(plan: Plan, packed: Packed, device: torch.device) -> Part:
     box = tuple(slice(start, start + n) for start, n in zip(corner, values.shape[1:], strict=True))
     if "rounded" in packed:
         restored = to_unit(packed["rounded"], plan.intensity.at(range(box[0].start, box[0].stop)))
-        restored.reshape(len(restored), -1)[:, np.flatnonzero(np.unpackbits(packed["mixed"]))] = packed[
-            "exact"
-        ]
+        pixels = np.flatnonzero(np.unpackbits(packed["mixed"]))
+        restored.reshape(len(restored), -1)[:, pixels] = packed["exact"]
         values = np.concatenate([restored[None], values]) if len(values) else restored[None]
     return Part(box, torch.as_tensor(values, device=device))
 

@@ -1,7 +1,8 @@
 """Parts of tiles that are kept on disk until the shards that need them are written.
 
 Strips only save work. Every worker computes the same tile, so a strip that is missing, damaged or too
-small is simply computed again, and no worker ever waits for another.
+small is simply computed again, and no worker ever waits for another. See `packing`
+for their content.
 """
 
 from __future__ import annotations

@@ -136,9 +136,8 @@ def _average(values: NDArray[Any], step: tuple[int, ...]) -> NDArray[Any]:
     scale = np.float32(1 / prod(step))
     if dtype.kind == "f":  # the sum of two spikes may be infinite
         values, scale = values * scale, np.float32(1)
-    values = values.astype(
-        np.int16 if dtype.itemsize == 1 else np.float32, copy=False
-    )  # holds the sums exactly
+    wide = np.int16 if dtype.itemsize == 1 else np.float32  # holds sums of eight integers exactly
+    values = values.astype(wide, copy=False)
     for axis in np.flatnonzero(np.equal(step, 2)):
         even, odd = (values[(*[slice(None)] * axis, slice(first, None, 2))] for first in (0, 1))
         values = even + odd
