@@ -52,8 +52,8 @@ class Bands:
         """Return the means (band, n) of n products of spectra, which come in groups."""
         wide = widest_float(self.device)  # neighbouring slices are so alike that their differences need it
         along_y = torch.cat([F.linear(group, self._y.shares) for group in products]).to(wide)
-        sums = F.linear(along_y.mT, self._x.shares.to(wide)).cpu().numpy()
-        return np.asarray(sums.reshape(len(sums), -1).T / self.sizes[:, None])
+        sums = F.linear(along_y.mT, self._x.shares.to(wide)).flatten(1).cpu().numpy()
+        return np.asarray(sums.T / self.sizes[:, None])
 
     def mix(self, spectra: Tensor, weights: Floats) -> Tensor:
         """Return m images (m, y, x), each the sum of n spectra with its weights (m, band, n)."""
