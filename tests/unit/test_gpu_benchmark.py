@@ -7,6 +7,7 @@ import sys
 import tomllib
 
 import pytest
+from exhaustive import marked
 from helpers import ROOT
 
 # packages of that machine, and those added by benchmarks/gpu_pack.sh
@@ -63,7 +64,7 @@ def absent():
     return packages - {*ALLOWED, "emdiffuse"}
 
 
-@pytest.mark.parametrize("share", ["1-of-3", "2-of-3", "3-of-3"])
+@pytest.mark.parametrize("share", marked(["1-of-3", "2-of-3", "3-of-3"], 2))
 def test_gpu_benchmark_passes_on_a_cpu_with_few_packages(tmp_path, share):
     assert {"matplotlib", "jinja2", "snakemake"} <= absent()
     script = ROOT / "benchmarks" / "gpu.py"

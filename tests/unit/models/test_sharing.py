@@ -6,6 +6,7 @@ import pytest
 import torch
 from bioimageio.core import test_model as run_package
 from bioimageio.spec import load_description as open_package
+from exhaustive import marked
 
 from emdiffuse.config import Sampler
 from emdiffuse.imaging.resampling import enlarge
@@ -70,6 +71,7 @@ def test_exported_mean_equals_the_restoration(model):
     assert (expected - large[:, :1]).abs().max() > 0.01
 
 
+@pytest.mark.parametrize("model", marked(SPECS, 2), indirect=True)
 def test_bioimageio_package_validates_and_reproduces_its_test_output(model, tmp_path):
     out = tmp_path / "package.zip"
     sharing.export_bioimageio(model, out, **options(model), license_id="CC-BY-4.0")

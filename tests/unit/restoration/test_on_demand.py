@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import exhaustive
 import numpy as np
 import pytest
 import tifffile
@@ -76,7 +77,7 @@ def both(request, medulla, small_model, tmp_path_factory):
 
 
 @hypothesis_settings(
-    max_examples=12,
+    max_examples=12 if exhaustive.enabled else 6,
     deadline=None,
     derandomize=True,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
