@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.project.running.configuration import LoadedConfig, of_command_line
+from emdiffuse.project.running.configuration import LoadedConfig
 from emdiffuse.project.running.folder import hold_lock
-from emdiffuse.project.running.snapshot import snapshot_of
+from emdiffuse.project.running.invocation import invocation_of
 
 PACKAGE = Path(__file__).parents[1]
 WORKFLOW_ROOT = PACKAGE if (PACKAGE / "workflow" / "Snakefile").is_file() else PACKAGE.parent
@@ -37,7 +37,8 @@ def configuration(workflow: Any, file: str | None = None) -> LoadedConfig:
     dict
         The configuration, with the values of ``--config``. Invalid input exits with a one-line message.
     """
-    values = snapshot_of(workflow).frozen(f"file {file}", lambda: of_command_line(workflow, file))
+    invocation = invocation_of(workflow)
+    values = invocation.snapshot.frozen(f"file {file}", lambda: invocation.configuration(file))
     return values if isinstance(values, LoadedConfig) else LoadedConfig(values)
 
 

@@ -74,6 +74,23 @@ def test_packages_have_no_import_cycle():
     assert len(list(graphlib.TopologicalSorter(graph).static_order())) >= len(graph)  # or CycleError
 
 
+def test_snakemake_is_only_read_outside_the_one_patch():
+    """Other modules may pass its `workflow` on, but only these two look into it."""
+    uses = re.compile(
+        r"\b_?workflow\.(?!current_basedir|rst)[a-z_]+|(?:from|import) snakemake\.(?!io|logging|utils)"
+    )
+    files = [
+        *(PACKAGE / "project").rglob("*.py"),
+        *ROOT.glob("workflow/rules/*"),
+        ROOT / "workflow/Snakefile",
+    ]
+    assert {path.name for path in files if uses.search(path.read_text())} == {"invocation.py", "reruns.py"}
+    tree = ast.parse((PACKAGE / "project/running/invocation.py").read_text())
+    attributes = [node for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
+    of_others = [node for node in attributes if ast.unparse(node.value) != "self"]
+    assert not [node.attr for node in of_others if node.attr[0] == "_" or isinstance(node.ctx, ast.Store)]
+
+
 def test_conda_environment_has_the_dependencies_of_the_package():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     environment = yaml.safe_load((ROOT / "workflow/envs/emdiffuse.yaml").read_text())

@@ -181,12 +181,33 @@ def test_folder_of_raw_slices_may_come_from_a_rule(new):
     assert new.planned() == {"export", *STAGES}
 
 
+@pytest.mark.slow
+def test_slices_are_converted_again_when_their_rule_makes_others(new, volumes):
+    rule = 'rule unpack:\n    input: "slices.tar"\n    output: directory("slices")\n    shell: "tar xf {input}"\n'
+    new.write(ALL + rule, source="slices/*.tif")
+    (new.path / "packed/slices").mkdir(parents=True)
+    for volume in (volumes[0][:3], volumes[1]):
+        for z, image in enumerate(volume):
+            tifffile.imwrite(new.path / f"packed/slices/{z}.tif", image)
+        shutil.make_archive(new.path / "slices", "tar", new.path / "packed", "slices")
+        new.run()
+        np.testing.assert_array_equal(new.voxels()[::6], volume)
+
+
+def test_later_results_do_not_hide_missing_raw_data(done):
+    shutil.rmtree(done.path / "results/acquired")
+    (done.path / "raw.tif").unlink()
+    run = snakemake(["snakemake", "--dry-run", RESTORED], cwd=done.path, env=done.commands)
+    assert run.returncode and "datasets.sbf.source: there is no 'raw.tif'" in run.stderr.splitlines()[-1]
+
+
 def test_missing_raw_file_that_no_rule_makes_is_one_line(new):
     new.write(ALL + FETCH, source="other.tif")
     done = snakemake(["snakemake", "--dry-run", "all"], cwd=new.path, env=new.commands)
     assert done.returncode and done.stderr.splitlines()[-1].startswith(
         "error: config.yaml: datasets.sbf.source"
     )
+    assert "Exception" not in done.stdout + done.stderr
 
 
 @pytest.mark.slow

@@ -154,10 +154,9 @@ def test_snakemake_sets_up_conda_in_any_folder(tmp_path, commands, samples):
 
 APPTAINER = """
 [ "$1" = --version ] && echo "apptainer version 1.3.4" && exit
-options="$*"
 while [ "$1" != emdiffuse.sif ]; do shift; done
 shift
-echo "${options%% emdiffuse.sif*}" >> "$RAN.options"
+echo "$APPTAINER_BIND" >> "$RAN.options"
 echo "$@" >> "$RAN"
 exec "$@"
 """
@@ -173,7 +172,7 @@ def test_jobs_run_in_the_container_except_training(tmp_path, specimen, commands)
     project.run("--sdm", "apptainer", "--until", "train")
     ran, options = (tmp_path / "ran").read_text(), (tmp_path / "ran.options").read_text()
     assert "logs/patches/" in ran and "logs/train/" not in ran
-    assert all(f"--bind {tmp_path / 'raw'}" in line for line in options.splitlines())
+    assert all(str(tmp_path / "raw") in line.split(",") for line in options.splitlines())
     assert (project.folder / "experiments/gap v1.2/best/model.json").exists()
 
 

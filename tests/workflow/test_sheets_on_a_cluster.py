@@ -153,6 +153,32 @@ def test_large_sheet_needs_few_jobs_and_no_long_argument(sheet):
     assert len(json.loads(settings)["restorations"]) == 150
 
 
+@pytest.mark.parametrize(("minutes", "jobs"), [(60, 5), (0, None), (None, None)])
+def test_group_minutes_may_come_from_the_command_line(sheet, minutes, jobs):
+    """The option replaces all `resources` of the profile."""
+    resource = "other=1" if minutes is None else f"group_minutes={minutes}"
+    output = sheet(10)("--dry-run", "--until", "acquire", "--resources", resource)
+    assert set(re.findall(r"10 jobs run as (\d+) cluster", output)) == ({str(jobs)} if jobs else set())
+    assert ("Each job is submitted on its own" in output) == (minutes is None)
+
+
+def test_profile_without_groups_submits_each_job_and_says_what_to_add(sheet):
+    snakemake, path = sheet(6), Path("profiles/slurm/profile.yaml")
+    profile = yaml.safe_load(path.read_text(encoding="utf-8"))
+    del profile["group-components"], profile["__use_yte__"]
+    path.write_text(yaml.safe_dump(profile), encoding="utf-8")
+    output = snakemake("--retries", "0", "--until", "acquire")
+    assert len(submissions()) == 6 and "copy `resources`, `group-components`" in output
+
+
+def test_renamed_rules_are_grouped_by_their_own_resources(sheet):
+    snakemake, snakefile = sheet(10), Path("Snakefile")
+    snakefile.write_text(snakefile.read_text(encoding="utf-8").rstrip() + " as em_*\n", encoding="utf-8")
+    options = ("--dry-run", "--until", "em_register")
+    assert "20 jobs run as 5 cluster jobs" in snakemake(*options)
+    assert "20 jobs run as 10 cluster" in snakemake(*options, "--set-resources", "em_register:qos=short")
+
+
 def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):
     sheet(2)
     config = yaml.safe_load((tmp_path / "config.yaml").read_text())

@@ -46,7 +46,7 @@ rule acquire:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("acquire"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         settings=acquisition_settings,
     shell:
@@ -75,7 +75,7 @@ rule keep_every:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("keep_every"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         factor=kept_factor,
         thickness=kept_thickness,
@@ -107,7 +107,7 @@ rule degrade:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("degrade"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         settings=degradation_settings,
         images=images_option,

@@ -20,7 +20,7 @@ rule calibrate:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("calibrate"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         settings=calibration_settings,
         second_scan=second_scan_option,

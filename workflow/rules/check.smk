@@ -20,7 +20,7 @@ rule check:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("check"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         settings=restoration_settings,
         mask=check_mask_option,

@@ -18,7 +18,7 @@ import emdiffuse
 from emdiffuse.config.registry import announce_plugins
 from emdiffuse.config.shipped import model_file, model_folder
 from emdiffuse.project.running.containers import configure_apptainer
-from emdiffuse.project.running.events import run_of
+from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.run import add_command_to_path
 from emdiffuse.project.running.snapshot import as_argument
 
@@ -32,9 +32,21 @@ add_command_to_path()
 include: "paths.smk"
 
 
-RUN = run_of(workflow, RUN_FOLDER)
+RUN, SCHEDULING = scheduled_run(workflow, RUN_FOLDER)
+
+if RUN.invocation.needs_default_config:
+
+    configfile: "config/config.yaml"
+
+
+# Jobs use the snapshot of the configuration that the run took at its start.
+envvars:
+    "EMDIFFUSE_SNAPSHOT",
+
+
 CONFIG = RUN.configure(config)
-configure_apptainer(workflow, CONFIG, RUN_FOLDER)
+if RUN.invocation.uses_containers:
+    configure_apptainer(CONFIG, RUN_FOLDER)
 announce_plugins(file for model in CONFIG.models.values() for file in model.plugins)
 RESTORATIONS = {(item.dataset, item.model): item for item in CONFIG.restorations}
 THINNED = [name for name, dataset in CONFIG.datasets.items() if dataset.keep_every]
@@ -78,7 +90,7 @@ def minutes(rule, fixed=None):
     """Return the time that a job requests: a `fixed` one or that of its work, within the partition's limit."""
 
     def runtime(wildcards, attempt):
-        return RUN.minutes(rule, dict(wildcards.items()), attempt, fixed)
+        return SCHEDULING.minutes(rule, dict(wildcards.items()), attempt, fixed)
 
     return runtime
 
@@ -87,23 +99,29 @@ def planned_minutes(wildcards, input, attempt):
     """Return the time that a restore worker requests, for the tiles that its plan does not skip."""
     plan = Path(input.plan)
     skipped = json.loads(plan.read_bytes()).get("skipped", 0) if plan.exists() else 0
-    return RUN.minutes("restore", dict(wildcards.items()), attempt, skipped=skipped)
+    return SCHEDULING.minutes(
+        "restore", dict(wildcards.items()), attempt, skipped=skipped
+    )
 
 
 def short_jobs(rule):
     """Return the group in which a short job shares a cluster job with those of other datasets."""
 
     def group(wildcards):
-        return RUN.group(rule, dict(wildcards.items()))
+        return SCHEDULING.group(rule, dict(wildcards.items()))
 
-    return group if RUN.may_group else None
+    return group if SCHEDULING.may_group else None
+
+
+def group_slot(wildcards):
+    return SCHEDULING.slot
 
 
 def threads_of(rule):
     """Return the threads of a job, from the size of its work; `set-threads` overrides it."""
 
     def threads(wildcards):
-        return RUN.workload.threads(rule, dict(wildcards.items()))
+        return SCHEDULING.workload.threads(rule, dict(wildcards.items()))
 
     return threads
 
@@ -113,7 +131,7 @@ def markers(rule, pattern):
 
     def files(wildcards):
         names = {key: value for key, value in wildcards.items() if key != "scatteritem"}
-        workers = RUN.workload.workers(rule, names)
+        workers = SCHEDULING.workload.workers(rule, names)
         shares = [f"{number}-of-{workers}" for number in range(1, workers + 1)]
         return expand(pattern, scatteritem=shares, **names)
 

@@ -20,7 +20,7 @@ rule baselines:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("baselines"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         task=baselines_task,
         lpips=lpips_option,
@@ -54,7 +54,7 @@ rule evaluate:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("evaluate"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         lpips=lpips_option,
     shell:

@@ -20,7 +20,7 @@ def helper_markers(rule, pattern):
 
     def files(wildcards):
         dataset = CONFIG.datasets[wildcards.dataset]
-        workers = RUN.workload.helpers(rule, wildcards.dataset, dataset)
+        workers = SCHEDULING.workload.helpers(rule, wildcards.dataset, dataset)
         shares = [f"{number}-of-{workers}" for number in range(1, workers + 1)]
         return expand(pattern, dataset=wildcards.dataset, scatteritem=shares)
 

@@ -95,7 +95,9 @@ def launch_options(wildcards, resources, threads):
         "extra": resources.get("slurm_extra"),
         "cpus": threads,
         "memory_mb": resources.mem_mb,
-        "minutes": min(resources.runtime, RUN.time_limit("train") or resources.runtime),
+        "minutes": min(
+            resources.runtime, SCHEDULING.time_limit("train") or resources.runtime
+        ),
         "requeues": resources.get("requeues"),
     }
     options = {key: value for key, value in requested.items() if value is not None}

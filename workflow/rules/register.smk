@@ -99,7 +99,7 @@ rule register:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("register"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         settings=alignment_settings,
     shell:
@@ -126,7 +126,7 @@ rule split_pairs:
     resources:
         mem_mb=memory(4000),
         runtime=minutes("split_pairs"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         settings=alignment_settings,
     shell:

@@ -21,7 +21,7 @@ rule plan:
     resources:
         mem_mb=memory(1000),
         runtime=minutes("plan"),
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         settings=restoration_settings,
         calibration=calibration_option,
@@ -51,7 +51,7 @@ rule restore:
     resources:
         mem_mb=planned_memory("restore"),
         runtime=planned_minutes,
-        group_slot=1,
+        group_minutes=group_slot,
     params:
         options=device_options,
     shell:
@@ -78,7 +78,7 @@ rule stitch:
     resources:
         mem_mb=planned_memory("stitch"),
         runtime=minutes("stitch"),
-        group_slot=1,
+        group_minutes=group_slot,
     shell:
         "emdiffuse --log {log:q} --threads {threads} stitch {input.plan:q} --worker {wildcards.scatteritem}"
         " --done {output:q}"
@@ -103,6 +103,6 @@ rule pyramid:
     resources:
         mem_mb=planned_memory("pyramid"),
         runtime=minutes("pyramid"),
-        group_slot=1,
+        group_minutes=group_slot,
     shell:
         "emdiffuse --log {log:q} --threads {threads} pyramid {input.plan:q}"

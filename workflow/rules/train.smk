@@ -20,6 +20,7 @@ rule train:
     wildcard_constraints:
         model=one_of(TRAINED),
     retries: 0  # a submitted training requeues itself
+    localrule: SCHEDULING.submits_training
     conda:
         "../envs/emdiffuse.yaml"
     # The image has no SLURM client to submit the training with.

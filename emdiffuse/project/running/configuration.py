@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
-
-import yaml
 
 from emdiffuse.config import Config, validate
 from emdiffuse.config.paths import missing_raw_data
@@ -26,13 +22,13 @@ class Origin:
 
     def read(self) -> dict[str, Any]:
         """Return the values as they are now."""
-        merged: dict[str, Any] = {}
+        everything: dict[str, Any] = {}
         for file in self.files:
             values = read_text(read_file(Path(file)), file, Config)
             if not isinstance(values, dict):
                 raise ConfigError(f"{file}: expected a mapping of keys to values; see config/README.md")
-            merged = _merged(merged, values)
-        return _merged(merged, self.values)
+            everything = merged(everything, values)
+        return merged(everything, self.values)
 
     def validated(self, values: dict[str, Any], folder: Path) -> Config:
         """Return the configuration of the run in a `folder`. Its raw data may still have to be made."""
@@ -55,47 +51,24 @@ class LoadedConfig(dict[str, Any]):
 
     origin: Origin | None = None
 
-
-def of_command_line(workflow: Any, file: str | None = None) -> LoadedConfig:
-    """Return the values of ``--configfile``, or else of a `file` or the Snakefile, and of ``--config``."""
-    files: Iterable[object] = workflow.config_settings.configfiles or (
-        [file] if file else workflow.configfiles
-    )
-    origin = Origin(list(map(str, files)), dict(workflow.config_settings.config))
-    try:
-        config = LoadedConfig(origin.read())
-    except EmdiffuseError as error:
-        stop(error)
-    config.origin = origin
-    return config
+    @classmethod
+    def of(cls, origin: Origin) -> LoadedConfig:
+        """Return the present values of an origin, or exit if they cannot be read."""
+        try:
+            config = cls(origin.read())
+        except EmdiffuseError as error:
+            stop(error)
+        config.origin = origin
+        return config
 
 
-def with_origin(workflow: Any, values: dict[str, Any]) -> tuple[dict[str, Any], Origin]:
-    """Return the `config` of a Snakefile and its origin; files that Snakemake loaded are parsed again."""
-    if not isinstance(values, LoadedConfig) and _was_loaded_by_snakemake(workflow, values):
-        values = of_command_line(workflow)
-    return values, getattr(values, "origin", None) or Origin([], values)
-
-
-def _was_loaded_by_snakemake(workflow: Any, values: dict[str, Any]) -> bool:
-    """Return whether some values are those of the configuration files, which a parent workflow may change."""
-    settings = workflow.config_settings
-    if not (settings.configfiles or workflow.configfiles):
-        return False
-    merged: dict[str, Any] = {}
-    for file in workflow.configfiles:
-        with suppress(OSError, yaml.YAMLError):
-            merged = _merged(merged, yaml.safe_load(Path(file).read_bytes()) or {})
-    return values == _merged(merged, settings.overwrite_config)
-
-
-def _merged(base: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
+def merged(base: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
     """Return nested values with some changes, as Snakemake merges configurations."""
-    merged = dict(base)
+    values = dict(base)
     for key, value in changes.items():
         nested = isinstance(value, dict) and isinstance(base.get(key), dict)
-        merged[key] = _merged(base[key], value) if nested else value
-    return merged
+        values[key] = merged(base[key], value) if nested else value
+    return values
 
 
 def stop(error: object) -> NoReturn:

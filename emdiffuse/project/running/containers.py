@@ -6,7 +6,6 @@ By default a container sees only the working directory and ``/tmp``, and no GPU.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -20,20 +19,18 @@ MAX_BINDS = 50
 """More folders than this are replaced by their parents, since all are named in one argument."""
 
 
-def configure_apptainer(workflow: Any, config: Config, run: Path) -> None:
-    """Add the folders of raw data and models, and the GPU of this machine, to the options for Apptainer."""
-    from snakemake.settings.types import DeploymentMethod
+def configure_apptainer(config: Config, run: Path) -> None:
+    """Let containers see the folders of raw data and models, and the GPU of this machine.
 
-    settings = workflow.deployment_settings
-    if DeploymentMethod.APPTAINER not in settings.deployment_method:
-        return
-    options = [f"--bind {shlex.quote(str(folder))}" for folder in bind_folders(config, run)]
-    if DRIVER.exists():
-        options.append("--nv")
-    existing = settings.apptainer_args or ""  # those of the main process are passed on to its jobs
-    settings.apptainer_args = " ".join(
-        [existing, *(option for option in options if option not in existing)]
-    ).strip()
+    Apptainer and Singularity, its predecessor, read these options from the environment.
+    """
+    folders = [str(folder).replace(",", r"\,") for folder in bind_folders(config, run)]
+    for program in ("APPTAINER", "SINGULARITY"):
+        given = os.environ.get(f"{program}_BIND", "")  # a job inherits those of the main process
+        added = [folder for folder in folders if f",{folder}," not in f",{given},"]
+        os.environ[f"{program}_BIND"] = ",".join(filter(None, [given, *added]))
+        if DRIVER.exists():
+            os.environ.setdefault(f"{program}_NV", "1")
 
 
 def bind_folders(config: Config, run: Path) -> list[Path]:

@@ -13,7 +13,6 @@ import subprocess
 import sys
 import warnings
 from contextlib import suppress
-from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -24,14 +23,15 @@ from emdiffuse.acquisition.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.project.running.configuration import stop
 from emdiffuse.project.running.folder import back_up_records, hold_lock
+from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.jobs import Job
 from emdiffuse.project.running.raw_files import RawFiles
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.project.running.run import Run
-from emdiffuse.project.running.snapshot import as_argument, once_per_workflow
+from emdiffuse.project.running.scheduling import Scheduling
+from emdiffuse.project.running.snapshot import as_argument
 from emdiffuse.project.running.time_limit import has_new_files, requeue_before_time_limit
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.status import SUPERSEDED, is_superseded
 from emdiffuse.runtime.wording import plural
 from emdiffuse.training.slurm import require_plain_folder
@@ -48,7 +48,7 @@ DELETE = (
 
 
 @once_per_workflow
-def run_of(workflow: Any, folder: Path) -> Run:
+def scheduled_run(workflow: Any, folder: Path) -> tuple[Run, Scheduling]:
     """Return the one run of a workflow in a folder, which from now on reacts to Snakemake's events.
 
     Each ``use rule`` statement evaluates the Snakefile again, and gets the same run.
@@ -56,14 +56,17 @@ def run_of(workflow: Any, folder: Path) -> Run:
     # Snakemake causes this warning when it evaluates its default for `disk_mb` too early.
     warnings.filterwarnings("ignore", "coroutine 'InputFiles.*' was never awaited", RuntimeWarning)
     run = Run(workflow, folder)
-    if workflow.is_main_process:
-        logger.addHandler(MainProcess(run))
+    scheduling = Scheduling(run)
+    if run.invocation.is_main:
+        listener = MainProcess(run, scheduling)
+        logger.addHandler(listener)
+        logger.addFilter(listener.reword_missing_input)
         if any(argument.startswith("--delete-all") for argument in sys.argv):  # it logs no event
             back_up_records(run.folder)
             logger.warning(DELETE)
-    elif workflow.remote_exec:
+    elif run.invocation.is_cluster_job:
         logger.addHandler(ClusterJob(run))
-    return run
+    return run, scheduling
 
 
 class Listener(logging.Handler):
@@ -71,22 +74,13 @@ class Listener(logging.Handler):
 
     def __init__(self, run: Run) -> None:
         super().__init__()
-        self.run, self.workflow = run, run.workflow
+        self.run, self.invocation = run, run.invocation
 
     def emit(self, record: logging.LogRecord) -> None:
         """Handle an event."""
         event = getattr(record, "event", None)
         if isinstance(event, LogEvent) and hasattr(self, event):
             getattr(self, event)(record)
-
-    def describe(self, job: Any) -> Job:
-        """Return our description of one of Snakemake's jobs."""
-        rule, wildcards = self.run.rule_of(job) or "", dict(job.wildcards_dict)
-        group = self.run.group(rule, wildcards) or ""
-        values = "_".join(job.wildcards).replace("/", "_")
-        comment = f"rule_{group}_" if group else f"rule_{job.name}{values and f'_wildcards_{values}'}"
-        needs = [str(other.log[0]) for other in self.workflow.dag.job_dependencies(job) if other.log]
-        return Job(rule, wildcards, list(map(str, job.output)), str(job.log[0]), needs, group, comment)
 
 
 class ClusterJob(Listener):
@@ -103,10 +97,10 @@ class ClusterJob(Listener):
 
     def job_started(self, record: Any) -> None:
         """Watch the time limit from the first job on."""
-        if self._watches or not self.workflow.local_exec:  # it may only start the process that does
+        if self._watches or self.invocation.submits:  # it may only start the process that does
             return
         self._watches, folder = True, self.run.folder
-        if jobs := [self.describe(job) for job in self.workflow.dag.needrun_jobs() if self.run.rule_of(job)]:
+        if jobs := [job for job in self.run.jobs.values() if job.state != "done"]:
             with suppress(OSError):  # the job reports a full disk
                 start = self.run.record.now()
                 requeue_before_time_limit(
@@ -117,63 +111,55 @@ class ClusterJob(Listener):
 class MainProcess(Listener):
     """The process that the user started."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, scheduling: Scheduling) -> None:
         super().__init__(run)
-        self._executes = False
+        self.scheduling = scheduling
+        self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._raw_files: dict[Job, RawFiles | None] = {}
 
-    @cached_property
-    def jobs(self) -> dict[Any, Job]:
-        """Our jobs in the DAG, by Snakemake's jobs. A worker that need not run needs no marker either."""
-        dag = self.workflow.dag
-        jobs = {job: self.describe(job) for job in dag.jobs if self.run.rule_of(job)}
-        for ours in (ours for job, ours in jobs.items() if not dag.needrun(job)):
-            ours.state = "done"
-            if "scatteritem" in ours.wildcards:
-                ours.outputs = list(filter(os.path.exists, ours.outputs))
-        return jobs
-
-    @cached_property
-    def _numbered(self) -> dict[int, Job]:
-        return {self.workflow.dag.jobid(job): ours for job, ours in self.jobs.items()}
+    def reword_missing_input(self, record: logging.LogRecord) -> bool:
+        """Replace Snakemake's error about raw data that no rule makes with ours, which names the key."""
+        if getattr(record, "exception", None) != "MissingInputException":
+            return True
+        paths = self.run.awaited.keys() & map(str.strip, record.getMessage().splitlines())
+        for path in paths:
+            print(f"error: {self.run.awaited[path]}", file=sys.stderr)
+        return not paths
 
     def workflow_started(self, record: Any) -> None:
-        """Report mistakes in the raw data before the DAG is built, now that all rules are known."""
+        """Say which raw data were found, and check that no test data are trained on."""
         config = self.run.config
         for name in (name for name, dataset in config.datasets.items() if not dataset.derived):
-            self.run.raw_inputs(name)
             if (raw := self.run.raw(name)).summary:
                 logger.info(f"datasets.{name}: {raw.summary}")
-            elif raw.missing and not self.run.output_of_rule(name):
+            elif raw.missing and (raw.store / "zarr.json").exists():
                 logger.info(f"datasets.{name}: the raw data are missing; using the converted {raw.store}")
         try:
             require_held_out(config)
         except EmdiffuseError as error:
             stop(error)
-        settings = self.workflow.scheduling_settings
-        rate = settings.max_jobs_per_timespan
-        if rate and (rate.max_jobs, rate.timespan) == (100, 1):
-            # With this default limit, every finished job adds a timer that wakes the scheduler for ever.
-            settings.max_jobs_per_timespan = None
 
     def run_info(self, record: Any) -> None:
         """Explain why jobs run and, unless this is a dry run, prepare their start."""
-        if self.workflow.touch:
+        if self.invocation.only_touches:
             logger.warning(TOUCH)
             return
-        if not self.workflow.dryrun:
+        for number, job in self.run.jobs.items():
+            job.group = self.scheduling.group(job.rule, job.wildcards) or ""
+            job.comment = _slurm_comment(self.invocation.jobs[number], job.group)
+        if not self.invocation.is_dry_run:
             try:
                 self._start()
             except (EmdiffuseError, OSError) as error:
                 stop(error)
         for line in self._explanation():
             logger.info(line)
-        for line in self.run.excessive_times():
+        for line in self.scheduling.warnings():
             logger.warning(line)
 
     def job_info(self, record: Any) -> None:
         """Record that a job is started or submitted."""
-        if self._executes and (job := self._numbered.get(record.jobid)):
+        if job := self._jobs.get(record.jobid):
             with suppress(OSError):  # the job reports a full disk, or a file that cannot be read
                 self.run.record.update([job], state="submitted", reason="")
                 self.run.record.update([job], since=self.run.record.now())
@@ -182,17 +168,17 @@ class MainProcess(Listener):
 
     def job_finished(self, record: Any) -> None:
         """Record that a job has succeeded."""
-        if self._executes and (job := self._numbered.get(record.job_id)):
+        if job := self._jobs.get(record.job_id):
             self._finish(job)
 
     def job_error(self, record: Any) -> None:
         """Record that a job has failed, which Snakemake may retry."""
-        if self._executes and (job := self._numbered.get(record.jobid)) and not job.group:
+        if (job := self._jobs.get(record.jobid)) and not job.group:
             self.run.record.update([job], state="failed", reason=job.cause_of_failure(record.rule_msg or ""))
 
     def group_error(self, record: Any) -> None:
         """Blame the job at which a group stopped. Snakemake removes the outputs of all its jobs."""
-        members = [job for job in self.jobs.values() if job.group == record.groupid]
+        members = [job for job in self._jobs.values() if job.group == record.groupid]
         failed = [job for job in members if job.has_started() and not job.has_finished()] or members[:1]
         for job in failed:
             self.run.record.update([job], state="failed", reason=job.cause_of_failure(""))
@@ -201,12 +187,12 @@ class MainProcess(Listener):
     def close(self) -> None:
         """After failures, write a report of the restorations that are finished, and list what failed."""
         super().close()
-        if not self._executes:
+        if not self._jobs:
             return
-        self._executes, jobs = False, list(self.jobs.values())
-        for job, ours in self.jobs.items():
-            if ours.state == "submitted" and self.workflow.dag.finished(job):  # --quiet drops that event
-                self._finish(ours)
+        for number in self._jobs.keys() - self.invocation.unfinished():
+            if self._jobs[number].state == "submitted":  # --quiet drops the event
+                self._finish(self._jobs[number])
+        self._jobs, jobs = {}, list(self._jobs.values())
         if failed := list({(job.name, job.reason): job for job in jobs if job.state == "failed"}.values()):
             with suppress(OSError, subprocess.CalledProcessError):
                 self._report_finished(jobs, failed)
@@ -218,28 +204,18 @@ class MainProcess(Listener):
         from emdiffuse.project.running.forcing import discard_forced  # jobs need not import the models
 
         run = self.run
-        if self.workflow.executor_plugin.name == "slurm":
-            require_plain_folder(Path(self.workflow.executor_settings.logdir or "").resolve())
+        if logs := self.invocation.slurm_logs:
+            require_plain_folder(logs)
         hold_lock(Path.cwd())
         require_continuable(run.folder)
         back_up_records(run.folder)
-        forced = [ours for job, ours in self.jobs.items() if ours.state != "done" and self._is_forced(job)]
+        forced = [job for number, job in run.jobs.items() if self.invocation.forces(number)]
         discard_forced(forced, run.config, run.folder)
-        run.workload, run.groups  # noqa: B018 (they are part of the snapshot)
-        run.snapshot.save()
-        if self.jobs:
-            run.record.begin(self.jobs.values(), run.origin)
-            self._executes = True
-
-    def _is_forced(self, job: Any) -> bool:
-        """Return whether the user forces a job. Snakemake also calls the jobs of a killed run forced."""
-        settings = self.workflow.dag_settings
-        names = set(settings.forcerun)
-        if settings.forcetargets:
-            names.update(settings.targets)
-        if settings.forceall or job.name in names:
-            return True
-        return any(absolute(name) == absolute(output) for name in names for output in job.output)
+        self.scheduling.workload, self.scheduling.groups  # noqa: B018 (they are part of the snapshot)
+        self.invocation.snapshot.save()
+        if run.jobs:
+            run.record.begin(run.jobs.values(), run.origin)
+            self._jobs = run.jobs
 
     def _finish(self, job: Job) -> None:
         self.run.record.update([job], state="done")
@@ -248,12 +224,11 @@ class MainProcess(Listener):
 
     def _explanation(self) -> list[str]:
         """Return a line for each change that makes jobs run again, and one on the grouping of jobs."""
-        jobs = {job: ours for job, ours in self.jobs.items() if ours.state != "done"}
-        causes = {f"{jobs[job].name}: {cause}" for job, cause in self.run.causes.items() if job in jobs}
+        jobs, causes = [job for job in self.run.jobs.values() if job.state != "done"], self.run.causes
         lines = sorted(causes)[:LISTED_REASONS]
         if len(causes) > LISTED_REASONS:
             lines.append(f"... and {len(causes) - LISTED_REASONS} more")
-        if (submitted := len({job.group or job.log for job in jobs.values()})) < len(jobs):
+        if (submitted := len({job.group or job.log for job in jobs})) < len(jobs):
             lines.append(f"Short jobs are grouped: {len(jobs)} jobs run as {submitted} cluster jobs.")
         return lines
 
@@ -277,6 +252,12 @@ class MainProcess(Listener):
         subprocess.run(list(map(str, command)), check=True)
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)
+
+
+def _slurm_comment(job: PlannedJob, group: str) -> str:
+    """Return the comment that the SLURM plugin gives to a job, or the beginning of that of its `group`."""
+    values = "_".join(job.wildcards.values()).replace("/", "_")
+    return f"rule_{group}_" if group else f"rule_{job.rule}{values and f'_wildcards_{values}'}"
 
 
 def _list_failures(failed: list[Job]) -> None:

@@ -8,13 +8,15 @@ from pathlib import Path
 
 from emdiffuse.acquisition.provenance import conversion_link
 from emdiffuse.config import Config, layout
-from emdiffuse.config.sources import MARKS, parse_source, source_files
+from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
 from emdiffuse.project.running.raw_files import RawFiles
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.provenance import read_link, read_record
 
 MAX_TRIED_VOXELS = 2**23
 """Larger raw data are only opened, and not read, to find out whether they can be converted."""
+RULE_OUTPUT = ".snakemake_timestamp"
+"""The file that Snakemake puts into the ``directory()`` that a rule has made."""
 
 
 class RawInput:
@@ -28,6 +30,7 @@ class RawInput:
         self.dataset = dataset = config.datasets[name]
         self.location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
         self.store = layout.acquired(folder / layout.RESULTS, name)
+        self._quality = layout.alignment_quality(folder / layout.RESULTS, name)
         self._receipt = layout.workflow_state(folder) / "raw" / f"{name}.json"
         self.missing: EmdiffuseError | None = None
         try:
@@ -53,7 +56,8 @@ class RawInput:
         For archived data this is a file that does not exist; Snakemake then continues from the store.
         """
         if self.missing is None:
-            return self.files
+            folders = (self._path, *self._path.parents[:-1])
+            return [folder for folder in folders if (folder / RULE_OUTPUT).exists()][:1] or self.files
         try:
             recorded, sources = read_link(self.store), read_record(self.store)["sources"]
         except (EmdiffuseError, KeyError):
@@ -64,8 +68,21 @@ class RawInput:
                 f"the settings of its conversion changed, but its raw data '{self.location}' are missing; "
                 "restore them, or undo the change"
             )
-        files = [Path(self.location), *(Path(source["path"]) for source in sources)]
+        files = [self._path, Path(self.location), *(Path(source["path"]) for source in sources)]
         return [next((file for file in files if not file.exists()), Path(self.location, "moved"))]
+
+    def awaited(self) -> list[Path]:
+        """Return the missing file or folder that a user's rule could make.
+
+        Once there are later results, Snakemake would silently keep them if there is no such rule.
+        """
+        return [] if self._path.exists() or self._quality.exists() else [self._path]
+
+    @property
+    def _path(self) -> Path:
+        """The file or folder of the source, or the folder in which its pattern is searched."""
+        path = Path(parse_source(self.location).path)
+        return next(part for part in (path, *path.parents) if part.exists() or not is_pattern(str(part)))
 
     def seems_convertible(self) -> bool:
         """Return whether the data can be opened and, if they are small, have readable voxels that differ."""

@@ -9,52 +9,97 @@ Snakemake lacks what this needs, its own triggers decide, after a warning.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
-from typing import Any, Literal
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
 
 from snakemake.logging import logger
 
+from emdiffuse.project.running.jobs import RULES
+
 Changes = Literal["nothing", "execution", "result"]
 """What a user has changed with ``use rule ... with:``. Inputs and parameters change the result."""
+Judge = Callable[[str, Mapping[str, str], list[Path]], str | None]
+"""Given a rule, and the wildcards and outputs of its job, says why the job must run again, if it must."""
 TRIGGERS = ("params_changed", "input_changed", "code_changed", "software_stack_changed")
 NOTES = ("no_metadata", "outdated_metadata")
 
 
-def changes_to_rules(workflow: Any) -> Changes:
-    """Return what the ``use rule`` statements that are being evaluated change."""
-    overrides, modifier = [], getattr(workflow, "modifier", None)
-    while modifier is not None:
-        overrides.append(getattr(modifier, "ruleinfo_overwrite", None))
-        modifier = getattr(modifier, "parent_modifier", None)
-    if any(getattr(override, key, None) for override in overrides for key in ("input", "params")):
-        return "result"
-    return "execution" if any(overrides) else "nothing"
+class UsedRule(NamedTuple):
+    """The `name` under which a Snakefile uses one of our rules, and what it `changes`."""
+
+    name: str
+    changes: Changes
 
 
-def judge_by_provenance(
-    workflow: Any, changes: Callable[[Any], Changes], judge: Callable[[Any], str | None]
-) -> None:
-    """Let `judge` say why a job must run again, if it must.
+class Reruns:
+    """Lets a `judge` decide on the jobs of our `rules`, which are kept under their original names.
 
-    `changes` tells what a user has changed in the rule of a job. With any change, Snakemake's triggers stay
-    on; with one of the result, they alone decide.
+    If a user has changed a rule, Snakemake's triggers stay on; if its result, they alone decide.
     """
-    try:
+
+    def __init__(self, workflow: Any, judge: Judge) -> None:
+        self._workflow, self._judge = workflow, judge
+        self.rules: dict[str, UsedRule] = {}
+        self._originals: dict[str, str] = {}
+        try:
+            self._wrap_reason()
+            self._is_known = True
+        except (ImportError, AttributeError, TypeError) as error:
+            self._fall_back(error)
+
+    def adopt(self, rules: Any) -> None:
+        """Take note of those `rules` of our Snakefile that the current ``use rule`` statement imports."""
+        try:
+            if self._is_known:
+                changes, used = self._changes(), set(map(id, self._workflow.rules))
+                for name in RULES:
+                    if id(rule := getattr(rules, name).rule) in used:
+                        self.rules[name], self._originals[rule.name] = UsedRule(rule.name, changes), name
+        except AttributeError as error:
+            self._fall_back(error)
+
+    def original_name(self, rule: str) -> str | None:
+        """Return the name that a rule has in our Snakefile; None if it is not ours."""
+        return self._originals.get(rule)
+
+    def _wrap_reason(self) -> None:
         from snakemake.dag import DAG
 
         kinds, original = _reason_classes(), DAG.reason
-        workflow.modifier.parent_modifier, workflow.modifier.ruleinfo_overwrite  # noqa: B018 (they must exist)
         if list(inspect.signature(original).parameters)[1:] != ["job"]:
             raise TypeError("DAG.reason has other parameters")
-    except (ImportError, AttributeError, TypeError) as error:
+
+        @cache
+        def judged(job: Any) -> Any:
+            rule = self.original_name(job.name)
+            if rule is None or self.rules[rule].changes not in kinds:
+                return None
+            (target,) = job.get_target_spec()
+            judge = partial(self._judge, rule, target.wildcards_dict, list(map(Path, job.output)))
+            return kinds[self.rules[rule].changes](judge)
+
+        DAG.reason = lambda dag, job: original(dag, job) if judged(job) is None else judged(job)
+
+    def _changes(self) -> Changes:
+        """Return what the ``use rule`` statements that are being evaluated change."""
+        overrides, modifier = [], self._workflow.modifier
+        while modifier is not None:
+            overrides.append(modifier.ruleinfo_overwrite)
+            modifier = modifier.parent_modifier
+        if any(override.input or override.params for override in filter(None, overrides)):
+            return "result"
+        return "execution" if any(overrides) else "nothing"
+
+    def _fall_back(self, error: Exception) -> None:
         logger.warning(
             f"emdiffuse does not know this version of Snakemake ({error}), so Snakemake's own triggers "
             "decide what runs again; keep .snakemake and the modification times when you copy the project"
         )
-        return
-    ours = cache(lambda job: kinds[changes(job)](partial(judge, job)))
-    DAG.reason = lambda dag, job: ours(job) if changes(job) in kinds else original(dag, job)
+        self._is_known = False
+        self.rules.update({name: UsedRule(name, "result") for name in RULES})
+        self._originals = {name: name for name in RULES}
 
 
 def _reason_classes() -> dict[Changes, type]:

@@ -10,9 +10,9 @@ from __future__ import annotations
 import json
 import os
 import uuid
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from emdiffuse.config import layout
 from emdiffuse.project.running.configuration import stop
@@ -20,18 +20,18 @@ from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, SUPERSEDED, is_superseded
 from emdiffuse.stores.provenance import digest
 
-Made = TypeVar("Made")
 FOLDER = layout.workflow_state(Path()) / "snapshots"
 MAX_ARGUMENT = 8000
 """Settings with more characters are passed in a file: Linux refuses arguments longer than 128 KiB."""
 
 
 class Snapshot:
-    """The values that the processes of a Snakemake `workflow` share. A job finds them `saved`."""
+    """The values that the processes of a run share. A job finds them `saved`."""
 
-    def __init__(self, workflow: Any) -> None:
-        self.workflow = workflow
-        self.saved = not workflow.is_main_process and SNAPSHOT_VARIABLE in os.environ
+    def __init__(self, is_main: bool) -> None:
+        if is_main or SNAPSHOT_VARIABLE not in os.environ:
+            os.environ[SNAPSHOT_VARIABLE] = ""  # the Snakefile lists it under `envvars`
+        self.saved = bool(os.environ[SNAPSHOT_VARIABLE])
         if self.saved and is_superseded():
             stop(SUPERSEDED)
         self._values = json.loads(Path(os.environ[SNAPSHOT_VARIABLE]).read_bytes()) if self.saved else {}
@@ -47,24 +47,8 @@ class Snapshot:
         file, earlier = FOLDER.absolute() / f"run-{uuid.uuid4().hex}.json", list(FOLDER.glob("run-*.json"))
         write_atomically(file, json.dumps(self._values, default=str))
         os.environ[SNAPSHOT_VARIABLE] = str(file)
-        self.workflow.register_envvars(SNAPSHOT_VARIABLE)
         for old in earlier:
             old.unlink(missing_ok=True)
-
-
-def once_per_workflow(create: Callable[..., Made]) -> Callable[..., Made]:
-    """Cache a function whose first argument is a workflow, which cannot be hashed."""
-    made: dict[tuple[object, ...], tuple[Any, Made]] = {}
-
-    def cached(workflow: Any, *arguments: Hashable) -> Made:
-        if (key := (id(workflow), *arguments)) not in made:
-            made[key] = workflow, create(workflow, *arguments)  # while it lives, its id is not reused
-        return made[key][1]
-
-    return cached
-
-
-snapshot_of = once_per_workflow(Snapshot)
 
 
 def as_argument(settings: str) -> str:

@@ -39,14 +39,14 @@ def folder(tmp_path, monkeypatch):
 
 
 def test_progress_shows_each_state_with_its_reason(monkeypatch):
-    queue = ["CLUSTER: hpc", f"1|RUNNING|None|{Path.cwd()}|rule_short-jobs-1_acquire"]
+    queue = ["CLUSTER: hpc", f"1|RUNNING|None|{Path.cwd()}|rule_short-1_acquire"]
     queue += [f"2|PENDING|PartitionTimeLimit|{Path.cwd()}|of_c", "3|RUNNING|None|/another/run|of_d"]
     monkeypatch.setattr(machine, "command_output", lambda *_: "\n".join(queue))
     jobs = {
         name: Job("acquire", {"dataset": name}, [f"results/{name}"], f"logs/{name}.log", comment=f"of_{name}")
         for name in "abcde"
     }
-    jobs["b"].group, jobs["b"].comment = "short-jobs-1", "rule_short-jobs-1_"
+    jobs["b"].group, jobs["b"].comment = "short-1", "rule_short-1_"
     record = JobRecord(Path())
     record.begin(jobs.values(), Origin([], {}))
     record.update([jobs[name] for name in "abcd"], state="submitted", since=record.now())
