@@ -9,6 +9,7 @@ Conventions
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -53,6 +54,16 @@ def keep_previous(model: Path, copy: Path) -> bool:
     restore_backup(model, lambda backup: True)
     _link_all(kept_model(model), copy)
     return True
+
+
+def discard_training(model: Path) -> None:
+    """Remove the state of a training. Its finished model stays usable in ``run/previous``."""
+    state = model.with_name("run")
+    if kept_model(model).exists() or not (state / "previous").exists():
+        shutil.rmtree(state, ignore_errors=True)
+        keep_previous(model, state / "previous")
+    shutil.rmtree(kept_model(model), ignore_errors=True)
+    (model / DESCRIPTION_FILE).unlink(missing_ok=True)
 
 
 def _link_all(source: Path, target: Path) -> None:

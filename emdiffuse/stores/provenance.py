@@ -23,7 +23,7 @@ from pydantic import BaseModel, Field, JsonValue, ValidationError, model_validat
 from emdiffuse.config.settings import Record, Section, added_field
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import ADDED, added_attributes
-from emdiffuse.runtime.files.atomic import Check, as_json, write_atomically
+from emdiffuse.runtime.files.atomic import Check, as_json, write_atomically, write_json
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger
 
@@ -129,6 +129,11 @@ def kept_copy(path: Path) -> Path:
     return path.with_name(f".{path.name}.kept")
 
 
+def file_or_copy(path: Path) -> Path:
+    """Return a file, or its kept copy if Snakemake has removed it."""
+    return path if path.exists() else kept_copy(path)
+
+
 def write_and_keep(path: Path, content: dict[str, Any], check: Check = None) -> None:
     """Write the JSON file that identifies a store or result, and its kept copy.
 
@@ -169,6 +174,17 @@ def forget(path: Path) -> None:
     """Remove the file that identifies a store or result, and its copy, so that it is recomputed."""
     for file in (kept_copy(path), path):
         file.unlink(missing_ok=True)
+
+
+def discard_record(path: Path) -> None:
+    """Like `forget`, but the copy of a store's ``zarr.json`` keeps everything except the provenance."""
+    if path.name != "zarr.json":
+        forget(path)
+    elif file_or_copy(path).exists():
+        content = json.loads(file_or_copy(path).read_bytes())
+        content["attributes"].get("emdiffuse", {}).pop("made", None)
+        write_json(kept_copy(path), content)
+        path.unlink(missing_ok=True)
 
 
 def reuse(path: Path, current_link: Callable[[], Link], names: Callable[[], dict[str, Any]] = dict) -> bool:

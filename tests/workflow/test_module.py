@@ -35,6 +35,12 @@ rule fetch:
     output: "raw.tif"
     shell: "cp {input} {output}"
 """
+UNPACK = """
+rule unpack:
+    input: "slices.tar"
+    output: directory("slices")
+    shell: "tar xf {input}"
+"""
 MEASURE = """
 rule measure:
     input: "results/restored/sbf/m/restored.ome.zarr/zarr.json"
@@ -183,8 +189,7 @@ def test_folder_of_raw_slices_may_come_from_a_rule(new):
 
 @pytest.mark.slow
 def test_slices_are_converted_again_when_their_rule_makes_others(new, volumes):
-    rule = 'rule unpack:\n    input: "slices.tar"\n    output: directory("slices")\n    shell: "tar xf {input}"\n'
-    new.write(ALL + rule, source="slices/*.tif")
+    new.write(ALL + UNPACK, source="slices/*.tif")
     (new.path / "packed/slices").mkdir(parents=True)
     for volume in (volumes[0][:3], volumes[1]):
         for z, image in enumerate(volume):

@@ -14,24 +14,21 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from math import prod
 from pathlib import Path
 from typing import Literal, NamedTuple, get_args
 
-import numpy as np
 from tqdm import tqdm
 
 from emdiffuse.config import layout
 from emdiffuse.project.running.folder import is_running
 from emdiffuse.project.running.jobs import PARTS, RULES, Job, JobRecord, is_newer
 from emdiffuse.project.running.outdated import outdated_jobs
-from emdiffuse.restoration.plan import Plan, has_tile_store, read_plan
-from emdiffuse.restoration.shards import Shards
+from emdiffuse.restoration.plan import Plan, read_plan
+from emdiffuse.restoration.written import completion
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import duration
 from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
-from emdiffuse.stores.array import Array
 from emdiffuse.training.curve import latest_validation
 
 State = Literal["failed", "running", "queued", "stopped", "stale", "waiting", "deleted", "done"]
@@ -196,27 +193,11 @@ def _activity(files: Iterable[Path]) -> State:
 
 
 def _restoration(name: str, plan: Plan) -> Stage:
-    """Return the state of a restoration from its shards, or from the tile store of an earlier version."""
+    """Return the state of a restoration from its store."""
     if (plan.restored / "zarr.json").exists():
         return Stage(name, "restore", "done")
-    grid, now, array = plan.grid, time.time(), Array(plan.restored / "restored" / "0")
-    written = array.written()
-    work = 1 + Shards(plan).work if plan.skipped else np.ones(array.grid)  # blank shards hardly count
-    if has_tile_store(plan) and len(written) < work.size:
-        busy = [float(not grid.idle(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
-        written = Array(plan.tiles).written()
-        work = np.broadcast_to(np.reshape(busy, (-1, 1, 1)), (1, *grid.counts))
-    if len(written) < np.count_nonzero(work):
-        since = max(now - WINDOW, (plan.folder / "plan.json").stat().st_mtime)
-        done, total = float(sum(work[index] for index in written)), float(work.sum())
-        recent = float(sum(work[index] for index, mtime in written.items() if mtime > since))
-        left = (total - done) * max(now - since, 1.0) / recent if recent else None
-        return Stage(name, "restore", "running" if recent else "stopped", 100 * done / total, left)
-    files = [file for output in plan.outputs for file in plan.restored.glob(f"{output}/[1-9]*/zarr.json")]
-    levels = [Array(file.parent) for file in files]
-    times = [mtime for level in levels for mtime in level.written().values()]
-    state: State = "running" if max(times, default=now) > now - WINDOW else "stopped"
-    return Stage(name, "stitch", state, 100 * len(times) / max(sum(prod(level.grid) for level in levels), 1))
+    stage, share, seconds_left, is_active = completion(plan, WINDOW)
+    return Stage(name, stage, "running" if is_active else "stopped", 100 * share, seconds_left)
 
 
 def _in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:

@@ -1,0 +1,62 @@
+"""Measure what the workers of a restoration have written, or discard it so that they start again."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from math import prod
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from emdiffuse.restoration.plan import Plan, has_tile_store
+from emdiffuse.restoration.shards import Shards
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.provenance import discard_record
+
+
+class Completion(NamedTuple):
+    """The `stage` that a restoration has reached, and its finished `share`."""
+
+    stage: str
+    share: float
+    seconds_left: float | None
+    is_active: bool
+
+
+def completion(plan: Plan, window: float) -> Completion:
+    """Return how far an unfinished restoration has come; its speed is that of the last `window` seconds."""
+    grid, now, array = plan.grid, time.time(), Array(plan.restored / "restored" / "0")
+    written = array.written()
+    work = 1 + Shards(plan).work if plan.skipped else np.ones(array.grid)  # blank shards hardly count
+    if has_tile_store(plan) and len(written) < work.size:
+        busy = [float(not grid.idle(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
+        written = Array(plan.tiles).written()
+        work = np.broadcast_to(np.reshape(busy, (-1, 1, 1)), (1, *grid.counts))
+    if len(written) < np.count_nonzero(work):
+        since = max(now - window, (plan.folder / "plan.json").stat().st_mtime)
+        done, total = float(sum(work[index] for index in written)), float(work.sum())
+        recent = float(sum(work[index] for index, mtime in written.items() if mtime > since))
+        left = (total - done) * max(now - since, 1.0) / recent if recent else None
+        return Completion("restore", done / total, left, recent > 0)
+    levels = [Array(level) for level in _coarse_levels(plan) if (level / "zarr.json").exists()]
+    times = [mtime for level in levels for mtime in level.written().values()]
+    share = len(times) / max(sum(prod(level.grid) for level in levels), 1)
+    return Completion("stitch", share, None, max(times, default=now) > now - window)
+
+
+def discard_chunks(plan: Plan, keep_finest: bool = False) -> None:
+    """Remove the voxels of a restoration, or only its coarser levels; what users have added stays."""
+    discard_record(plan.restored / "zarr.json")
+    plan.forget("stitch")
+    folders = [level / "c" for level in _coarse_levels(plan)]
+    if not keep_finest:
+        plan.forget("restore")
+        folders += [plan.work, plan.tiles, *(plan.restored / name / "0" / "c" for name in plan.outputs)]
+    for chunks in filter(Path.exists, folders):
+        shutil.rmtree(chunks)
+
+
+def _coarse_levels(plan: Plan) -> list[Path]:
+    return [level for name in plan.outputs for level in plan.restored.glob(f"{name}/[1-9]*")]
