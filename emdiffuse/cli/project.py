@@ -106,7 +106,7 @@ def doctor(
     device: Device = "auto",
 ) -> None:
     """Report what this machine can do and what to change, and try the shipped models on its device."""
-    from emdiffuse.project.doctor import examine, text, try_models
+    from emdiffuse.doctor.checks import examine, text, try_models
 
     checks = list(examine(folder))
     print(text(checks), flush=True)

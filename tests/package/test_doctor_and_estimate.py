@@ -16,9 +16,10 @@ from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, M2
 from emdiffuse.config import read_config
 from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER
+from emdiffuse.doctor import checks as doctor
+from emdiffuse.doctor import model_trials
+from emdiffuse.doctor.checks import Check, examine
 from emdiffuse.models.networks.linear import NoDetail
-from emdiffuse.project import doctor, model_trials
-from emdiffuse.project.doctor import Check, examine
 from emdiffuse.project.estimation import speed, summary
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import Speed, Trials

@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "emdiffuse"
 
 
-INTERFACES = {"cli", "enhance", "viewing", "napari", "project"}
+INTERFACES = {"cli", "enhance", "viewing", "napari", "project", "doctor"}
 STAGES = ["acquisition", "registration", "patches", "training", "restoration", "evaluation"]
 FOUNDATIONS = {"models", "readers", "writers", "stores", "imaging", "compat", "config", "runtime"}
 

@@ -1,4 +1,4 @@
-"""`emdiffuse doctor`: check what this machine can do, and what to change.
+"""Check what this machine can do, and say what to change.
 
 Conventions
 -----------
@@ -99,8 +99,8 @@ def examine(folder: Path) -> Iterator[Check]:
 
 def try_models(device: str = "auto") -> Iterator[Check]:
     """Yield the speed of each shipped model on a device, and how well it agrees with the CPU."""
+    from emdiffuse.doctor.model_trials import TOLERANCE, TRIALS, run_trial
     from emdiffuse.models.devices import resolve_device
-    from emdiffuse.project.model_trials import TOLERANCE, TRIALS, run_trial
 
     device = resolve_device(device)
     advice = "please send this output in a bug report"

@@ -1,0 +1,1 @@
+"""`emdiffuse doctor`: checks of this machine, and trials of the shipped models on it."""
