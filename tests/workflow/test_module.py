@@ -206,6 +206,18 @@ def test_later_results_do_not_hide_missing_raw_data(done):
     assert run.returncode and "datasets.sbf.source: there is no 'raw.tif'" in run.stderr.splitlines()[-1]
 
 
+@pytest.mark.parametrize("other_work", [(), ("--forcerun", "pyramid")])
+def test_finished_model_does_not_hide_missing_training_data(project, other_work):
+    project.config["datasets"]["new"] = {**project.config["datasets"]["test"], "source": "typo.tif"}
+    project.config["models"]["gap v1.2"]["datasets"].append("new")
+    project.write()
+    (project.folder / "Snakefile").write_text(MODULE.replace("config.yaml", "my.yaml") + ALL)
+    command = ["snakemake", "--profile", ROOT / "profiles/local", *other_work]
+    run = snakemake(command, cwd=project.folder, env=project.environment())
+    assert run.returncode and "datasets.new.source: there is no 'typo.tif'" in run.stderr.splitlines()[-1]
+    assert run.stderr.count("error:") == 1 and "Traceback" not in run.stderr
+
+
 def test_missing_raw_file_that_no_rule_makes_is_one_line(new):
     new.write(ALL + FETCH, source="other.tif")
     done = snakemake(["snakemake", "--dry-run", "all"], cwd=new.path, env=new.commands)

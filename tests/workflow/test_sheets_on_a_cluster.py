@@ -179,6 +179,18 @@ def test_renamed_rules_are_grouped_by_their_own_resources(sheet):
     assert "20 jobs run as 10 cluster" in snakemake(*options, "--set-resources", "em_register:qos=short")
 
 
+def test_two_modules_never_share_a_group(sheet):
+    snakemake, snakefile = sheet(10), Path("Snakefile")
+    text = snakefile.read_text(encoding="utf-8").replace("    config:", '    prefix: "PREFIX"\n    config:')
+    modules = (
+        f"{text.replace('restoration', name).replace('PREFIX', name).rstrip()} as {name}_*\n" for name in "ab"
+    )
+    snakefile.write_text("".join(modules), encoding="utf-8")
+    output = snakemake("--dry-run", "--until", "a_acquire", "b_acquire", "--", "a_all", "b_all")
+    names = re.findall(r"Group job (\S+)", output)
+    assert len(names) == len(set(names)) == 10, output
+
+
 def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):
     sheet(2)
     config = yaml.safe_load((tmp_path / "config.yaml").read_text())

@@ -86,8 +86,6 @@ class Listener(logging.Handler):
 class ClusterJob(Listener):
     """The process that executes the jobs of a cluster job."""
 
-    _watches = False
-
     def emit(self, record: logging.LogRecord) -> None:
         """Handle an event, unless a later run has started: Snakemake would remove the outputs of its jobs."""
         if is_superseded():
@@ -97,9 +95,7 @@ class ClusterJob(Listener):
 
     def job_started(self, record: Any) -> None:
         """Watch the time limit from the first job on."""
-        if self._watches or self.invocation.submits:  # it may only start the process that does
-            return
-        self._watches, folder = True, self.run.folder
+        folder = self.run.folder
         if jobs := [job for job in self.run.jobs.values() if job.state != "done"]:
             with suppress(OSError):  # the job reports a full disk
                 start = self.run.record.now()
@@ -113,22 +109,23 @@ class MainProcess(Listener):
 
     def __init__(self, run: Run, scheduling: Scheduling) -> None:
         super().__init__(run)
-        self.scheduling = scheduling
+        self.scheduling, self._has_begun = scheduling, False
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._raw_files: dict[Job, RawFiles | None] = {}
 
     def reword_missing_input(self, record: logging.LogRecord) -> bool:
         """Replace Snakemake's error about raw data that no rule makes with ours, which names the key."""
-        if getattr(record, "exception", None) != "MissingInputException":
+        if getattr(record, "event", None) != LogEvent.ERROR:
             return True
-        paths = self.run.awaited.keys() & map(str.strip, record.getMessage().splitlines())
+        awaited, self.run.awaited = self.run.awaited, {}
+        paths = awaited.keys() & map(str.strip, record.getMessage().splitlines())
         for path in paths:
-            print(f"error: {self.run.awaited[path]}", file=sys.stderr)
+            print(f"error: {awaited[path]}", file=sys.stderr)
         return not paths
 
     def workflow_started(self, record: Any) -> None:
         """Say which raw data were found, and check that no test data are trained on."""
-        config = self.run.config
+        config, self._has_begun = self.run.config, True
         for name in (name for name, dataset in config.datasets.items() if not dataset.derived):
             if (raw := self.run.raw(name)).summary:
                 logger.info(f"datasets.{name}: {raw.summary}")
@@ -141,6 +138,7 @@ class MainProcess(Listener):
 
     def run_info(self, record: Any) -> None:
         """Explain why jobs run and, unless this is a dry run, prepare their start."""
+        self.run.require_producers(self.invocation.jobs.values())
         if self.invocation.only_touches:
             logger.warning(TOUCH)
             return
@@ -187,6 +185,8 @@ class MainProcess(Listener):
     def close(self) -> None:
         """After failures, write a report of the restorations that are finished, and list what failed."""
         super().close()
+        if self._has_begun:  # with nothing to do, there was no `run_info`
+            self.run.require_producers([])
         if not self._jobs:
             return
         for number in self._jobs.keys() - self.invocation.unfinished():

@@ -114,11 +114,14 @@ class Invocation:
         """Return the resources that the profile gives to a rule, including the defaults."""
         return self._defaults | self.set_resources.get(rule, {})
 
-    @property
-    def group_components(self) -> Mapping[str, int]:
-        """The values of ``--group-components``; none if the user assigns the groups with ``--groups``."""
+    @cached_property
+    def free_groups(self) -> dict[str, int]:
+        """The values of ``--group-components``, from which each module takes the names that it uses.
+
+        There are none if the user assigns the groups with ``--groups``.
+        """
         settings = self._workflow.group_settings
-        return {} if settings.overwrite_groups else settings.group_components
+        return {} if settings.overwrite_groups else dict(settings.group_components)
 
     def forces(self, number: int) -> bool:
         """Return whether the user forces a job. Snakemake also calls the jobs of a killed run forced."""

@@ -30,7 +30,6 @@ class RawInput:
         self.dataset = dataset = config.datasets[name]
         self.location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
         self.store = layout.acquired(folder / layout.RESULTS, name)
-        self._quality = layout.alignment_quality(folder / layout.RESULTS, name)
         self._receipt = layout.workflow_state(folder) / "raw" / f"{name}.json"
         self.missing: EmdiffuseError | None = None
         try:
@@ -56,7 +55,7 @@ class RawInput:
         For archived data this is a file that does not exist; Snakemake then continues from the store.
         """
         if self.missing is None:
-            folders = (self._path, *self._path.parents[:-1])
+            folders = (self.path, *self.path.parents[:-1])
             return [folder for folder in folders if (folder / RULE_OUTPUT).exists()][:1] or self.files
         try:
             recorded, sources = read_link(self.store), read_record(self.store)["sources"]
@@ -68,18 +67,11 @@ class RawInput:
                 f"the settings of its conversion changed, but its raw data '{self.location}' are missing; "
                 "restore them, or undo the change"
             )
-        files = [self._path, Path(self.location), *(Path(source["path"]) for source in sources)]
+        files = [self.path, Path(self.location), *(Path(source["path"]) for source in sources)]
         return [next((file for file in files if not file.exists()), Path(self.location, "moved"))]
 
-    def awaited(self) -> list[Path]:
-        """Return the missing file or folder that a user's rule could make.
-
-        Once there are later results, Snakemake would silently keep them if there is no such rule.
-        """
-        return [] if self._path.exists() or self._quality.exists() else [self._path]
-
     @property
-    def _path(self) -> Path:
+    def path(self) -> Path:
         """The file or folder of the source, or the folder in which its pattern is searched."""
         path = Path(parse_source(self.location).path)
         return next(part for part in (path, *path.parents) if part.exists() or not is_pattern(str(part)))

@@ -20,7 +20,7 @@ from snakemake.logging import logger
 from emdiffuse.config import Config
 from emdiffuse.project.estimation.workload import subject
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, stop
-from emdiffuse.project.running.invocation import invocation_of
+from emdiffuse.project.running.invocation import PlannedJob, invocation_of
 from emdiffuse.project.running.jobs import Job, JobRecord, is_newer
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.project.running.reruns import Reruns
@@ -90,7 +90,7 @@ class Run:
             if not self.invocation.is_main:
                 return []  # this job may not need them; if it does, its command reports them missing
             message = self.origin.missing_raw_data(self.config, name, self.folder)
-            if not (message and (inputs := self.external_inputs(raw.awaited()))):
+            if not message or raw.path.exists() or not (inputs := self.external_inputs([raw.path])):
                 stop(message or f"datasets.{name}: {error}")
             self.awaited[inputs[0]] = message
             return inputs
@@ -99,8 +99,14 @@ class Run:
         """Exit if raw data are missing; for a workflow without other rules that could make them."""
         for name in (name for name, dataset in self.config.datasets.items() if not dataset.derived):
             self.raw_inputs(name)
-        for message in self.awaited.values():
-            stop(message)
+        self.require_producers([])
+
+    def require_producers(self, jobs: Iterable[PlannedJob]) -> None:
+        """Exit unless some jobs make all missing raw data. Snakemake would silently keep earlier results."""
+        awaited, self.awaited = self.awaited, {}
+        made = {output for job in jobs for output in job.outputs}
+        for path in (path for path in awaited if path not in made):
+            stop(awaited[path])
 
     def external_inputs(self, files: Iterable[Path]) -> list[str]:
         """Return external files as inputs, to which the `prefix` of a module does not apply.

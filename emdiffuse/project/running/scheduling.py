@@ -122,6 +122,7 @@ class Scheduling:
         max_seconds = 60 * min(self.slot, min(limits, default=math.inf) / workload.MARGIN)
         short, groups = self._short_jobs(), {}
         for name, batch in zip(self._group_names, form_batches(needed_by, short, max_seconds), strict=False):
+            del self.invocation.free_groups[name]
             total = sum(short[number].seconds for number in batch)
             for number in batch:
                 job = self.run.jobs[number]
@@ -161,7 +162,7 @@ class Scheduling:
 
     @cached_property
     def _group_names(self) -> list[str]:
-        sizes = self.invocation.group_components
+        sizes = self.invocation.free_groups
         return [name for name in sizes if name.startswith(GROUP_PREFIX) and sizes[name] >= MAX_JOBS]
 
     @cached_property

@@ -23,13 +23,18 @@ FIRST_QUERY_SECONDS = 20
 MARGIN_SECONDS, MARGIN_SHARE = 60, 0.1
 """A job is requeued so long before its limit, or at this share of a short limit."""
 MAX_REQUEUES = 200
+WATCHED_VARIABLE = "EMDIFFUSE_WATCHED_JOB"
 TEMPORARY = re.compile(r"\.partial-|[._]lock")
 """Parts of the names of files that hold no finished work."""
 
 
 def requeue_before_time_limit(has_saved_work: Callable[[], bool]) -> None:
-    """Watch the time limit of the enclosing SLURM job in the background, if there is one."""
-    if job := os.environ.get("SLURM_JOB_ID"):
+    """Watch the time limit of the enclosing SLURM job in the background, unless that is being done.
+
+    The first process of a job does it for all job steps, which inherit its environment.
+    """
+    if (job := os.environ.get("SLURM_JOB_ID")) and os.environ.get(WATCHED_VARIABLE) != job:
+        os.environ[WATCHED_VARIABLE] = job
         threading.Thread(target=watch, args=(job, has_saved_work), daemon=True).start()
 
 

@@ -1,5 +1,6 @@
 """A cluster job is requeued at its time limit only if it has saved work."""
 
+import threading
 import time
 
 import pytest
@@ -38,3 +39,13 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
     job = Job("acquire", {"dataset": "a"}, [], "")
     time_limit.watch("7", lambda: time_limit.has_new_files(job.work_folders(tmp_path), since=0))
     assert requeues == ([machine.slurm_seconds(limit) - 60] if requeued else [])
+
+
+def test_steps_of_a_job_leave_the_watching_to_its_first_process(monkeypatch):
+    watched = []
+    monkeypatch.setattr(threading.Thread, "start", lambda thread: watched.append(thread))
+    monkeypatch.setenv(time_limit.WATCHED_VARIABLE, "")
+    for job in ("7", "7", "8"):
+        monkeypatch.setenv("SLURM_JOB_ID", job)
+        time_limit.requeue_before_time_limit(bool)
+    assert len(watched) == 2
