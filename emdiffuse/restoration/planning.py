@@ -90,7 +90,8 @@ def make_plan(
     volume = masked(open_volume(dataset), tissue_mask)
     plan = prepare(volume, model, settings, calibration).model_copy(update={"folder": out.parent})
     if not temporary:
-        sources = (*training_sources(model), *volume.restoration.training_sources)
+        files = (*training_sources(model), *volume.restoration.training_sources)
+        sources = tuple({(file.sha256, file.kept_every, file.seen_as): file for file in files}.values())
         plan = plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": sources})})
     description = read_description(model)
     _make_stores(plan, volume)

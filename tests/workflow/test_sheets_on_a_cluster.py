@@ -202,3 +202,8 @@ def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):
     (failure,) = json.loads((tmp_path / "results/report.json").read_text())["failures"]
     assert (failure["name"], failure["stage"]) == ("s1", "acquire")
     assert "This report is incomplete" in (tmp_path / "results/report.html").read_text()
+    metadata = [
+        *tmp_path.glob("results/restored/s0/**/*.json*"),
+        *tmp_path.glob("results/acquired/**/*.json"),
+    ]
+    assert 0 < sum(file.stat().st_size for file in metadata) < 2e6, "every row of a sheet has this much"

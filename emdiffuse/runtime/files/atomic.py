@@ -42,6 +42,8 @@ LONGEST_NAME = 200
 """Maximum bytes of a name that will be extended; file systems allow 255."""
 NESTED = 100
 """Characters that we may add to the path of a hidden folder, for the files inside it."""
+MAX_INDENTED = 100_000
+"""Most characters of JSON that are indented; with long chains of provenance, that would triple them."""
 Check = Callable[[], object] | None
 
 
@@ -214,8 +216,10 @@ def finite(values: Any) -> Any:
 
 
 def as_json(values: Any) -> str:
-    """Return values as JSON text."""
-    return json.dumps(finite(values), indent=2, allow_nan=False)
+    """Return values as JSON text, which is indented unless it is too long for anyone to read."""
+    values = finite(values)
+    text = json.dumps(values, separators=(",", ":"), allow_nan=False)
+    return text if len(text) > MAX_INDENTED else json.dumps(values, indent=2)
 
 
 def as_json_line(values: Any) -> str:
