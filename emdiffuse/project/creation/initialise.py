@@ -78,7 +78,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     files = {
         "config.yaml": config_text(proposal, sheet),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
-        "profiles/local/profile.yaml": local_profile(machine.cores(), len(machine.gpus())),
+        "profiles/local/profile.yaml": local_profile(machine.cores(), len(machine.gpus()), len(datasets)),
         "profiles/slurm/profile.yaml": slurm_profile(_complete_cluster(options.cluster, ask)),
     }
     if sheet:

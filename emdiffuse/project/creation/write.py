@@ -18,7 +18,7 @@ import yaml
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, held_out
 from emdiffuse.project.creation.survey import RawData
-from emdiffuse.project.estimation.workload import MAX_MINUTES
+from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_MINUTES
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.version import __version__
@@ -141,10 +141,12 @@ def _sheet_row(data: RawData) -> dict[str, str]:
     }
 
 
-def local_profile(cores: int, gpus: int) -> str:
+def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:
     """Return the profile of this machine, with one worker per GPU, or else per core."""
     threads = min(max(cores // max(gpus, 1), 1), MAX_GPU_THREADS)
-    return _render("local.yaml.j2", cores=cores, gpus=gpus, gpu_threads=threads)
+    return _render(
+        "local.yaml.j2", cores=cores, gpus=gpus, gpu_threads=threads, many_datasets=datasets > FEW_DATASETS
+    )
 
 
 def slurm_profile(cluster: Cluster) -> str:

@@ -89,3 +89,8 @@ def test_gpu_jobs_get_their_share_of_the_cores(cores, threads, specimen, tmp_pat
     initialise(tmp_path, InitOptions(("scan.tif",), ((4, 4, 4),), model=DENOISER))
     profile = yaml.safe_load((tmp_path / "profiles/slurm/profile.yaml").read_text())
     assert profile["set-threads"] == {"train": threads, "restore": threads}
+
+
+def test_only_a_long_sheet_pays_for_fewer_timers_with_a_slower_exit():
+    rates = [yaml.safe_load(local_profile(2, 0, rows)).get("max-jobs-per-timespan") for rows in (50, 51)]
+    assert rates == [None, "1000/10s"]
