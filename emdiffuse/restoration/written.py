@@ -46,12 +46,16 @@ def completion(plan: Plan, window: float) -> Completion:
     return Completion("stitch", share, None, max(times, default=now) > now - window)
 
 
-def discard_chunks(plan: Plan, keep_finest: bool = False) -> None:
-    """Remove the voxels of a restoration, or only its coarser levels; what users have added stays."""
+def discard_chunks(plan: Plan, stage: str = "restore") -> None:
+    """Remove the voxels that a stage writes, and later ones; what users have added stays.
+
+    `pyramid` builds the coarser levels itself if they are missing, so it needs no `stitch` workers for that.
+    """
     discard_record(plan.restored / "zarr.json")
-    plan.forget("stitch")
     folders = [level / "c" for level in _coarse_levels(plan)]
-    if not keep_finest:
+    if stage != "pyramid":
+        plan.forget("stitch")
+    if stage == "restore":
         plan.forget("restore")
         folders += [plan.work, plan.tiles, *(plan.restored / name / "0" / "c" for name in plan.outputs)]
     for chunks in filter(Path.exists, folders):

@@ -268,6 +268,19 @@ def test_forced_import_or_worker_writes_its_result_again(done, rule, file):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("rule", ["stitch", "pyramid"])
+def test_forced_rule_builds_the_coarser_levels_again(new, volumes, rule):
+    wide = np.pad(volumes[0], [(0, 0), (0, 0), (0, 1100)], "symmetric")
+    tifffile.imwrite(new.path / "raw.tif", wide, photometric="minisblack")
+    new.write()
+    new.run()
+    level, finest = zarr.open_array(new.path / STORE / "restored/1", mode="r+"), new.voxels()
+    expected, level[:] = level[:], 7
+    new.run("--forcerun", rule)
+    assert (level[:] == expected).all() and (new.voxels() == finest).all()
+
+
+@pytest.mark.slow
 def test_forced_conversion_of_a_url_also_reaches_results_outside_its_run(new, volumes):
     served = zarr.create_array(new.path / "served/volume.zarr", data=volumes[0])
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=new.path / "served")

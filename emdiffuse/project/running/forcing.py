@@ -22,7 +22,7 @@ from emdiffuse.restoration.written import discard_chunks
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import discard_record, file_or_copy, read_link
 
-ALWAYS_RECOMPUTED = ("plan", "pyramid", "report")
+ALWAYS_RECOMPUTED = ("plan", "report")
 """Rules that keep no work."""
 RECORDS = (
     *(str(path(layout.RESULTS, "*")) for path in (layout.acquired, layout.patches)),
@@ -40,8 +40,8 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> None:
     for job in jobs:
         with suppress(EmdiffuseError):  # it has not been made yet
             hashes.update(_hashes_that_may_stay(job, config, results))
-        if job.rule in ("restore", "stitch"):
-            _discard_restoration(layout.plan(results, *job.name.split("/")), job.rule == "stitch")
+        if job.rule in ("restore", "stitch", "pyramid"):
+            _discard_restoration(layout.plan(results, *job.name.split("/")), job.rule)
         elif job.rule == "train":
             discard_training(layout.model(folder, job.name))
         elif job.rule == "import_weights":  # the rest of the copy tells the version of a shipped model
@@ -95,6 +95,6 @@ def _made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
                 yield record
 
 
-def _discard_restoration(plan: Path, keep_finest: bool = False) -> None:
+def _discard_restoration(plan: Path, stage: str = "restore") -> None:
     with suppress(EmdiffuseError):  # there is no plan yet
-        discard_chunks(read_plan(file_or_copy(plan)), keep_finest)
+        discard_chunks(read_plan(file_or_copy(plan)), stage)
