@@ -262,6 +262,7 @@ def test_forced_import_or_worker_writes_its_result_again(done, rule, file):
     (done.path / "config.yaml").write_text(yaml.safe_dump(config))
     workers = ("--set-scatter", "convert=2", "align=2", "restore=1", "stitch=1")
     done.run(*workers)
+    (done.path / "results/registered/sbf-displacements.done").touch()  # as earlier versions left it
     with (done.path / file).open("rb") as before:
         done.run(*workers, "--forcerun", rule)
         assert not os.path.samestat(os.fstat(before.fileno()), (done.path / file).stat())

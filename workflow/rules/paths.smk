@@ -26,7 +26,8 @@ HISTORY = "experiments/{model}/best/metrics.json"
 # Marker files of jobs that write part of a shared store.
 CONVERT_DONE = str(Path(ACQUIRED).parents[1] / "{dataset}-converted-{scatteritem}.done")
 MOTION_DONE = str(Path(QUALITY).with_name("{dataset}-measured-{scatteritem}.done"))
-DISPLACEMENTS_DONE = str(Path(QUALITY).with_name("{dataset}-displacements.done"))
+# Not `-displacements.done`: older projects still have that file, although the work that it stands for is gone.
+DISPLACEMENTS_DONE = str(Path(QUALITY).with_name("{dataset}-estimated.done"))
 ALIGN_DONE = str(Path(QUALITY).with_name("{dataset}-aligned-{scatteritem}.done"))
 RESTORE_DONE = str(Path(PLAN).with_name("restored-{scatteritem}.done"))
 STITCH_DONE = str(Path(PLAN).with_name("stitched-{scatteritem}.done"))
