@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from typing import Any
 
@@ -157,7 +157,7 @@ class Scheduling:
     def _set_runtime(self, rule: str) -> str:
         return self.invocation.set_resources.get(self.run.name_of(rule), {}).get("runtime", "")
 
-    def _frozen(self, key: str, compute: Any) -> Any:
+    def _frozen(self, key: str, compute: Callable[[], Any]) -> Any:
         return self.invocation.snapshot.frozen(f"{key} of {self.run.folder}", compute)
 
     @cached_property
