@@ -17,7 +17,7 @@ from small_project import Project, snakemake
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import SHIPPED_FOLDER
-from emdiffuse.project.running.containers import bind_folders
+from emdiffuse.project.running.containers import bind_folders, configure_apptainer
 
 LATER = ("restore", "stitch", "pyramid")
 
@@ -186,6 +186,16 @@ def test_container_binds_patterns_and_linked_results(tmp_path, monkeypatch):
         {"datasets": {"a": {"source": f"{tmp_path}/data/*.tif"}}, "models": models}
     )
     assert bind_folders(config, Path()) == [tmp_path / "data", tmp_path / "scratch"]
+
+
+def test_container_binds_folders_whose_names_have_separators(tmp_path, monkeypatch):
+    (folder := tmp_path / "a,b 12:30").mkdir()
+    monkeypatch.setattr(os, "environ", {"APPTAINER_BIND": "/scratch"})
+    models = {"m": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}}
+    config = Config.model_validate({"datasets": {"a": {"source": f"{folder}/*.tif"}}, "models": models})
+    for _ in range(2):  # in the main process, and again in a job
+        configure_apptainer(config, Path())
+    assert os.environ["APPTAINER_BIND"] == rf"/scratch,{tmp_path}/a\,b 12\:30"
 
 
 def test_several_jobs_convert_and_align_a_volume_on_request(tmp_path, specimen, commands):

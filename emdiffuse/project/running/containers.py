@@ -6,6 +6,7 @@ By default a container sees only the working directory and ``/tmp``, and no GPU.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -22,9 +23,10 @@ MAX_BINDS = 50
 def configure_apptainer(config: Config, run: Path) -> None:
     """Let containers see the folders of raw data and models, and the GPU of this machine.
 
-    Apptainer and Singularity, its predecessor, read these options from the environment.
+    Apptainer and Singularity, its predecessor, read these options from the environment, where commas and
+    colons are separators unless they are escaped.
     """
-    folders = [str(folder).replace(",", r"\,") for folder in bind_folders(config, run)]
+    folders = [re.sub("([,:])", r"\\\1", str(folder)) for folder in bind_folders(config, run)]
     for program in ("APPTAINER", "SINGULARITY"):
         given = os.environ.get(f"{program}_BIND", "")  # a job inherits those of the main process
         added = [folder for folder in folders if f",{folder}," not in f",{given},"]
