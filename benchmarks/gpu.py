@@ -24,12 +24,12 @@ from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.specimen import simulate_specimen
 from emdiffuse.models.description import Description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.processes import Batch
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.progress import silenced

@@ -22,9 +22,9 @@ from benchmarks.support.simulated_gpus.cards import A100, Card
 from benchmarks.support.tables import Table
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.tiles import tiles_in
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.geometry import tiles_in
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.tiles import restore
 from emdiffuse.runtime.progress import silenced

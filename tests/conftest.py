@@ -27,8 +27,8 @@ from restoring import run
 from xdist.scheduler import LoadFileScheduling
 
 from emdiffuse.acquisition.samples import write_samples
+from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
-from emdiffuse.models.networks.native import NativeNetwork
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import cut_patches
 

@@ -31,10 +31,10 @@ from benchmarks.support.data import (
 )
 from benchmarks.support.tables import Table
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.training import train
 
 Images = NDArray[Any]

@@ -21,9 +21,9 @@ import emdiffuse
 from benchmarks.support.data import best_interpolation
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.enhance.check import check
 from emdiffuse.evaluation.checks.gaps import GapCheck
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.stores.intensity import cast_to
 
 

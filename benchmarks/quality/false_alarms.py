@@ -28,8 +28,8 @@ from emdiffuse.acquisition.frames.averaging import average_frames
 from emdiffuse.acquisition.ranges import ENDS
 from emdiffuse.acquisition.screening import classify
 from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.annotations import find_annotations
-from emdiffuse.imaging.boxes import central_box
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.data_bar import detect_data_bar
 from emdiffuse.stores.intensity import particles

@@ -20,8 +20,8 @@ import tifffile
 import emdiffuse
 from benchmarks.support.data import best_interpolation, to_uint8
 from benchmarks.support.tables import Table
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.restoration.slice_grid import SliceGrid
 
 FACTORS = {"medulla_far": 6, "hemibrain": 4, "celegans": 4}
 LENGTH, SIDE = 49, 160

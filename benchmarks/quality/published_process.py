@@ -34,10 +34,9 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.settings import parse
+from emdiffuse.core.batch import Batch, plain_estimate
 from emdiffuse.evaluation.metrics import fsim, high_frequency_power, psnr, spectrum, ssim
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.native import plain_estimate
-from emdiffuse.models.processes import Batch
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import setup

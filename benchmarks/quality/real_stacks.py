@@ -31,10 +31,10 @@ import emdiffuse
 from benchmarks.support.data import Images, thick_slices
 from benchmarks.support.tables import Table
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.imaging.noise import row_difference_noise_ratio
 from emdiffuse.models.microscope import FLICKER_WIDTH
-from emdiffuse.restoration.slice_grid import SliceGrid
 
 STACKS = {
     "mouse cortex, north-west": ("more/mouse_cortex_atum_nw_63x480.tif", 5),

@@ -30,8 +30,8 @@ from benchmarks.quality.thick_slices import CONDITIONS
 from benchmarks.support.data import smoothed_interpolations, thick_slices, to_uint8
 from benchmarks.support.neurons import Volume, segmentation_errors, train_boundaries
 from benchmarks.support.tables import Table
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.imaging.specimen import simulate_specimen
-from emdiffuse.restoration.slice_grid import SliceGrid
 
 
 class Split(NamedTuple):

@@ -36,12 +36,14 @@ from benchmarks.support.tables import Table
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.evaluation.metrics.structures import overlap, segment
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.restoration.conditions import read_condition
-from emdiffuse.restoration.slice_grid import SliceGrid, slice_grid
+from emdiffuse.restoration.grids import slice_grid
 from emdiffuse.stores.intensity import from_unit
 from emdiffuse.stores.volume import Volume, open_volume
 

@@ -23,8 +23,8 @@ import emdiffuse
 from benchmarks.support.data import Images, best_interpolation, thick_slices
 from benchmarks.support.tables import Table
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.restoration.slice_grid import SliceGrid
 
 VOLUMES = ("medulla_far", "hemibrain", "gala", "celegans", "cortex_30nm")
 CONDITIONS = {

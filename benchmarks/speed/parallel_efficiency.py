@@ -18,9 +18,9 @@ from benchmarks.support.data import temporary_folder
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config import Restoration
+from emdiffuse.core.tiles import Tile
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.geometry import Tile
 from emdiffuse.restoration.plan import open_input, read_plan
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.tiles import restore

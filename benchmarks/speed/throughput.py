@@ -39,13 +39,13 @@ from benchmarks.support.timing import timed
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.tiles import Tile
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours import wiener
 from emdiffuse.models.neighbours.networks import Refiner
 from emdiffuse.models.networks.linear import NoDetail
-from emdiffuse.models.networks.native import NativeNetwork
 from emdiffuse.restoration import regions
-from emdiffuse.restoration.geometry import Tile
 from emdiffuse.restoration.inference import Inference, Inputs
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.stitch import pyramid, stitch

@@ -14,8 +14,8 @@ from numpy.typing import NDArray
 
 if TYPE_CHECKING:  # the package is imported late, so that a process can measure the memory of one stage
     from emdiffuse.config.datasets import Disturbances
+    from emdiffuse.core.slice_grid import SliceGrid
     from emdiffuse.restoration.plan import Plan
-    from emdiffuse.restoration.slice_grid import SliceGrid
 
 DEMO = Path(__file__).parents[2] / "resources" / "demo"
 """Real data, which `python resources/real_demo.py` writes."""

@@ -19,9 +19,9 @@ from recipes import RECIPES, WARMUP, Recipe, Stage
 from torch import Tensor, nn
 
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.models.description import model_link, read_description, training_sources
 from emdiffuse.models.networks.build import NativeNetwork, load_network
-from emdiffuse.models.networks.mean import MeanNetwork
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.stores.provenance import SourceFile, file_sha256, made_by

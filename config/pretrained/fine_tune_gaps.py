@@ -19,11 +19,11 @@ from optimise import optimise
 from torch import Tensor
 
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.process import Draws
 from emdiffuse.models.description import CORRECTING, model_link, read_description
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.networks.build import NativeNetwork, load_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.processes import NativeProcess
 from emdiffuse.stores.provenance import SourceFile, file_sha256, made_by
 from emdiffuse.stores.provenance import raw as raw_link
 from emdiffuse.version import __version__

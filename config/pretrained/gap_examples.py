@@ -20,10 +20,10 @@ from scipy import fft
 from scipy.spatial.transform import Rotation
 from torch import Tensor
 
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.process import Draws
 from emdiffuse.imaging.slabs import window
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.microscope import disturbed_gaps
-from emdiffuse.models.processes import Batch
 from emdiffuse.patches.gaps import END_FRACTION, cut_gap, target_slices
 from emdiffuse.patches.origins import Cut
 from emdiffuse.training.augmentation import MISSING

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, relative_to
+from emdiffuse.core.boxes import Box, relative_to
 from emdiffuse.imaging.fill import RUN, fill
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from emdiffuse.acquisition.local_repair import REACH
-from emdiffuse.imaging.boxes import Box, ceil_to, cells_in, shape_of
+from emdiffuse.core.boxes import Box, ceil_to, cells_in, shape_of
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import stretched
 from emdiffuse.readers.reasons import warn_once

@@ -26,7 +26,7 @@ from emdiffuse.acquisition.provenance import pairs_settings
 from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.config.sources import source_text
-from emdiffuse.imaging.boxes import central_slice
+from emdiffuse.core.boxes import central_slice
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.damage import MIN_SIDE, matching_shift, shifted
-from emdiffuse.imaging.boxes import Box, expand, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import Box, expand, intersect, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.warping import Image, smoothed

@@ -26,7 +26,7 @@ from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
 from emdiffuse.acquisition.slice_comparison import MAX_LAG, Comparer, Comparison, Features, features_of
 from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator, model_validator
@@ -72,11 +71,6 @@ class MeanNetwork(Section):
 
 
 Blocks = Annotated[int, Field(ge=1, le=16)]
-
-
-def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...]:
-    """Return the number of blocks of each level, finest first, where one number may stand for all."""
-    return (blocks,) * levels if isinstance(blocks, int) else tuple(blocks)
 
 
 class Network(Section):

@@ -141,18 +141,18 @@ NETWORKS = Registry(
     "network",
     "emdiffuse.networks",
     {
-        "native": "emdiffuse.models.networks.native:NativeNetwork",
-        "unet": "emdiffuse.models.networks.unet:UNet",
-        "unet3d": "emdiffuse.models.networks.unet:UNet",
+        "native": "emdiffuse.core.networks.native:NativeNetwork",
+        "unet": "emdiffuse.core.networks.unet:UNet",
+        "unet3d": "emdiffuse.core.networks.unet:UNet",
     },
 )
 LOSSES = Registry(
     "loss",
     "emdiffuse.losses",
     {
-        "mse": "emdiffuse.models.diffusion.objectives:masked_mse",
-        "difficulty": "emdiffuse.models.diffusion.objectives:difficulty_aware",
-        "even": "emdiffuse.models.processes.native:even_loss",
+        "mse": "emdiffuse.core.objectives:masked_mse",
+        "difficulty": "emdiffuse.core.objectives:difficulty_aware",
+        "even": "emdiffuse.core.flow:even_loss",
     },
 )
 

@@ -37,6 +37,3 @@ TASKS: dict[str, Task] = {
     "vemdiffuse-i": Task("isotropic volumes, trained on an isotropic volume", True, 1, 3, 200),
     "vemdiffuse-a": Task("isotropic volumes, without isotropic training data", True, 1, 3, 200),
 }
-
-CONDITION_OFFSETS = (-1, 0, 1, 2)
-"""Real slices that condition a gap, relative to the one before it; missing ones repeat the nearest."""

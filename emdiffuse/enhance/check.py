@@ -20,6 +20,8 @@ from emdiffuse.config.datasets import anisotropy_factor
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.enhance.inputs import align_or_warn
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
@@ -34,9 +36,7 @@ from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.conditions import neighbourhood
-from emdiffuse.restoration.geometry import TILE_MULTIPLE
 from emdiffuse.restoration.planning import denoises_images
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.restoration.windows import Window, spread_windows
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filtered

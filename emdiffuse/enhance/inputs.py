@@ -17,9 +17,9 @@ from emdiffuse.config import Restoration
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.boxes import central_box
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement, plain_name
-from emdiffuse.imaging.boxes import central_box
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source

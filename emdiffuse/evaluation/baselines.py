@@ -27,11 +27,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.imaging.noise import two_scale_haar_noise
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid
 from emdiffuse.stores.intensity import cast_to
 
 DENOISERS = ("gaussian", "nlm", "bm3d")

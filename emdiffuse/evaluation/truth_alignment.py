@@ -18,12 +18,12 @@ from typing import Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.blocks import Grid
 from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, peak
 from emdiffuse.imaging.refinement import refined
 from emdiffuse.imaging.warping import Image, Map, binned, correlation, identity, inside, resample, smoothed
 from emdiffuse.registration.pairs.homography import shift_of
-from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.intensity import cast_to

@@ -16,7 +16,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, shape_of
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.fill import RUN, fill
 from emdiffuse.imaging.lettering import JPEG_TOLERANCE, MARGIN, find_lettering
 from emdiffuse.imaging.morphology import Mask, close, components, coverage, dilate

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, expand, relative_to, shape_of
+from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask, components, dilate, widest_stroke
 
 JPEG_TOLERANCE = 0.03

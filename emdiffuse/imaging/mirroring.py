@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box
+from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.threads import Memo

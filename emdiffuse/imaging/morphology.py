@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box
+from emdiffuse.core.boxes import Box
 
 Mask = NDArray[np.bool_]
 

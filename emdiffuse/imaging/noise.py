@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.voxels import Voxels
 
 WINDOW, PART = 256, 64

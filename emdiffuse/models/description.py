@@ -36,13 +36,9 @@ WEIGHTS_FILE, DESCRIPTION_FILE, SOURCES_FILE = "model.safetensors", "model.json"
 MAX_INLINE_SOURCES = 100
 """Longest list of training files that is part of ``model.json``."""
 
-PUBLISHED_GAMMAS = (4.3859782361332086e-5, 1.0 - 1e-4)
-"""Noisiest training level of the published networks, and the least noisy level of their own sampling
-process."""
-
 
 class Schedule(Record):
-    """Training noise levels of a network: `diffusion.schedules.linear_gammas`."""
+    """Training noise levels of a network: `core.schedules.linear_gammas`."""
 
     name: Literal["linear"] = "linear"
     beta_start: float = Field(gt=0, lt=1)

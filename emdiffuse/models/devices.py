@@ -23,6 +23,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from emdiffuse.core.devices import to_device
 from emdiffuse.runtime.errors import AccessError, ConfigError
 from emdiffuse.runtime.progress import logger
 
@@ -114,24 +115,9 @@ def working_device(device: torch.device) -> torch.device:
     return torch.device("cpu") if device.type == "mps" else device
 
 
-def exact_float(device: torch.device) -> torch.dtype:
-    """Return the narrowest type whose products a device never rounds to TF32."""
-    return torch.float64 if device.type == "cuda" else torch.float32
-
-
-def widest_float(device: torch.device) -> torch.dtype:
-    """Return float64, or float32 on an Apple GPU, which does not support float64."""
-    return torch.float32 if device.type == "mps" else torch.float64
-
-
 def pinned(tensor: Tensor, device: torch.device) -> Tensor:
     """Return a tensor in pinned memory, for asynchronous copies to an NVIDIA GPU; else unchanged."""
     return tensor.pin_memory() if device.type == "cuda" else tensor
-
-
-def to_device(tensor: Tensor, device: torch.device) -> Tensor:
-    """Copy a tensor to a device; asynchronously only on CUDA, which keeps the source alive meanwhile."""
-    return tensor.to(device, non_blocking=device.type == "cuda")
 
 
 def upload(array: NDArray[Any], device: torch.device) -> Tensor:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import torch
 from torch import Tensor
 
-from emdiffuse.runtime.progress import evaluated
+from emdiffuse.core.process import evaluated
 
 TRANSFORMS = [(rotation, flip) for flip in (False, True) for rotation in range(4)]
 

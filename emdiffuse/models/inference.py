@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Images are scaled to [-1, 1]; see `emdiffuse.models.processes` for what a batch and a sample are.
+* Images are scaled to [-1, 1]; see `core.batch` and `core.process` for batches and samples.
 * The restored image is the posterior mean, in one evaluation of a native network; samples are drawn for their
   spread (the uncertainty) and for texture.
 * Mean and standard deviation over samples are streamed: only the first and the current one are in memory.
@@ -21,13 +21,17 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.config import Sampler
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.devices import to_device
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.process import Process
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.models.devices import device_errors, exclusive, to_device, total_memory, working_device
+from emdiffuse.models.devices import device_errors, exclusive, total_memory, working_device
 from emdiffuse.models.ensembles import ensemble_mean
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.models.networks.precision import arithmetic, autocast_for, dtype_for
-from emdiffuse.models.processes import Batch, NativeProcess, Process, process_of
+from emdiffuse.models.processes import process_of
 from emdiffuse.runtime.errors import ModelError
 
 WhiteNoise = Callable[[int, int], Tensor]

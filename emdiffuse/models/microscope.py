@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.models.draws import Draws
+from emdiffuse.core.process import Draws
 
 NODE_SPACING, MARGIN = 8, 96
 """Smooth fields are sums of Gaussians on a grid of this spacing, which extends so far beyond the slice."""

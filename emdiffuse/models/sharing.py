@@ -24,11 +24,13 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.export import ExportedProgram
 
-from emdiffuse.config.tasks import CONDITION_OFFSETS, TASKS
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.batch import plain_estimate
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.card import CARD_FILE, card_text
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import load_network
-from emdiffuse.models.networks.native import NativeNetwork, plain_estimate
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.files.atomic import replaced_file, scratch

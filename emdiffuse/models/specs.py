@@ -11,7 +11,7 @@ from emdiffuse.config.datasets import Thickness
 from emdiffuse.config.models import Reach
 from emdiffuse.config.registry import NAME_PATTERN
 from emdiffuse.config.settings import Record, added_field
-from emdiffuse.config.tasks import CONDITION_OFFSETS
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 Multipliers = Annotated[tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(min_length=1, max_length=8)]
 Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]

@@ -24,7 +24,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Model
-from emdiffuse.config.tasks import CONDITION_OFFSETS, TASKS
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.patches.correlation import noise_correlation
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.patches.images import NoisySource, PairSource

@@ -30,7 +30,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.imaging.boxes import ceil_to, central_slice
+from emdiffuse.core.boxes import ceil_to, central_slice
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.patches.origins import BLANK, TRAINING, VALIDATION, Cut, Origin, tissue_range, training_length
 from emdiffuse.readers.tissue import masked

@@ -21,7 +21,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import ArrayName, Reading
-from emdiffuse.imaging.boxes import ceil_to
+from emdiffuse.core.boxes import ceil_to
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, ceil_to, cells_in
+from emdiffuse.core.boxes import Box, ceil_to, cells_in
 from emdiffuse.imaging.uniform import any_in_ranges
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import numpy as np
 
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.registration.figures import draw_gallery, overlay
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM

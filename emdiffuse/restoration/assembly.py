@@ -22,7 +22,9 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.imaging.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.slice_grid import ImageStack
+from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import gaussian, upsample
 from emdiffuse.restoration.dependencies import (
@@ -34,11 +36,9 @@ from emdiffuse.restoration.dependencies import (
     with_thick_slices,
 )
 from emdiffuse.restoration.empty import BLOCK, EmptyRegions
-from emdiffuse.restoration.geometry import BlockGrid, Tile
 from emdiffuse.restoration.intervals import floors, interval
 from emdiffuse.restoration.passthrough import Passthrough
 from emdiffuse.restoration.plan import BOUNDS, REMOVED, Plan
-from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.restoration.tissue_border import TissueBorder, input_image
 from emdiffuse.stores.intensity import Scaling
 from emdiffuse.stores.volume import Volume, open_volume

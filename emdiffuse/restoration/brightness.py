@@ -20,7 +20,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.imaging.boxes import Box
+from emdiffuse.core.boxes import Box
 from emdiffuse.models.filters import upsample
 from emdiffuse.restoration.cells import CELL, RADIUS, among_cells, cell_moments, cells_around, smooth_cells
 from emdiffuse.stores.volume import Volume

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from emdiffuse.imaging.boxes import Box
-from emdiffuse.restoration.geometry import Bounds
+from emdiffuse.core.boxes import Box
+from emdiffuse.core.tiles import Bounds
 
 if TYPE_CHECKING:
     from emdiffuse.restoration.assembly import Part

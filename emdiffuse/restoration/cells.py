@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.volume import Volume
 

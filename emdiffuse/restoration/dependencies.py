@@ -14,9 +14,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, expand
+from emdiffuse.core.boxes import Box, expand
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.restoration.plan import Plan
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid
 
 EVEN_REACH = 2
 """Slices on each side that a real slice may be interpolated from."""

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, central_box, shape_of
+from emdiffuse.core.boxes import Box, central_box, shape_of
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.runtime.threads import Memo

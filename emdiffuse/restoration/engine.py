@@ -14,7 +14,7 @@ from functools import cached_property
 from itertools import tee
 from typing import TYPE_CHECKING, Any
 
-from emdiffuse.restoration.geometry import Tile, in_batches
+from emdiffuse.core.tiles import Tile, in_batches
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.progress import logger

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from math import prod
 
+from emdiffuse.core.tiles import BlockGrid, TileAxis
 from emdiffuse.models.description import Description
 from emdiffuse.models.specs import NativeSpec, PluginSpec
-from emdiffuse.restoration.geometry import BlockGrid, TileAxis
 from emdiffuse.stores.array import SHARD
 from emdiffuse.stores.cached import CACHE_BYTES
 

@@ -25,12 +25,15 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.imaging.boxes import relative_to, shape_of
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.boxes import relative_to, shape_of
+from emdiffuse.core.process import after_each_evaluation
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.core.tiles import BlockGrid, Tile, support
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import upsample
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import arithmetic
-from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.assembly import Part
 from emdiffuse.restoration.brightness import Brightness, BrightnessMatch, local_brightness, match_brightness
 from emdiffuse.restoration.cells import CELL, among_cells
@@ -39,12 +42,10 @@ from emdiffuse.restoration.denoising import denoise_first, restore_with_neighbou
 from emdiffuse.restoration.device_noise import device_noise
 from emdiffuse.restoration.flicker import cell_means, flicker, reference_slices, with_steady_ranges
 from emdiffuse.restoration.footprint import tile_bytes, tiles_at_once
-from emdiffuse.restoration.geometry import BlockGrid, Tile, support
 from emdiffuse.restoration.noise import noise_field
 from emdiffuse.restoration.plan import Plan
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.runtime.machine import memory
-from emdiffuse.runtime.progress import Stopped, after_each_evaluation
+from emdiffuse.runtime.progress import Stopped
 from emdiffuse.runtime.threads import Memo, in_order, thread_count
 from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.volume import Volume

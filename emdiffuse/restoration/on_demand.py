@@ -18,7 +18,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Restoration
-from emdiffuse.imaging.boxes import Box, relative_to, shape_of
+from emdiffuse.core.boxes import Box, relative_to, shape_of
+from emdiffuse.core.slice_grid import ImageStack
+from emdiffuse.core.tiles import Bounds, Tile, support, tiles_in
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
@@ -27,11 +29,9 @@ from emdiffuse.restoration.conditions import neighbourhood, read_condition, read
 from emdiffuse.restoration.dependencies import EVEN_REACH, required_box
 from emdiffuse.restoration.engine import Engine, OnProgress
 from emdiffuse.restoration.flicker import reference_slices
-from emdiffuse.restoration.geometry import Bounds, Tile, support, tiles_in
 from emdiffuse.restoration.plan import REMOVED, Plan, is_denoising
 from emdiffuse.restoration.planning import prepare, warn_if_noisy, with_facts
 from emdiffuse.restoration.skipping import is_computed
-from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array

@@ -14,12 +14,12 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box
+from emdiffuse.core.boxes import Box
+from emdiffuse.core.tiles import Tile, TileAxis
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import upsample
 from emdiffuse.restoration.assembly import SMALLER_BATCH, Part, download, rounded, to_intensities
 from emdiffuse.restoration.empty import BLOCK, EmptyRegions
-from emdiffuse.restoration.geometry import Tile, TileAxis
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.restoration.tissue_border import TissueBorder
 from emdiffuse.stores.intensity import to_unit

@@ -16,9 +16,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.imaging.fill import OPEN, fill, open_canvas
 from emdiffuse.restoration.plan import Plan
-from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import particles, to_unit
 from emdiffuse.stores.volume import Volume

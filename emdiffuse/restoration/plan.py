@@ -31,9 +31,10 @@ from pydantic import Field
 
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.mirroring import Annotations
-from emdiffuse.restoration.geometry import BlockGrid, tile_axes
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid
+from emdiffuse.restoration.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.disks import read_regular_file

@@ -18,6 +18,7 @@ from typing import Any
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.imaging.noise import median_haar_noise_ratio
 from emdiffuse.models.description import (
     WEIGHTS_FILE,
@@ -31,6 +32,7 @@ from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.flicker import with_steady_ranges
 from emdiffuse.restoration.footprint import memory_mb
+from emdiffuse.restoration.grids import output_intensity, slice_grid
 from emdiffuse.restoration.intervals import read_calibration
 from emdiffuse.restoration.plan import (
     MARKS,
@@ -46,7 +48,6 @@ from emdiffuse.restoration.plan import (
 )
 from emdiffuse.restoration.provenance import complete_sampler, intervals_link, restoration_link
 from emdiffuse.restoration.skipping import estimate_tiles, keep_expected
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid, output_intensity, slice_grid
 from emdiffuse.restoration.tile_size import fit_tiling
 from emdiffuse.restoration.trust import denoising, slice_trust
 from emdiffuse.runtime.errors import ConfigError, DataError

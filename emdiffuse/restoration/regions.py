@@ -15,10 +15,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.tiles import Tile
 from emdiffuse.restoration.assembly import Part, assemble, blend
 from emdiffuse.restoration.engine import Engine
 from emdiffuse.restoration.footprint import SHARDS_AT_ONCE
-from emdiffuse.restoration.geometry import Tile
 from emdiffuse.restoration.inference import on_threads, simultaneous
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.restoration.shards import Index, Shards

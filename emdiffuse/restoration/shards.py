@@ -15,10 +15,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, hull, intersect
+from emdiffuse.core.boxes import Box, hull, intersect
+from emdiffuse.core.tiles import Tile, TileAxis, require_worker, support
 from emdiffuse.restoration.dependencies import required_box
 from emdiffuse.restoration.footprint import REGION
-from emdiffuse.restoration.geometry import Tile, TileAxis, require_worker, support
 from emdiffuse.restoration.plan import Plan, open_array_of
 from emdiffuse.restoration.skipping import expected_tiles
 

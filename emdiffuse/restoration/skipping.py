@@ -19,12 +19,12 @@ from zipfile import BadZipFile
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, expand, shape_of
+from emdiffuse.core.boxes import Box, expand, shape_of
+from emdiffuse.core.tiles import BlockGrid, Tile, support, tiles_in
 from emdiffuse.imaging.fill import OPEN, RUN
 from emdiffuse.imaging.uniform import any_in_ranges, uniform_value
 from emdiffuse.restoration.dependencies import required_box
 from emdiffuse.restoration.empty import HALO
-from emdiffuse.restoration.geometry import BlockGrid, Tile, support, tiles_in
 from emdiffuse.restoration.passthrough import Passthrough
 from emdiffuse.restoration.plan import Plan, open_input
 from emdiffuse.restoration.tissue_border import fading_gaps, in_input_pixels, is_near_tissue, reach

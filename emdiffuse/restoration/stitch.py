@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.restoration.geometry import owned
+from emdiffuse.core.tiles import owned
 from emdiffuse.restoration.plan import (
     Plan,
     has_tile_store,

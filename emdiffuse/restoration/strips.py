@@ -15,9 +15,9 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from emdiffuse.imaging.boxes import Box, intersect, relative_to
+from emdiffuse.core.boxes import Box, intersect, relative_to
+from emdiffuse.core.tiles import Tile
 from emdiffuse.restoration.assembly import Part
-from emdiffuse.restoration.geometry import Tile
 from emdiffuse.restoration.packing import pack, unpack
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.runtime.files.atomic import replaced_file

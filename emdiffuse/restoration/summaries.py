@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, cells_in, relative_to, shape_of
+from emdiffuse.core.boxes import Box, cells_in, relative_to, shape_of
 from emdiffuse.restoration.empty import BLOCK, CONTRAST, NOISE_FACTOR, EmptyRegions
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.runtime.errors import StoreError

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from itertools import product
 
 from emdiffuse.config import Tiling
+from emdiffuse.core.tiles import TILE_MULTIPLE, TileAxis
 from emdiffuse.models.specs import NativeSpec, NetworkSpec, PluginSpec
 from emdiffuse.restoration.footprint import NATIVE
-from emdiffuse.restoration.geometry import TILE_MULTIPLE, TileAxis
 
 TILE_MEMORY = 6e8
 """Bytes that a network may need for one tile."""

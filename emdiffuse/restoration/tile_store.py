@@ -16,10 +16,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from emdiffuse.imaging.boxes import Box, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import Box, intersect, relative_to, shape_of
+from emdiffuse.core.tiles import Block, owned, tiles_of
 from emdiffuse.restoration.assembly import Part, add_parts, assemble, blend
 from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.geometry import Block, owned, tiles_of
 from emdiffuse.restoration.plan import Plan, open_array_of
 from emdiffuse.restoration.shards import Index, Shards
 from emdiffuse.runtime.errors import DamagedError

@@ -13,12 +13,12 @@ from functools import partial
 from itertools import chain, groupby
 from pathlib import Path
 
+from emdiffuse.core.tiles import Tile
 from emdiffuse.models.description import model_link
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.assembly import Part
 from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.geometry import Tile
 from emdiffuse.restoration.plan import Plan, has_tile_store, open_input, read_plan
 from emdiffuse.restoration.regions import Region
 from emdiffuse.restoration.shards import Index, Shards, region_of

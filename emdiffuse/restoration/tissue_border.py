@@ -16,7 +16,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, expand, relative_to
+from emdiffuse.core.boxes import Box, expand, relative_to
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.stores.tissue import TissueMask

@@ -17,11 +17,11 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import ceil_to
+from emdiffuse.core.boxes import ceil_to
+from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.imaging.fill import fill
 from emdiffuse.models.neighbours.bands import Floats
 from emdiffuse.restoration.conditions import read_stack
-from emdiffuse.restoration.geometry import TILE_MULTIPLE
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 

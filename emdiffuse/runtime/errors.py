@@ -7,44 +7,13 @@ Code that handles an error checks its class and `path`; the sentence is for peop
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-
-def printable(text: str) -> str:
-    """Escape control characters and invalid Unicode, so that a text prints as one line."""
-    encodable = text.encode("utf-8", "backslashreplace").decode()
-    return re.sub(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]", lambda match: repr(match[0])[1:-1], encodable)
-
-
-class EmdiffuseError(ValueError):
-    """A mistake in the user's input or data: one sentence that names the file or key, and what to do.
-
-    Attributes
-    ----------
-    exit_code : int
-        Exit code of the command line.
-    path : Path or None
-        The file or store concerned, if any.
-    """
-
-    exit_code = 1
-
-    def __init__(self, message: str, path: Path | None = None) -> None:
-        super().__init__(printable(message))
-        self.path = path
-
-    def __reduce__(self) -> tuple[object, ...]:
-        """Pickle with all attributes, to pass between processes."""
-        return _unpickle, (type(self), self.args[0], dict(self.__dict__))
-
-
-def _unpickle(cls: type[EmdiffuseError], message: str, attributes: dict[str, object]) -> EmdiffuseError:
-    error = cls.__new__(cls, message)
-    error.__dict__.update(attributes)
-    return error
+from emdiffuse.core.errors import DataError as DataError
+from emdiffuse.core.errors import EmdiffuseError as EmdiffuseError
+from emdiffuse.core.errors import printable as printable
 
 
 class ConfigError(EmdiffuseError):
@@ -57,10 +26,6 @@ class SettingError(ConfigError):
     def __init__(self, where: str, keys: Sequence[int | str], problem: str) -> None:
         super().__init__(": ".join(filter(None, [where, ".".join(map(str, keys)), problem])))
         self.keys, self.problem = tuple(keys), printable(problem)
-
-
-class DataError(EmdiffuseError):
-    """Unusable data; names the file."""
 
 
 class StoreError(EmdiffuseError):

@@ -241,18 +241,3 @@ def followed(follower: Follower) -> Iterator[None]:
         yield
     finally:
         del _THREAD_STATE.follower
-
-
-@contextmanager
-def after_each_evaluation(callback: Callable[[], None]) -> Iterator[None]:
-    """Run a callback after each network evaluation in this thread; it may raise to cancel the work."""
-    _THREAD_STATE.call = callback
-    try:
-        yield
-    finally:
-        del _THREAD_STATE.call
-
-
-def evaluated() -> None:
-    """Report a network evaluation; see `after_each_evaluation`."""
-    getattr(_THREAD_STATE, "call", lambda: None)()

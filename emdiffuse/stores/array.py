@@ -27,8 +27,8 @@ import numpy as np
 import tensorstore as ts
 from numpy.typing import DTypeLike, NDArray
 
-from emdiffuse.imaging.boxes import Box as Box
-from emdiffuse.imaging.boxes import shape_of
+from emdiffuse.core.boxes import Box as Box
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.runtime.errors import AccessError, DamagedError, ReplacedError, StoreError
 from emdiffuse.runtime.files.atomic import Check, replaced_file, write_json

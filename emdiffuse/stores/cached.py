@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, cells_in, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import ReplacedError
 from emdiffuse.runtime.threads import Memo

@@ -13,7 +13,7 @@ from math import prod
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box
+from emdiffuse.core.boxes import Box
 from emdiffuse.stores.array import Array
 
 DECODED_VOXELS = 2**27

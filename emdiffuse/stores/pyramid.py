@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import cells_in, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import cells_in, intersect, relative_to, shape_of
 from emdiffuse.runtime.errors import DamagedError, StoreError
 from emdiffuse.stores.array import CHUNK, Array, Box, create_image_array
 from emdiffuse.stores.intensity import cast_to

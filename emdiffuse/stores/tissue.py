@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box
+from emdiffuse.core.boxes import Box
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.stores.provenance import Link, made_by

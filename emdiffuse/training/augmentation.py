@@ -19,7 +19,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.config import Augmentation
-from emdiffuse.config.tasks import CONDITION_OFFSETS
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 
 class Choice(IntEnum):

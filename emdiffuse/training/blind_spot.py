@@ -4,7 +4,7 @@ Conventions
 -----------
 * A pixel's signal can be predicted from other pixels, but not its noise: a network that predicts hidden noisy
   pixels learns their mean, the clean image, if the noise has zero mean and is independent beyond the blind
-  spot (`models.surroundings`). The spread of possible clean images is not learned, so the model draws no
+  spot (`core.batch`). The spread of possible clean images is not learned, so the model draws no
   samples.
 * A pixel is hidden with its whole blind spot: each of these pixels takes the value of another nearby one
   outside the blind spot. One pixel is hidden in each cell of a grid, whose cells are `CELL_RATIO` times as
@@ -23,7 +23,7 @@ import torch
 from torch import Tensor
 
 from emdiffuse.config import Augmentation, Training
-from emdiffuse.models.surroundings import Reach, cross, surroundings
+from emdiffuse.core.batch import Reach, cross, surroundings
 from emdiffuse.patches.correlation import reach
 from emdiffuse.patches.cut import PatchStore
 

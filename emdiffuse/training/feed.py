@@ -23,10 +23,10 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config import Augmentation, Model, Training
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import free_memory, pinned
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.microscope import disturbed_gaps
-from emdiffuse.models.processes import Batch
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array

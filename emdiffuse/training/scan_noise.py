@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 
 from emdiffuse.config.augmentation import ScanNoise
-from emdiffuse.models.draws import Draws
+from emdiffuse.core.process import Draws
 
 MAX_WEIGHT_X, MAX_WEIGHT_Y = 0.6, 0.4
 """Largest weight of the pixels on both sides, and above and below, in correlated noise."""

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 
 from torch import nn
 
+from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
-from emdiffuse.models.networks.native import NativeNetwork
 from emdiffuse.models.specs import NativeSpec, NetworkSpec
 from emdiffuse.runtime.progress import logger
 

@@ -20,10 +20,12 @@ from torch import nn
 
 from emdiffuse.config import Model
 from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.config.models import blocks_per_level
 from emdiffuse.config.registry import PLUGIN, import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.batch import Reach
+from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
+from emdiffuse.core.process import Process
 from emdiffuse.imaging.noise import haar_noise_ratio
 from emdiffuse.models.backups import keep_model
 from emdiffuse.models.card import write_card
@@ -38,12 +40,10 @@ from emdiffuse.models.description import (
 )
 from emdiffuse.models.networks.build import build_network, load_network
 from emdiffuse.models.networks.growth import grow
-from emdiffuse.models.networks.native import NativeNetwork
 from emdiffuse.models.networks.plugin import plugin_spec
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import load_weights, save_model
-from emdiffuse.models.processes import Process, new_process
-from emdiffuse.models.processes.direct import Loss, loss_function
+from emdiffuse.models.processes import Loss, loss_function, new_process
 from emdiffuse.models.specs import (
     FILTERS,
     MeanSpec,
@@ -53,7 +53,6 @@ from emdiffuse.models.specs import (
     Unet3dSpec,
     UnetSpec,
 )
-from emdiffuse.models.surroundings import Reach
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.files.atomic import write_json

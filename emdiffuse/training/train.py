@@ -31,12 +31,12 @@ from torch import Tensor, nn
 
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.process import Draws
 from emdiffuse.models.backups import kept_model
 from emdiffuse.models.devices import device_errors
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.networks.precision import arithmetic
 from emdiffuse.models.networks.weights import require_model_folder
-from emdiffuse.models.processes import Batch
 from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require

@@ -21,11 +21,11 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config import Augmentation, Sampler
+from emdiffuse.core.batch import Batch, plain_estimate
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.process import Draws
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.models.description import PUBLISHED_SAMPLER, DefaultSampler
-from emdiffuse.models.draws import Draws
-from emdiffuse.models.networks.native import plain_estimate
-from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.models.specs import PublishedSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.files.atomic import as_json_line, write_atomically

@@ -17,7 +17,7 @@ from neuroglancer.chunks import encode_npz
 from neuroglancer.downsample import downsample_with_averaging
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.figures import display_range
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.array import Box

@@ -24,8 +24,8 @@ from weakref import WeakSet
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import Box, intersect, overlaps, relative_to, shape_of
-from emdiffuse.restoration.geometry import Bounds
+from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.tiles import Bounds
 from emdiffuse.restoration.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.progress import Stopped, logger

@@ -18,9 +18,9 @@ from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import json_schema, read_config, shipped
+from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import Description
 from emdiffuse.models.networks.build import build_network
-from emdiffuse.models.networks.unet import UNet
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
 

@@ -6,9 +6,9 @@ from fractions import Fraction
 import numpy as np
 from helpers import raw_file, volume_facts
 
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.volume import write_image
 

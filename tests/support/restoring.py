@@ -8,8 +8,8 @@ import numpy as np
 import torch
 
 from emdiffuse.config import Restoration
+from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
-from emdiffuse.models.networks.native import NativeNetwork
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.stitch import pyramid, stitch

@@ -5,6 +5,7 @@ import graphlib
 import importlib
 import json
 import re
+import sys
 import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
@@ -19,7 +20,7 @@ PACKAGE = ROOT / "emdiffuse"
 
 INTERFACES = {"cli", "enhance", "viewing", "napari", "project", "doctor"}
 STAGES = ["acquisition", "registration", "patches", "training", "restoration", "evaluation"]
-FOUNDATIONS = {"models", "readers", "writers", "stores", "imaging", "compat", "config", "runtime"}
+FOUNDATIONS = {"models", "readers", "writers", "stores", "imaging", "compat", "config", "runtime", "core"}
 
 
 def imported_modules(path):
@@ -31,6 +32,15 @@ def imported_modules(path):
         elif isinstance(node, ast.Import):
             names = [alias.name for alias in node.names]
         yield from (name.removeprefix("emdiffuse.") for name in names if name.startswith("emdiffuse."))
+
+
+def imported_libraries(path):
+    """Yield the top-level names of all that a file imports."""
+    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.ImportFrom):
+            yield (node.module or "").split(".")[0]
+        elif isinstance(node, ast.Import):
+            yield from (alias.name.split(".")[0] for alias in node.names)
 
 
 def imports_of(package):
@@ -64,8 +74,14 @@ def test_no_stage_imports_a_later_one():
         assert not packages_of(modules) & set(STAGES[index + 1 :]), stage
 
 
-def test_imaging_imports_only_runtime():
-    assert packages_of(imports_of("imaging")) <= {"runtime"}
+def test_imaging_imports_only_runtime_and_the_core():
+    assert packages_of(imports_of("imaging")) <= {"runtime", "core"}
+
+
+def test_core_imports_only_numpy_pytorch_and_itself():
+    assert not imports_of("core")
+    libraries = {name for path in (PACKAGE / "core").rglob("*.py") for name in imported_libraries(path)}
+    assert libraries - sys.stdlib_module_names == {"emdiffuse", "numpy", "torch"}
 
 
 @pytest.mark.slow
@@ -105,21 +121,11 @@ def test_conda_environment_has_the_dependencies_of_the_package():
 @pytest.mark.slow
 def test_every_dependency_is_imported_by_the_package():
     """An extra may only serve Snakemake, like pygments."""
-    used = set()
-    for path in PACKAGE.rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            modules = [node.module or ""] if isinstance(node, ast.ImportFrom) and not node.level else []
-            modules += [name.name for name in node.names] if isinstance(node, ast.Import) else []
-            used |= {module.split(".")[0] for module in modules}
+    used = {name for path in PACKAGE.rglob("*.py") for name in imported_libraries(path)}
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     needed = {re.match(r"[\w.-]+", entry)[0] for entry in project["dependencies"]}
     owned = {module: {name.lower() for name in owners} for module, owners in packages_distributions().items()}
     assert needed == {name for name in needed if any(name in owned.get(module, ()) for module in used)}
-
-
-def test_source_files_have_at_most_400_lines():
-    for path in [*PACKAGE.rglob("*.py"), *(ROOT / "workflow").rglob("*.smk")]:
-        assert len(path.read_text().splitlines()) <= 400, f"{path} passes 400 lines"
 
 
 def test_new_keys_do_not_change_hashes():

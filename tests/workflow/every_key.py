@@ -23,8 +23,8 @@ from safetensors.torch import load_file, save_file
 from torchvision.models import alexnet
 
 from emdiffuse.config import Config
+from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
-from emdiffuse.models.networks.native import NativeNetwork
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.registration.pairs.flow_weights import SHIPPED
 

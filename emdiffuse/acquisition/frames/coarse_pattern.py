@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from scipy.optimize import minimize
 
 from emdiffuse.acquisition.frames.drift import Shift
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.noise import TINY
 from emdiffuse.imaging.phase_correlation import peak, spectrum_of
 from emdiffuse.imaging.warping import Image

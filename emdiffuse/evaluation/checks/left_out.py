@@ -23,11 +23,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import MAXIMUM_FACTOR
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.methods import baselines_of
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.warping import smoothed
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.restoration.windows import Window
 from emdiffuse.stores.volume import Volume
 

@@ -8,10 +8,10 @@ from math import ceil
 
 import numpy as np
 
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice, Restore
 from emdiffuse.imaging.warping import smoothed
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.stores.volume import Volume
 
 DEPTH, ROWS = 96, 64

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.report.pictures import View, encode, scale_bar, to_gray
-from emdiffuse.restoration.slice_grid import ImageStack
 
 CARDS = 4
 """Maximum number of restorations that are pictured on the first screen."""

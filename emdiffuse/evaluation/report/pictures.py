@@ -26,14 +26,15 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.boxes import central_box
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.methods import beside, is_beside
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.truth_alignment import view_of
 from emdiffuse.imaging import figures
-from emdiffuse.imaging.boxes import central_box
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid, slice_grid
+from emdiffuse.restoration.grids import slice_grid
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.volume import Volume, open_volume
 

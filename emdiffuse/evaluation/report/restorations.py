@@ -8,6 +8,7 @@ from typing import Any
 
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.report import empty_regions
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.evaluation.report.checks import read_check, section
@@ -35,7 +36,6 @@ from emdiffuse.evaluation.report.tables import long_table, short_table, with_oth
 from emdiffuse.evaluation.report.verdicts import surpassing, verdict
 from emdiffuse.evaluation.report.viewer import viewer
 from emdiffuse.imaging import figures
-from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.volume import open_volume

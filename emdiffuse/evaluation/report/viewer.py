@@ -24,10 +24,10 @@ import imagecodecs
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import weights_of
 from emdiffuse.evaluation.methods import METHODS, baselines_of
 from emdiffuse.evaluation.report.pictures import View, encode, to_gray
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid
 
 DEPTH = 61
 """Maximum number of slices in the viewer."""

@@ -17,7 +17,8 @@ import torch.nn.functional as F
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.models.devices import exact_float, upload, widest_float
+from emdiffuse.core.devices import exact_float, widest_float
+from emdiffuse.models.devices import upload
 
 CENTRES = (0.0, 0.1, 0.25, 0.45, 0.7, 1.0)
 """Centre frequencies of the bands along y and along x: a grid, as scan noise differs between the axes."""

@@ -16,11 +16,11 @@ import torch.nn.functional as F
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
+from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.models.devices import exclusive
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.bands import CENTRES, Floats
 from emdiffuse.models.neighbours.covariance import DENOISER_FEATURES, FEATURES, Evidence
-from emdiffuse.models.networks.mean import MeanNetwork
 
 FOLDER = Path(__file__).parents[1] / "weights" / "neighbours"
 NEAREST = 4

@@ -10,12 +10,12 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from emdiffuse.core.networks.periodic import periodic_part
 from emdiffuse.models.filters import blur
 from emdiffuse.models.neighbours.covariance import TINY
 from emdiffuse.models.neighbours.fusion import AVERAGING, DETAIL, WINDOW, Draft, Fusion, Operator
 from emdiffuse.models.neighbours.networks import NEAREST
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.models.networks.periodic import periodic_part
 
 LEAST_GAIN = 0.03
 """Expected gain in dB below which a slice is denoised alone."""

@@ -4,7 +4,7 @@ Conventions
 -----------
 * A *model* is a folder with ``model.safetensors`` and ``model.json`` (see `models.networks.weights`).
 * A network is called as ``network(x, gamma)``, some with more conditions; images are (N, C, ...), float32 and
-  scaled to [-1, 1], with the condition first and the noisy image last (see `models.diffusion` for gamma).
+  scaled to [-1, 1], with the condition first and the noisy image last (see `emdiffuse.core` for gamma).
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ import torch
 from torch import nn
 
 from emdiffuse.config.registry import NETWORKS
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.linear import NoDetail
-from emdiffuse.models.networks.native import NativeNetwork
 from emdiffuse.models.networks.native_before_1 import SIZES, FirstNativeNetwork
 from emdiffuse.models.networks.plugin import PluginNetwork, warn_if_edited
-from emdiffuse.models.networks.unet import UNet
 from emdiffuse.models.networks.weights import load_weights, require_weights
 from emdiffuse.models.specs import FirstNativeSpec, LinearSpec, NetworkSpec, PluginSpec
 

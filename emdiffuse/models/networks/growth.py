@@ -8,8 +8,8 @@ from __future__ import annotations
 import torch
 from torch import nn
 
-from emdiffuse.models.networks.native import NativeNetwork
-from emdiffuse.models.networks.native_blocks import NativeBlock
+from emdiffuse.core.networks.layers import NativeBlock
+from emdiffuse.core.networks.native import NativeNetwork
 
 
 @torch.no_grad()

@@ -15,8 +15,7 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.models.networks.blocks import silu
-from emdiffuse.models.networks.native_blocks import NativeBlock, PixelNorm, depth_to_space, space_to_depth
+from emdiffuse.core.networks.layers import NativeBlock, PixelNorm, depth_to_space, silu, space_to_depth
 
 FREQUENCIES = 16
 SIZES = ("conditions", "slots", "channels", "multipliers", "blocks", "residual_scale")

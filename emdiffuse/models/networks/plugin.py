@@ -18,7 +18,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from emdiffuse.config.registry import NETWORKS
-from emdiffuse.models.networks.native import plain_estimate
+from emdiffuse.core.batch import plain_estimate
 from emdiffuse.models.specs import PluginSpec
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger

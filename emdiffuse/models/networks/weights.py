@@ -22,6 +22,7 @@ from torch import Tensor, nn
 
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
     MAX_INLINE_SOURCES,
@@ -32,7 +33,6 @@ from emdiffuse.models.description import (
     Objective,
 )
 from emdiffuse.models.finite_weights import invalid_weight, require_finite_weights
-from emdiffuse.models.networks.unet import UNet
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically

@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.layouts import PATTERNS, Pair, find_pairs
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.sources import is_slice, parse_source
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import REMEDY, UnequalSectionsError

@@ -12,10 +12,10 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.tissue import read_tissue_mask
-from emdiffuse.restoration.geometry import BlockGrid
 from emdiffuse.restoration.skipping import occupied_tiles, tiles_near_tissue
 from emdiffuse.restoration.tissue_border import FADING_SLICES
 from emdiffuse.stores.array import Array

@@ -20,7 +20,9 @@ from emdiffuse.config.paths import converted
 from emdiffuse.config.registry import import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import parse_source
-from emdiffuse.config.tasks import CONDITION_OFFSETS, TASKS
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS, ImageStack, SliceGrid
+from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.project.estimation.empty_space import computed_share
@@ -28,8 +30,7 @@ from emdiffuse.project.estimation.workload import FEW_DATASETS
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.restoration.footprint import memory_mb
-from emdiffuse.restoration.geometry import BlockGrid, tile_axes
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid
+from emdiffuse.restoration.grids import tile_axes
 from emdiffuse.restoration.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger

@@ -23,21 +23,23 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.tasks import CONDITION_OFFSETS, TASKS
-from emdiffuse.imaging.boxes import central_slice, shape_of
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.boxes import central_slice, shape_of
+from emdiffuse.core.process import Draws
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.core.tiles import Tile, support, tiles_in
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.precision import arithmetic, autocast_for
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.processes import Batch, new_process
+from emdiffuse.models.processes import new_process
 from emdiffuse.project.estimation.estimate import Extent, RestorationCost, TrainingCost
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.restoration.assembly import Part, assemble, blend
 from emdiffuse.restoration.dependencies import required_box
 from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.geometry import Tile, support, tiles_in
 from emdiffuse.restoration.plan import Plan
 from emdiffuse.restoration.planning import prepare
 from emdiffuse.runtime.allocator import keep_freed_memory

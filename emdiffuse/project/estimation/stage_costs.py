@@ -12,12 +12,12 @@ from pathlib import Path
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import SHIPPED, model_folder
+from emdiffuse.core.tiles import tiles_in
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
 from emdiffuse.project.estimation.rates import RATES
 from emdiffuse.project.estimation.speed import Trials
 from emdiffuse.project.estimation.workload import helper_count
 from emdiffuse.restoration.footprint import held_voxels
-from emdiffuse.restoration.geometry import tiles_in
 from emdiffuse.restoration.regions import CHECKPOINT_SECONDS
 from emdiffuse.runtime.machine import cores
 from emdiffuse.stores.array import SHARD

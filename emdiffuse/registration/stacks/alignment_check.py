@@ -35,7 +35,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Alignment
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.figures import save_figure
 from emdiffuse.imaging.phase_correlation import Spectrum, correlate_patches, patch_spectra, peak
 from emdiffuse.runtime.errors import DataError

@@ -11,7 +11,7 @@ import numpy as np
 
 from emdiffuse.acquisition.slice_comparison import features_of, overlap_correlation
 from emdiffuse.config.datasets import MAXIMUM_FACTOR
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.progress import logger

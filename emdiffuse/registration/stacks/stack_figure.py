@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.boxes import central_box
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.figures import draw_panel
 from emdiffuse.imaging.warping import normalised
 from emdiffuse.readers.base import Source

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
 
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import (
     denoised,
     interpolate,
@@ -19,7 +20,6 @@ from emdiffuse.evaluation.baselines import (
 from emdiffuse.evaluation.methods import baselines_of
 from emdiffuse.imaging.noise import two_scale_haar_noise
 from emdiffuse.imaging.slice_flow import FlowInterpolator, slice_flow
-from emdiffuse.restoration.slice_grid import SliceGrid
 
 KINDS = baselines_of("vemdiffuse-i")
 

@@ -23,6 +23,7 @@ from helpers import volume_facts
 
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.settings import parse
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.evaluation.report.captions import nature
@@ -37,7 +38,6 @@ from emdiffuse.evaluation.report.verdicts import gains, short_verdict, surpassin
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
 from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.readers.simulation import SPECIMEN, simulation_tag
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.array import create_image_array

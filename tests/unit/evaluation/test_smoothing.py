@@ -7,9 +7,9 @@ import pytest
 from helpers import without_bm3d, write_volume
 from scipy.ndimage import gaussian_filter
 
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.evaluate import evaluate, measure_baselines
 from emdiffuse.evaluation.smoothing import Smoothing
-from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.stores.intensity import cast_to
 
 

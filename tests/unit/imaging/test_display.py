@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from emdiffuse.imaging.boxes import central_box, central_slice
+from emdiffuse.core.boxes import central_box, central_slice
 from emdiffuse.imaging.figures import display_range, scale_bar
 
 

@@ -5,7 +5,7 @@ import pytest
 import torch
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.models.networks.faint import CELL, faint_part
+from emdiffuse.core.networks.mean import CELL, faint_part
 
 SCAN, OTHER = np.random.default_rng(0).normal(size=(2, 160, 150))
 REMOVED = SCAN - gaussian_filter(SCAN, 1.5)

@@ -12,8 +12,8 @@ from helpers import write_pairs
 from emdiffuse.config import Augmentation, Model, Sampler, Training
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.core.process import Draws
 from emdiffuse.models.description import Description
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model

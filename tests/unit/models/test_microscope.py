@@ -9,7 +9,7 @@ from learning import model_settings
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.config import Augmentation
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.models.draws import Draws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.microscope import disturbed_gaps, disturbed_slice
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.stores.volume import open_volume

@@ -16,6 +16,8 @@ from scipy.ndimage import correlate1d, gaussian_filter
 import emdiffuse
 from emdiffuse.config import validate
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.networks.mean import PlainBlock
+from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import WEIGHTS_FILE, training_sources, weights_hash
@@ -26,10 +28,8 @@ from emdiffuse.models.neighbours.bands import CENTRES, Bands, as_tensor
 from emdiffuse.models.neighbours.fusion import draft
 from emdiffuse.models.neighbours.student import fuse_by_student, linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.models.networks.mean import PlainBlock
 from emdiffuse.restoration.denoising import denoise, fuse, fuse_tensors, posterior_mean
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.progress import after_each_evaluation
 
 TISSUE = simulated.tissue((61, 96, 96))
 

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
-from emdiffuse.models.networks.blocks import (
+from emdiffuse.core.networks.unet import (
     GroupNorm,
     double,
     sinusoidal_embedding,

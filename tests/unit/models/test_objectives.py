@@ -5,14 +5,14 @@ import math
 import pytest
 import torch
 
-from emdiffuse.models.diffusion.objectives import (
+from emdiffuse.core.objectives import (
     SMALLEST_DIFFICULTY,
     as_denoiser,
     difficulty_aware,
     split_difficulty,
     training_target,
 )
-from emdiffuse.models.diffusion.schedules import q_sample
+from emdiffuse.core.schedules import q_sample
 
 PREDICTIONS = ["epsilon", "flow"]
 

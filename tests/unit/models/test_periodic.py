@@ -7,8 +7,8 @@ import pytest
 import torch
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.models.networks.mean import MeanNetwork
-from emdiffuse.models.networks.periodic import HOP, periodic_part
+from emdiffuse.core.networks.mean import MeanNetwork
+from emdiffuse.core.networks.periodic import HOP, periodic_part
 
 Y, X = np.mgrid[:128, :128]
 WHITE = np.random.default_rng(0).normal(size=X.shape)

@@ -6,9 +6,9 @@ import pytest
 import torch
 
 from emdiffuse.config import Sampler
-from emdiffuse.models.diffusion.schedules import PUBLISHED_TRAIN, linear_gammas
-from emdiffuse.models.draws import Draws
-from emdiffuse.models.networks.native import NativeNetwork
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.process import Draws
+from emdiffuse.core.schedules import PUBLISHED_TRAIN, linear_gammas
 from emdiffuse.models.processes import Batch, NativeProcess, PublishedProcess, published_levels
 from emdiffuse.runtime.errors import DataError
 

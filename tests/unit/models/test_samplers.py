@@ -9,9 +9,9 @@ import pytest
 import torch
 from diffusers import DDIMScheduler, DDPMScheduler, DPMSolverMultistepScheduler
 
-from emdiffuse.models.diffusion.objectives import as_denoiser
-from emdiffuse.models.diffusion.samplers import SAMPLERS, ddim, ddpm, dpm_solver_pp_2m, heun, unipc
-from emdiffuse.models.diffusion.schedules import (
+from emdiffuse.core.objectives import as_denoiser
+from emdiffuse.core.samplers import SAMPLERS, ddim, ddpm, dpm_solver_pp_2m, heun, unipc
+from emdiffuse.core.schedules import (
     PUBLISHED_TRAIN,
     linear_gammas,
     log_snr_levels,

@@ -4,8 +4,9 @@ import numpy as np
 import pytest
 import torch
 
-from emdiffuse.models.description import PUBLISHED_GAMMAS, PUBLISHED_SCHEDULE
-from emdiffuse.models.diffusion import schedules
+from emdiffuse.core import schedules
+from emdiffuse.core.published import PUBLISHED_GAMMAS
+from emdiffuse.models.description import PUBLISHED_SCHEDULE
 
 PUBLISHED_TEST = schedules.linear_gammas(1e-4, 9e-2, 1000)
 

@@ -9,8 +9,8 @@ from restoring import content, run
 
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.settings import parse
+from emdiffuse.core.process import Draws
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch, JointProcess
 from emdiffuse.patches.cut import cut_patches

@@ -10,14 +10,13 @@ from restoring import content, run, settings, volumes
 from torch import nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
+from emdiffuse.core import published, samplers, schedules
+from emdiffuse.core.samplers import SAMPLERS
 from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.models.diffusion import samplers, schedules
-from emdiffuse.models.diffusion.samplers import SAMPLERS
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import NativeNetwork, UNet, channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
-from emdiffuse.models.processes import published
 from emdiffuse.restoration.footprint import tile_bytes, tiles_at_once
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.restoration.stitch import pyramid, stitch

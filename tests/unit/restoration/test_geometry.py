@@ -9,22 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.config import Tiling
-from emdiffuse.imaging.boxes import overlaps
+from emdiffuse.core.boxes import overlaps
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.core.tiles import TILE_MULTIPLE, BlockGrid, TileAxis, owned, support, tiles_in, tiles_of
 from emdiffuse.models.specs import NativeSpec, UnetSpec
 from emdiffuse.restoration.device_noise import device_noise
 from emdiffuse.restoration.footprint import NATIVE
-from emdiffuse.restoration.geometry import (
-    TILE_MULTIPLE,
-    BlockGrid,
-    TileAxis,
-    owned,
-    support,
-    tile_axes,
-    tiles_in,
-    tiles_of,
-)
+from emdiffuse.restoration.grids import tile_axes
 from emdiffuse.restoration.noise import cos_sin, logarithm, noise_field
-from emdiffuse.restoration.slice_grid import SliceGrid
 from emdiffuse.restoration.tile_size import TILE_MEMORY, TOLERANCE, fit_tiling
 
 factors = st.one_of(

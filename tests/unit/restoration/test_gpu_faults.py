@@ -16,8 +16,8 @@ from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, GTX, M2
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.networks.mean import faint_part
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.faint import faint_part
 from emdiffuse.models.processes import Batch
 from emdiffuse.restoration import assembly
 from emdiffuse.restoration.inference import batch_for

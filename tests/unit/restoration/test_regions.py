@@ -14,10 +14,10 @@ from restoring import add_tile_store, content, cut, flip, image_model, run, sett
 import emdiffuse
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.imaging.boxes import shape_of
+from emdiffuse.core.boxes import shape_of
+from emdiffuse.core.tiles import support, tiles_in, tiles_of
 from emdiffuse.restoration import planning, regions, shards, summaries
 from emdiffuse.restoration.assembly import Part, assemble, blend
-from emdiffuse.restoration.geometry import support, tiles_in, tiles_of
 from emdiffuse.restoration.inference import Inference
 from emdiffuse.restoration.packing import pack, unpack
 from emdiffuse.restoration.plan import open_input

@@ -9,10 +9,10 @@ from helpers import write_volume
 from restoring import content, image_model, run, settings
 
 from emdiffuse.acquisition.acquire import keep_every
+from emdiffuse.core.tiles import tiles_in
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.assembly import assemble, blend
 from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.geometry import tiles_in
 from emdiffuse.restoration.planning import make_plan
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array

@@ -8,7 +8,7 @@ import tifffile
 
 import emdiffuse
 from emdiffuse.config.slice_positions import match_positions, parse_positions
-from emdiffuse.restoration.slice_grid import SliceGrid
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.runtime.errors import ConfigError
 
 KEPT = np.array([0, 2, 11, 14, 22, 25])

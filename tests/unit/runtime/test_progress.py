@@ -5,17 +5,9 @@ import logging
 
 import pytest
 
+from emdiffuse.core.process import after_each_evaluation, evaluated
 from emdiffuse.runtime import progress as progress_module
-from emdiffuse.runtime.progress import (
-    Progress,
-    after_each_evaluation,
-    clock,
-    evaluated,
-    fail,
-    logger,
-    progress,
-    setup,
-)
+from emdiffuse.runtime.progress import Progress, clock, fail, logger, progress, setup
 
 
 @pytest.fixture

@@ -11,10 +11,10 @@ from scipy.signal import lfilter
 
 from emdiffuse.acquisition.layouts import find_pairs
 from emdiffuse.config import Model, Sampler
+from emdiffuse.core.batch import cross, surroundings
+from emdiffuse.core.process import Draws
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.models.draws import Draws
 from emdiffuse.models.specs import NativeSpec
-from emdiffuse.models.surroundings import cross, surroundings
 from emdiffuse.patches.correlation import noise_correlation, reach
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError, DataError

@@ -13,7 +13,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from emdiffuse.config import Augmentation, Model, Network, Sampler
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.models import MeanNetwork
-from emdiffuse.models.draws import Draws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.patches.cut import ORIGIN_COLUMNS, TRAINING, VALIDATION, PatchStore, cut_patches

@@ -25,10 +25,10 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.enhance.arrays import portions
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers.ome_images import find_images
-from emdiffuse.restoration.slice_grid import ImageStack
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.viewing import view, view_in_napari

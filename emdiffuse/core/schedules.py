@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Levels are gammas (see `emdiffuse.models.diffusion`) in float64, in increasing order: noisiest first. In the
+* Levels are gammas (see `emdiffuse.core`) in float64, in increasing order: noisiest first. In the
   notation of Ho et al. (arXiv 2006.11239), x_T belongs to the first level and x_1 to the last.
 * The level of a transition is a number, or a tensor of shape (N,) with one level per image.
 * Coefficients are computed in float64 and only then cast to the dtype of the images, since ``1 - gamma`` in
@@ -17,7 +17,7 @@ import torch
 from numpy.typing import ArrayLike, NDArray
 from torch import Tensor
 
-from emdiffuse.models.devices import widest_float
+from emdiffuse.core.devices import widest_float
 
 Level = float | Tensor
 Levels = NDArray[np.float64]

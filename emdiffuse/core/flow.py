@@ -8,13 +8,11 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.config import Sampler
-from emdiffuse.models.diffusion.objectives import Denoiser, as_denoiser, masked_mse, training_target
-from emdiffuse.models.diffusion.schedules import log_snr_levels, q_sample
-from emdiffuse.models.draws import Draws
-from emdiffuse.models.networks.native import NativeNetwork, plain_estimate
-from emdiffuse.models.processes.process import Batch, White, run_sampler, step_count
-from emdiffuse.models.surroundings import Reach
+from emdiffuse.core.batch import Batch, Reach, plain_estimate
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.objectives import Denoiser, as_denoiser, masked_mse, training_target
+from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
+from emdiffuse.core.schedules import log_snr_levels, q_sample
 
 GAMMA_LAST = 0.998
 """Highest level at which a native network is evaluated; the remaining noise is below that of the data."""
@@ -109,14 +107,19 @@ class NativeProcess:
 
     def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
         """See `Process`; one step gives the posterior mean, for which no noise is drawn."""
-        base = self.plain(batch)
-        if sampler.steps == 1:  # at pure noise, the flow is minus the posterior mean
-            gamma = torch.zeros(len(base), device=base.device)
-            flow = _bound(network, batch)(base.new_zeros(()).expand_as(base), gamma)
-            reusable = base.shape[1] > 1 and not torch.is_grad_enabled()  # an image is the condition itself
-            return torch.add(base, flow.to(base.dtype), alpha=-self.scale, out=base if reusable else None)
+        if sampler.steps == 1:
+            return self.mean(network, batch)
         levels = log_snr_levels(step_count(sampler), 0.0, GAMMA_LAST)
-        return base + self.scale * run_sampler(sampler, self.denoiser(network, batch), levels, white)
+        residual = run_sampler(sampler, self.denoiser(network, batch), levels, white)
+        return self.plain(batch) + self.scale * residual
+
+    def mean(self, network: nn.Module, batch: Batch) -> Tensor:
+        """Return the posterior mean (N, D, H, W) in one evaluation: at pure noise, it is minus the flow."""
+        base = self.plain(batch)
+        gamma = torch.zeros(len(base), device=base.device)
+        flow = _bound(network, batch)(base.new_zeros(()).expand_as(base), gamma)
+        reusable = base.shape[1] > 1 and not torch.is_grad_enabled()  # an image is the condition itself
+        return torch.add(base, flow.to(base.dtype), alpha=-self.scale, out=base if reusable else None)
 
     def plain(self, batch: Batch) -> Tensor:
         """Return the plain estimate to which the residual is added, (N, D, H, W)."""

@@ -23,7 +23,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.models.diffusion.schedules import alpha_sigma
+from emdiffuse.core.schedules import alpha_sigma
 
 Prediction = Literal["epsilon", "flow"]
 NetworkFunction = Callable[[Tensor, Tensor], Tensor]

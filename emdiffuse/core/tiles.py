@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import itertools
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
@@ -24,9 +24,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import Tiling
-from emdiffuse.imaging.boxes import Box, ceil_to
-from emdiffuse.restoration.slice_grid import ImageStack, SliceGrid
+from emdiffuse.core.boxes import Box, ceil_to
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 
 Bounds = tuple[tuple[int, int], ...]
 """A hashable box: begin and end along each axis."""
@@ -99,13 +98,6 @@ class TileAxis:
         if index + 1 < len(self.starts):
             weights[-self.blend :] = 1 - ramp
         return weights
-
-
-def tile_axes(tiling: Tiling, shape: Sequence[int]) -> tuple[TileAxis, TileAxis]:
-    """Return the tiles of an image (y, x)."""
-    sizes = (tiling.tile, tiling.width or tiling.tile)
-    y, x = (TileAxis(n, size, tiling.halo, tiling.blend) for n, size in zip(shape, sizes, strict=True))
-    return y, x
 
 
 @dataclass(frozen=True)

@@ -8,20 +8,22 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.config import Sampler
-from emdiffuse.models.description import PUBLISHED_GAMMAS
-from emdiffuse.models.devices import widest_float
-from emdiffuse.models.diffusion.objectives import as_denoiser, difficulty_aware, split_difficulty
-from emdiffuse.models.diffusion.schedules import (
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.devices import widest_float
+from emdiffuse.core.errors import DataError
+from emdiffuse.core.objectives import as_denoiser, difficulty_aware, split_difficulty
+from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
+from emdiffuse.core.schedules import (
     PUBLISHED_TRAIN,
     Levels,
     linear_gammas,
     log_snr_levels,
     q_sample,
 )
-from emdiffuse.models.draws import Draws
-from emdiffuse.models.processes.process import Batch, White, run_sampler, step_count
-from emdiffuse.runtime.errors import DataError
+
+PUBLISHED_GAMMAS = (4.3859782361332086e-5, 1.0 - 1e-4)
+"""Noisiest training level of the published networks, and the least noisy level of their own sampling
+process."""
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* ``sampler(denoise, x, gammas)``: `denoise` as in `models.diffusion`, `x` of shape (N, C, ...) drawn at
+* ``sampler(denoise, x, gammas)``: `denoise` as in `emdiffuse.core`, `x` of shape (N, C, ...) drawn at
   the first level (standard normal where that is pure noise), `gammas` float64 levels in [0, 1) that increase.
 * The result is the denoiser's x0 at the last level, which equals an exact step from there to gamma = 1. So n
   levels take n network evaluations (Heun: 2 n - 1), and with one level every sampler returns
@@ -23,9 +23,9 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.models.devices import widest_float
-from emdiffuse.models.diffusion.objectives import Denoiser
-from emdiffuse.models.diffusion.schedules import log_snr, posterior
+from emdiffuse.core.devices import widest_float
+from emdiffuse.core.objectives import Denoiser
+from emdiffuse.core.schedules import log_snr, posterior
 
 Gammas = Sequence[float] | NDArray[np.float64]
 

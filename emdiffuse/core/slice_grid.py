@@ -27,14 +27,8 @@ from math import ceil, floor
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import MAXIMUM_FACTOR, anisotropy_factor
-from emdiffuse.config.tasks import CONDITION_OFFSETS
-from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.volume import Volume
-
-GAP_LIMITS = (0.01, 10 * MAXIMUM_FACTOR)
-"""Distances between stated slice positions, in pixels, outside which they are taken for a mistake."""
+CONDITION_OFFSETS = (-1, 0, 1, 2)
+"""Real slices that condition a gap, relative to the one before it; missing ones repeat the nearest."""
 
 
 @dataclass(frozen=True)
@@ -149,7 +143,7 @@ class SliceGrid:
         return (z - self.centre(self.good[gap])) / self.width(gap)
 
     def around(self, gap: int) -> list[int]:
-        """Return the real slices at `tasks.CONDITION_OFFSETS` of a gap; beyond the ends the outermost."""
+        """Return the real slices at `CONDITION_OFFSETS` of a gap; beyond the ends the outermost."""
         last = len(self.good) - 1
         return [self.good[min(max(gap + offset, 0), last)] for offset in CONDITION_OFFSETS]
 
@@ -240,50 +234,9 @@ class ImageStack:
         return Fraction(0)
 
     def positions(self, gap: int) -> NDArray[np.float32]:
-        """Return the position of an image, which is 1/2 by convention (`emdiffuse.models.processes`)."""
+        """Return the position of an image, which is 1/2 by convention (`batch`)."""
         return np.array([0.5], np.float32)
 
     def real(self, z: int) -> int | None:
         """Return None: no slice stays unchanged."""
         return None
-
-
-def slice_grid(volume: Volume) -> SliceGrid:
-    """Return the slice grid of a volume, which may be isotropic only if slices are missing or uneven."""
-    missing = volume.facts.missing
-    thickness = Fraction(volume.facts.thickness).limit_denominator(1000)
-    if volume.facts.positions:
-        factor, offsets = _stated_spacing(volume)
-    else:
-        factor, offsets = anisotropy_factor(volume.voxel_size, str(volume.path), isotropic=bool(missing)), ()
-    return SliceGrid(volume.array.shape[0], factor, missing, thickness, offsets)
-
-
-def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
-    """Return the `factor` and `offsets` of a volume with slice positions; no offsets if they are even."""
-    positions, pixel = np.array(volume.facts.positions), volume.voxel_size[1]
-    offsets = np.abs(positions - positions[0]) / pixel
-    gaps = np.diff(offsets)
-    if not 1 <= round(gaps.mean(), 6) <= MAXIMUM_FACTOR:
-        raise ConfigError(
-            f"{volume.path}: the positions are {gaps.mean() * pixel:g} nm apart on average, but must be 1 to "
-            f"{MAXIMUM_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
-        )
-    for z, gap in enumerate(gaps):
-        if not GAP_LIMITS[0] <= gap <= GAP_LIMITS[1]:
-            raise ConfigError(
-                f"{volume.path}: slices {z} and {z + 1} are {gap * pixel:g} nm apart, with pixels of "
-                f"{pixel:g} nm; correct their positions"
-            )
-    factor = Fraction(gaps.mean()).limit_denominator(1000)
-    return factor, () if np.allclose(gaps, gaps[0]) else tuple(offsets.tolist())
-
-
-def output_intensity(measured: Intensity, grid: SliceGrid | ImageStack) -> Intensity:
-    """Return the intensity scaling of the output slices, from that of the real ones."""
-    if isinstance(grid, ImageStack):
-        return measured
-    if grid.offsets:
-        centres = tuple(float(grid.centre(real)) for real in range(grid.slices))
-        return measured.model_copy(update={"centres": centres})
-    return measured.stretched(float(grid.factor), float(grid.centre(0)))

@@ -13,7 +13,10 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.models.networks.blocks import silu
+
+def silu(x: Tensor) -> Tensor:
+    """Apply the sigmoid linear unit; overwrite `x` if autograd does not need it."""
+    return F.silu(x, inplace=not torch.is_grad_enabled())
 
 
 def add(x: Tensor, y: Tensor) -> Tensor:

@@ -46,11 +46,10 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint
 
-from emdiffuse.config.models import blocks_per_level
-from emdiffuse.config.tasks import CONDITION_OFFSETS
-from emdiffuse.models.networks.mean import MeanNetwork
-from emdiffuse.models.networks.native_blocks import Head, NativeBlock, depth_to_space, space_to_depth
-from emdiffuse.models.surroundings import Reach, surroundings
+from emdiffuse.core.batch import Reach
+from emdiffuse.core.networks.layers import Head, NativeBlock, depth_to_space, space_to_depth
+from emdiffuse.core.networks.mean import MeanNetwork
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 MIXED = 6
 """Number of images into which the noisy slices of a gap are mixed."""
@@ -60,14 +59,9 @@ POSITION_FEATURES = 7
 """Number of features of a slice's position; see `position_features`."""
 
 
-def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
-    """Interpolate the middle two of the slices (N, 4, H, W) at positions (N, D), giving (N, D, H, W).
-
-    Positions are clamped to [0, 1]; NaN gives the slice before the gap.
-    """
-    before, after = condition[:, 1:2], condition[:, 2:3]
-    t = positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
-    return torch.addcmul(before, t, after - before)
+def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...]:
+    """Return the number of blocks of each level, finest first, where one number may stand for all."""
+    return (blocks,) * levels if isinstance(blocks, int) else tuple(blocks)
 
 
 def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
@@ -88,19 +82,6 @@ def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> T
         thickness[:, None].expand_as(positions),
     ]
     return torch.stack(features, -1)
-
-
-def plain_estimate(condition: Tensor, positions: Tensor, blind_spot: Reach | None = None) -> Tensor:
-    """Return the plain estimate: interpolated slices, the image, or the surroundings of its pixels.
-
-    The condition (N, C, H, W) has 4 slices around a gap, 1 image, or a slice between its 2 neighbours. The
-    result is (N, D, H, W).
-    """
-    if condition.shape[1] == len(CONDITION_OFFSETS):
-        return linear_interpolation(condition, positions)
-    middle = condition.shape[1] // 2
-    image = condition[:, middle : middle + 1]
-    return image if blind_spot is None else surroundings(image, blind_spot)
 
 
 def _needs_noisy_input(gamma: Tensor) -> bool:
@@ -189,7 +170,7 @@ class NativeNetwork(nn.Module):
     ) -> Tensor:
         """Predict the flow eps - x0 of the noisy residual `x` (N, D, H, W) at levels `gamma` (N,).
 
-        The other arguments form a `processes.Batch`. The output is zero for absent slices, and minus the
+        The other arguments form a `Batch`. The output is zero for absent slices, and minus the
         posterior mean at gamma = 0 (Liu et al. 2022, arXiv 2209.03003).
         """
         batch = (condition, positions, factor, thickness)

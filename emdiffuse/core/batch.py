@@ -1,0 +1,116 @@
+"""What a network is shown, and the plain estimate that it improves.
+
+Conventions
+-----------
+* A *batch* is the condition of a network: `condition` (N, C, H, W) in [-1, 1], the real slices at
+  `CONDITION_OFFSETS` of a gap or one image; `positions` (N, D), the slices' positions in the gap, NaN if
+  absent; `factor` (N,); `thickness` (N,), the fraction of the slice spacing that a real slice integrates
+  over. An image has one slice, at position 1/2, factor 1 and thickness 0.
+* The *plain estimate* is the linear interpolation of a gap, or the image itself.
+* A *blind spot* is a cross: a pixel, and the `reach` pixels on each side along y and x with which its noise
+  is correlated. (0, 0) is a single pixel.
+* For a model that learns from hidden pixels, the plain estimate of a pixel must not contain the pixel itself,
+  whose noise would pass into the output. So it is the Gaussian-weighted mean outside the blind spot.
+
+Sources: Krull et al. 2019 (Noise2Void, arXiv 1811.10980); Batson and Royer 2019 (Noise2Self, arXiv
+1901.11365); Broaddus et al. 2020 (structured blind spots, doi 10.1109/ISBI45749.2020.9098336).
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import NamedTuple
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from emdiffuse.core.devices import exact_float, to_device
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+
+Reach = tuple[int, int]
+
+SIGMA = 1.2
+"""Standard deviation of the Gaussian weights of the surroundings, in pixels."""
+RADIUS = 4
+"""Half width of the window, in pixels."""
+
+
+class Batch(NamedTuple):
+    """The condition of a network."""
+
+    condition: Tensor
+    positions: Tensor
+    factor: Tensor
+    thickness: Tensor
+
+    @classmethod
+    def of_images(cls, condition: Tensor) -> Batch:
+        """Return the batch of images (N, 1, H, W)."""
+        ones = torch.ones(len(condition), device=condition.device)
+        return cls(condition, 0.5 * ones[:, None], ones, 0 * ones)
+
+    @classmethod
+    def of_gaps(cls, condition: Tensor, positions: Tensor, factor: float, thickness: float = 0.0) -> Batch:
+        """Return the batch of gaps (N, 4, H, W) of one kind, with positions (D,)."""
+        ones = torch.ones(len(condition), device=condition.device)
+        expanded = positions.to(condition.device).expand(len(condition), -1)
+        return cls(condition, expanded, factor * ones, thickness * ones)
+
+    @property
+    def shape(self) -> tuple[int, ...]:
+        """Shape of the restored slices, (N, D, H, W)."""
+        return (*self.positions.shape, *self.condition.shape[2:])
+
+    def to(self, device: torch.device) -> Batch:
+        """Return the batch on a device."""
+        return Batch(*(to_device(tensor, device) for tensor in self))
+
+
+def plain_estimate(condition: Tensor, positions: Tensor, blind_spot: Reach | None = None) -> Tensor:
+    """Return the plain estimate: interpolated slices, the image, or the surroundings of its pixels.
+
+    The condition (N, C, H, W) has 4 slices around a gap, 1 image, or a slice between its 2 neighbours. The
+    result is (N, D, H, W).
+    """
+    if condition.shape[1] == len(CONDITION_OFFSETS):
+        return linear_interpolation(condition, positions)
+    middle = condition.shape[1] // 2
+    image = condition[:, middle : middle + 1]
+    return image if blind_spot is None else surroundings(image, blind_spot)
+
+
+def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
+    """Interpolate the middle two of the slices (N, 4, H, W) at positions (N, D), giving (N, D, H, W).
+
+    Positions are clamped to [0, 1]; NaN gives the slice before the gap.
+    """
+    before, after = condition[:, 1:2], condition[:, 2:3]
+    t = positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
+    return torch.addcmul(before, t, after - before)
+
+
+def cross(reach: Reach, radius: int) -> Tensor:
+    """Return the blind spot in a window (2 radius + 1, 2 radius + 1), bool."""
+    y, x = torch.meshgrid(*(torch.arange(-radius, radius + 1),) * 2, indexing="ij")
+    return ((x == 0) & (y.abs() <= reach[0])) | ((y == 0) & (x.abs() <= reach[1]))
+
+
+@functools.cache
+def _kernel(reach: Reach, device: torch.device, dtype: torch.dtype) -> Tensor:
+    offsets = torch.arange(-RADIUS, RADIUS + 1, dtype=torch.float64)
+    line = torch.exp(-0.5 * (offsets / SIGMA) ** 2)
+    weights = torch.outer(line, line).masked_fill(cross(reach, RADIUS), 0.0)
+    return (weights / weights.sum())[None, None].to(device, dtype)
+
+
+def surroundings(images: Tensor, reach: Reach) -> Tensor:
+    """Return the weighted mean around each pixel of images (N, 1, H, W), excluding its blind spot.
+
+    Autocast and TF32 are avoided, because no network corrects the rounding of this estimate.
+    """
+    exact = images.to(torch.promote_types(images.dtype, exact_float(images.device)))
+    kernel = _kernel(reach, exact.device, exact.dtype)
+    with torch.autocast(images.device.type, enabled=False):
+        weights = F.conv2d(torch.ones_like(exact[:1]), kernel, padding=RADIUS)
+        return (F.conv2d(exact, kernel, padding=RADIUS) / weights).to(images.dtype)

@@ -1,0 +1,96 @@
+"""The process of each kind of model; those of our own networks are in `emdiffuse.core`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from torch import Tensor, nn
+
+from emdiffuse.config import Training
+from emdiffuse.config.registry import LOSSES
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import GAMMA_LAST, NativeProcess
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.networks.unet import UNet
+from emdiffuse.core.process import Draws, Process, Sampler, White
+from emdiffuse.core.published import JointProcess, PublishedProcess, published_levels
+from emdiffuse.models.description import Description
+from emdiffuse.models.networks.plugin import PluginNetwork
+from emdiffuse.models.specs import NativeSpec, PluginSpec, Unet3dSpec
+from emdiffuse.runtime.errors import ConfigError
+
+__all__ = [
+    "GAMMA_LAST",
+    "Batch",
+    "JointProcess",
+    "NativeProcess",
+    "Process",
+    "PublishedProcess",
+    "new_process",
+    "process_of",
+    "published_levels",
+]
+
+Loss = Callable[[Tensor, Tensor], Tensor]
+
+
+def process_of(description: Description) -> Process:
+    """Return the process of a model, given its description."""
+    network = description.network
+    if isinstance(network, PluginSpec):
+        return DirectProcess()
+    if isinstance(network, NativeSpec):
+        return NativeProcess(network.residual_scale, blind_spot=network.blind_spot)
+    kind = JointProcess if isinstance(network, Unet3dSpec) else PublishedProcess
+    return kind(network.out_channels == 2)
+
+
+def new_process(network: nn.Module, training: Training, noisy: bool = False) -> Process:
+    """Return the process for training a new network; from `noisy` data it learns only the mean."""
+    if isinstance(network, PluginNetwork):
+        return DirectProcess()
+    if isinstance(network, NativeNetwork):
+        share = 1.0 if noisy else training.mean_share
+        return NativeProcess(network.residual_scale, share, network.blind_spot, training.loss == "even")
+    kind = JointProcess if isinstance(network, UNet) and network.dims == 3 else PublishedProcess
+    return kind(training.loss == "difficulty")
+
+
+class DirectProcess:
+    """The process of plug-in networks: regression from the condition to the target, without noise."""
+
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+        """See `Process`."""
+        return tuple(batch), target
+
+    def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
+        """Return the mean squared error."""
+        loss: Tensor = LOSSES.load("mse")(output, wanted)
+        return loss
+
+    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
+        """See `Process`; the result is always the same."""
+        restored: Tensor = network(*batch)
+        return restored
+
+
+def loss_function(name: str, process: Process) -> Loss:
+    """Return the loss of a training: the process's own version of a built-in loss, or that of a plug-in.
+
+    A plug-in receives output and target as float32 images (N, 1, H, W). Absent slices are left out, and
+    pixels without a target are zero in both.
+    """
+    if name in LOSSES.built_in:
+        return process.loss
+    function = LOSSES.load(name)
+
+    def loss(output: Tensor, wanted: Tensor) -> Tensor:
+        output, wanted = (images.flatten(0, -3)[:, None].float() for images in (output, wanted))
+        known = ~wanted.isnan()
+        present = known.flatten(1).any(1)
+        value = function((output * known)[present], wanted.nan_to_num(0.0)[present])
+        if not isinstance(value, Tensor) or value.ndim:
+            raise ConfigError(f"the loss '{name}' must return a tensor with a single number; take its mean")
+        return value
+
+    return loss

@@ -1,0 +1,66 @@
+"""The grid of slices of a stored volume, and the grid of tiles of a tiling."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from fractions import Fraction
+
+import numpy as np
+
+from emdiffuse.config import MAXIMUM_FACTOR, Tiling, anisotropy_factor
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.core.tiles import TileAxis
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.intensity import Intensity
+from emdiffuse.stores.volume import Volume
+
+GAP_LIMITS = (0.01, 10 * MAXIMUM_FACTOR)
+"""Distances between stated slice positions, in pixels, outside which they are taken for a mistake."""
+
+
+def slice_grid(volume: Volume) -> SliceGrid:
+    """Return the slice grid of a volume, which may be isotropic only if slices are missing or uneven."""
+    missing = volume.facts.missing
+    thickness = Fraction(volume.facts.thickness).limit_denominator(1000)
+    if volume.facts.positions:
+        factor, offsets = _stated_spacing(volume)
+    else:
+        factor, offsets = anisotropy_factor(volume.voxel_size, str(volume.path), isotropic=bool(missing)), ()
+    return SliceGrid(volume.array.shape[0], factor, missing, thickness, offsets)
+
+
+def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
+    """Return the `factor` and `offsets` of a volume with slice positions; no offsets if they are even."""
+    positions, pixel = np.array(volume.facts.positions), volume.voxel_size[1]
+    offsets = np.abs(positions - positions[0]) / pixel
+    gaps = np.diff(offsets)
+    if not 1 <= round(gaps.mean(), 6) <= MAXIMUM_FACTOR:
+        raise ConfigError(
+            f"{volume.path}: the positions are {gaps.mean() * pixel:g} nm apart on average, but must be 1 to "
+            f"{MAXIMUM_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
+        )
+    for z, gap in enumerate(gaps):
+        if not GAP_LIMITS[0] <= gap <= GAP_LIMITS[1]:
+            raise ConfigError(
+                f"{volume.path}: slices {z} and {z + 1} are {gap * pixel:g} nm apart, with pixels of "
+                f"{pixel:g} nm; correct their positions"
+            )
+    factor = Fraction(gaps.mean()).limit_denominator(1000)
+    return factor, () if np.allclose(gaps, gaps[0]) else tuple(offsets.tolist())
+
+
+def output_intensity(measured: Intensity, grid: SliceGrid | ImageStack) -> Intensity:
+    """Return the intensity scaling of the output slices, from that of the real ones."""
+    if isinstance(grid, ImageStack):
+        return measured
+    if grid.offsets:
+        centres = tuple(float(grid.centre(real)) for real in range(grid.slices))
+        return measured.model_copy(update={"centres": centres})
+    return measured.stretched(float(grid.factor), float(grid.centre(0)))
+
+
+def tile_axes(tiling: Tiling, shape: Sequence[int]) -> tuple[TileAxis, TileAxis]:
+    """Return the tiles of an image (y, x)."""
+    sizes = (tiling.tile, tiling.width or tiling.tile)
+    y, x = (TileAxis(n, size, tiling.halo, tiling.blend) for n, size in zip(shape, sizes, strict=True))
+    return y, x
