@@ -25,8 +25,8 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.progress import silenced
 
 

@@ -26,7 +26,7 @@ from benchmarks.quality.thick_slices import CONDITIONS, VOLUMES
 from benchmarks.support.data import Images, thick_slices, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.imaging.specimen import Structure, simulate_specimen
-from emdiffuse.restoration.dependencies import UNCERTAINTY_SIGMA
+from emdiffuse.restoration.corrections.reach import UNCERTAINTY_SIGMA
 
 FACTOR, WIDE_GAP = 6, 10
 LARGEST = np.s_[:25, :128, :128]

@@ -20,7 +20,7 @@ from benchmarks.support.tables import Table
 from emdiffuse.config import Calibration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.calibration import calibrate
-from emdiffuse.restoration.intervals import floors
+from emdiffuse.restoration.output.intervals import floors
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
 

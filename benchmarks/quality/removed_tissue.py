@@ -26,7 +26,7 @@ from emdiffuse.enhance.check import REFERENCE
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.removed import Denoiser, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, fine_structure
-from emdiffuse.restoration.windows import Window, spread_windows
+from emdiffuse.restoration.planning.probes import Window, spread_windows
 
 SIDE = 256
 SIGMAS = (0.5, 1.0, 1.5, 2.0, 3.0)

@@ -42,8 +42,8 @@ from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.evaluation.metrics.structures import overlap, segment
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.conditions import read_condition
-from emdiffuse.restoration.grids import slice_grid
+from emdiffuse.restoration.planning.grids import slice_grid
+from emdiffuse.restoration.running.conditions import read_condition
 from emdiffuse.stores.intensity import from_unit
 from emdiffuse.stores.volume import Volume, open_volume
 

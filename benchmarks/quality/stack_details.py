@@ -22,7 +22,7 @@ from benchmarks.support.data import Images
 from benchmarks.support.tables import Table
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.denoising import fuse, posterior_mean
+from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
 
 SIDE, SIGMA, SPACING = 160, 16, 40
 NEAREST_FIRST = [3, 2, 4, 1, 5, 0, 6]

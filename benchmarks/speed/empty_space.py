@@ -23,10 +23,10 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Alignment, Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.registration.register import register
-from emdiffuse.restoration.plan import read_plan
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.allocator import keep_freed_memory
 
 TISSUE, MASK_BINNING = 0.024, 16

@@ -31,19 +31,19 @@ def run_stage(stage: str, plan: Path, *others: Any) -> float:
     keep_freed_memory()
     if stage == "plan":
         from emdiffuse.config import Restoration
-        from emdiffuse.restoration.planning import make_plan
+        from emdiffuse.restoration.planning.planner import make_plan
 
         volume, model = others
         make_plan(volume, model, Restoration.model_validate(SETTINGS), plan)
     elif stage == "restore":
         import torch
 
-        from emdiffuse.restoration.tiles import restore
+        from emdiffuse.restoration.running.worker import restore
 
         torch.set_num_threads(1)
         restore(plan, 1, 1, "cpu")
     else:
-        from emdiffuse.restoration.stitch import pyramid, stitch
+        from emdiffuse.restoration.output.stitch import pyramid, stitch
 
         if stage == "stitch":
             stitch(plan, 1, 1)

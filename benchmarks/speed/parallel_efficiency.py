@@ -20,10 +20,10 @@ from benchmarks.support.timing import timed
 from emdiffuse.config import Restoration
 from emdiffuse.core.tiles import Tile
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.plan import open_input, read_plan
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.planning.plan import open_input, read_plan
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.allocator import keep_freed_memory
 
 SETTINGS = {"dataset": "a", "model": "m", "sampler": {"steps": 4}, "tiling": {"block": [1, 1, 1]}}

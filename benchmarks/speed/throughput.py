@@ -45,12 +45,12 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours import wiener
 from emdiffuse.models.neighbours.networks import Refiner
 from emdiffuse.models.networks.linear import NoDetail
-from emdiffuse.restoration import regions
-from emdiffuse.restoration.inference import Inference, Inputs
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.strips import Strips
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running import regions
+from emdiffuse.restoration.running.inference import Inference, Inputs
+from emdiffuse.restoration.running.strips import Strips
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.stores.array import Array, create_image_array
 

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 if TYPE_CHECKING:  # the package is imported late, so that a process can measure the memory of one stage
     from emdiffuse.config.datasets import Disturbances
     from emdiffuse.core.slice_grid import SliceGrid
-    from emdiffuse.restoration.plan import Plan
+    from emdiffuse.restoration.planning.plan import Plan
 
 DEMO = Path(__file__).parents[2] / "resources" / "demo"
 """Real data, which `python resources/real_demo.py` writes."""
@@ -128,9 +128,9 @@ def write_volume(path: Path, values: Images, voxel_size: tuple[float, float, flo
 def restore_store(volume: Path, model: Path, folder: Path, **keys: Any) -> Plan:
     """Run the stages of a restoration in this process; `keys` are its keys in a configuration."""
     from emdiffuse.config import Restoration
-    from emdiffuse.restoration.planning import make_plan
-    from emdiffuse.restoration.stitch import pyramid, stitch
-    from emdiffuse.restoration.tiles import restore
+    from emdiffuse.restoration.output.stitch import pyramid, stitch
+    from emdiffuse.restoration.planning.planner import make_plan
+    from emdiffuse.restoration.running.worker import restore
 
     path = folder / "plan.json"
     plan = make_plan(volume, model, Restoration.model_validate({"dataset": "a", "model": "m", **keys}), path)

@@ -33,7 +33,7 @@ from emdiffuse.models.neighbours.networks import FOLDER, NETWORKS, estimate_erro
 from emdiffuse.models.neighbours.student import linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.networks.precision import autocast_for
-from emdiffuse.restoration.denoising import denoise, posterior_mean
+from emdiffuse.restoration.corrections.denoising import denoise, posterior_mean
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import progress
 from emdiffuse.training.optimizers import Muon

@@ -117,7 +117,7 @@ def plan(
     """Plan the restoration of a volume: tiles, settings and their hash."""
     from emdiffuse.config import Restoration
     from emdiffuse.config.settings import parse
-    from emdiffuse.restoration.planning import make_plan
+    from emdiffuse.restoration.planning.planner import make_plan
 
     restoration = parse(Restoration, settings, "restoration")
     make_plan(dataset, model, restoration, out, calibration, tissue_mask=tissue_mask)
@@ -153,8 +153,8 @@ def restore(
 
     Batch size and compilation change the volume only by rounding.
     """
-    from emdiffuse.restoration.gpus import claimed_device
-    from emdiffuse.restoration.tiles import restore as run
+    from emdiffuse.restoration.running.gpus import claimed_device
+    from emdiffuse.restoration.running.worker import restore as run
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
@@ -175,7 +175,7 @@ def restore(
 @app.command(rich_help_panel=STAGES)
 def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
     """Build a worker's share of the coarser levels, the layer of empty regions and the scores."""
-    from emdiffuse.restoration.stitch import stitch as run
+    from emdiffuse.restoration.output.stitch import stitch as run
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
@@ -185,7 +185,7 @@ def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
 @app.command(rich_help_panel=STAGES)
 def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
-    from emdiffuse.restoration.stitch import pyramid as run
+    from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
@@ -205,7 +205,7 @@ def verify(
     Without --repair, nothing is changed, and the exit code is 1 if something is lost. With --worker, only
     that share of the chunks is read.
     """
-    from emdiffuse.restoration.verify import plan_of, verify_restoration
+    from emdiffuse.restoration.output.verify import plan_of, verify_restoration
     from emdiffuse.stores.verification import verify_store
 
     plan = plan_of(store)

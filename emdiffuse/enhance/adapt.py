@@ -65,8 +65,8 @@ from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.gaps import left_out_factor
 from emdiffuse.patches.origins import training_length
 from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.planning import denoises_images
-from emdiffuse.restoration.trust import denoising
+from emdiffuse.restoration.corrections.trust import denoising
+from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, remove

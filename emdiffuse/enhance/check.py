@@ -35,9 +35,9 @@ from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.conditions import neighbourhood
-from emdiffuse.restoration.planning import denoises_images
-from emdiffuse.restoration.windows import Window, spread_windows
+from emdiffuse.restoration.planning.planner import denoises_images
+from emdiffuse.restoration.planning.probes import Window, spread_windows
+from emdiffuse.restoration.running.conditions import neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger, progress

@@ -25,8 +25,8 @@ from emdiffuse.models.neighbours.risk import Method, estimate_errors
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.origins import tissue_range
-from emdiffuse.restoration.denoising import fuse, posterior_mean
-from emdiffuse.restoration.windows import probe_stacks
+from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
+from emdiffuse.restoration.planning.probes import probe_stacks
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_atomically
 from emdiffuse.runtime.progress import progress

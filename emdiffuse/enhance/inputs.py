@@ -26,7 +26,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import SIDE
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import open_tissue_mask
-from emdiffuse.restoration.planning import ASSUMED_THIN
+from emdiffuse.restoration.planning.planner import ASSUMED_THIN
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.context import require_several

@@ -40,8 +40,8 @@ from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.tissue import tissue_link
-from emdiffuse.restoration.on_demand import RestoredVolume
-from emdiffuse.restoration.plan import restored_voxel_size
+from emdiffuse.restoration.planning.plan import restored_voxel_size
+from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import filtered, python_wording
 from emdiffuse.runtime.paths import local_path

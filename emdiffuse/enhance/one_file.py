@@ -23,17 +23,17 @@ from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.results import require_same_input, stamp, stamp_store
 from emdiffuse.enhance.resuming import resumed_restoration
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.restoration.empty import has_empty_regions
-from emdiffuse.restoration.plan import (
+from emdiffuse.restoration.corrections.empty import has_empty_regions
+from emdiffuse.restoration.output.stitch import describe_origin, pyramid, stitch
+from emdiffuse.restoration.planning.plan import (
     WORK_PREFIX,
     Plan,
     open_input,
     restored_origin,
     restored_voxel_size,
 )
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.shards import Shards
-from emdiffuse.restoration.stitch import describe_origin, pyramid, stitch
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
 from emdiffuse.runtime.files.work_folders import resumed
@@ -58,7 +58,7 @@ from emdiffuse.writers.tiff_facts import facts_of, first_slice, labels_of, sprea
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
-    from emdiffuse.restoration.on_demand import RestoredVolume
+    from emdiffuse.restoration.running.on_demand import RestoredVolume
 
 Outputs = dict[str, tuple[Path, VolumeFormat]]
 
@@ -154,7 +154,7 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
 
 def _compute(plan: Plan, model: RestorationModel, computed: RestoredVolume | None) -> None:
     """Write what is missing of level 0 of a plan."""
-    from emdiffuse.restoration.tiles import restore
+    from emdiffuse.restoration.running.worker import restore
 
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
@@ -291,8 +291,8 @@ def explain(plan: Plan, data: OpenedInput, model: RestorationModel) -> Iterator[
 
 def _neighbours_agree(plan: Plan, model: RestorationModel) -> bool:
     """Return whether neighbouring slices contribute to most of a few windows."""
-    from emdiffuse.restoration.denoising import fuse  # loads PyTorch
-    from emdiffuse.restoration.windows import probe_stacks
+    from emdiffuse.restoration.corrections.denoising import fuse  # loads PyTorch
+    from emdiffuse.restoration.planning.probes import probe_stacks
 
     stacks = probe_stacks(open_input(plan), PROBES)
     shares = [fuse(model, stack).share for stack in stacks]

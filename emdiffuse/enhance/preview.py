@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar
-from emdiffuse.restoration.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan
 
 SIDE = 256
 """Largest side of the region that is shown, in restored pixels."""

@@ -18,8 +18,8 @@ from emdiffuse.config import Tiling
 from emdiffuse.config.settings import Record, Section, parse_record
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import model_link
-from emdiffuse.restoration.plan import Plan, read_plan
-from emdiffuse.restoration.planning import prepare
+from emdiffuse.restoration.planning.plan import Plan, read_plan
+from emdiffuse.restoration.planning.planner import prepare
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.mentions import filtered

@@ -25,7 +25,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.labels import as_setting
-from emdiffuse.restoration.planning import denoises_images
+from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.runtime.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Enhancement:
     * device: "auto", "cpu", a CUDA device or "mps".
     * precision: numerical precision of the network; see `models.networks.precision`.
     * repair: whether doubtful slices of a volume are restored like gaps, rather than refused.
-    * tiling: tiles and blocks; by default of the size that suits the image (`restoration.tile_size`).
+    * tiling: tiles and blocks; by default of the size that suits the image (`restoration.planning.tile_size`).
     * memory: memory for tiles that are computed on demand, in bytes.
     * align: whether the slices of a volume are aligned first, if they need it.
     * place: position (z, y, x) of the first voxel of an array, in nanometers.

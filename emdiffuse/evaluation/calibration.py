@@ -31,7 +31,7 @@ from emdiffuse.config.settings import parse_record
 from emdiffuse.evaluation.comparison import Comparison, compare, read
 from emdiffuse.evaluation.provenance import calibration_link
 from emdiffuse.evaluation.second_scan import gauss_factor, square_errors, upper_limit
-from emdiffuse.restoration.intervals import FLOOR, floors
+from emdiffuse.restoration.output.intervals import FLOOR, floors
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger, progress

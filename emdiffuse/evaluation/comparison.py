@@ -22,7 +22,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.blocks import Grid
 from emdiffuse.evaluation.truth_alignment import TruthAlignment, align_truth, input_window, view_of
-from emdiffuse.restoration.grids import slice_grid
+from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.volume import Volume, open_volume

@@ -29,7 +29,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.comparison import Comparison, read
-from emdiffuse.restoration.intervals import floors
+from emdiffuse.restoration.output.intervals import floors
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import to_unit
 

@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from emdiffuse.evaluation.bootstrap import mean_interval
 from emdiffuse.evaluation.calibration import LEVELS, units_of
 from emdiffuse.evaluation.comparison import Comparison, read
-from emdiffuse.restoration.intervals import floors, interval
+from emdiffuse.restoration.output.intervals import floors, interval
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.facts import CalibrationFacts
 

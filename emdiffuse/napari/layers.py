@@ -18,7 +18,7 @@ from superqt.utils import ensure_main_thread
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.napari.inputs import regrid, spacing_of
-from emdiffuse.restoration.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
+from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.stores.array import Box
 from emdiffuse.viewing.live import REMOVED_CONTRAST, LiveView
 

@@ -1,1 +1,5 @@
-"""Restoration of a volume: plan, tiles, blending, stitching; independent of the number of workers."""
+"""Restoration of a volume, with the same result for any number of workers.
+
+`planning.planner` makes a plan, `running.worker` computes its tiles, `output.assembly` blends them into voxels,
+and `output.stitch` completes the OME-Zarr volume. The `corrections` adapt these steps to imperfect data.
+"""

@@ -123,7 +123,7 @@ class CalibrationFacts(Facts):
 
 
 class Reliability(Record):
-    """Uncertainty scores of the generated slices; see `restoration.stitch.reliability`."""
+    """Uncertainty scores of the generated slices; see `restoration.output.stitch.reliability`."""
 
     slices: tuple[int, ...]
     scores: tuple[float, ...]
@@ -132,7 +132,7 @@ class Reliability(Record):
 
 
 class EmptyFacts(Record):
-    """Empty regions, in which there is nothing to restore: see `restoration.empty`.
+    """Empty regions, in which there is nothing to restore: see `restoration.corrections.empty`.
 
     `share` is the empty fraction of the generated voxels, `block` the binning of the layer ``empty``, and
     `contrast` and `noisy` are the detection thresholds.

@@ -22,7 +22,7 @@ import numpy as np
 from emdiffuse.enhance.lazy import Restored, Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.voxels import LazyVoxels
-from emdiffuse.restoration.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
+from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.viewing.layers import gap_advice, layers_of, thickness_advice
 from emdiffuse.viewing.levels import Levels, LiveLevels, refresh

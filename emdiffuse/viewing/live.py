@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.core.tiles import Bounds
-from emdiffuse.restoration.on_demand import RestoredVolume
+from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.progress import Stopped, logger
 from emdiffuse.runtime.threads import thread_count

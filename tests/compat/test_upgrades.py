@@ -21,7 +21,7 @@ from emdiffuse.enhance.watch import watch
 from emdiffuse.models.description import model_link, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.project.running.folder import back_up_records
-from emdiffuse.restoration.plan import read_plan
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import digest, read_link
 from emdiffuse.training.launch import TrainingJob, train_locally

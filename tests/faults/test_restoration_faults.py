@@ -15,11 +15,11 @@ from helpers import raw_file, write_volume
 from restoring import content, cut, flip, plan_in_small_shards, run, settings, small_shards
 from safetensors.torch import load_file, save_file
 
-from emdiffuse.restoration.plan import open_input
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
-from emdiffuse.restoration.verify import verify_restoration
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.output.verify import verify_restoration
+from emdiffuse.restoration.planning.plan import open_input
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.facts import EMPTY_LAYER

@@ -24,7 +24,7 @@ from emdiffuse.project.estimation import speed, summary
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import Speed, Trials
 from emdiffuse.project.estimation.stage_costs import stage_costs
-from emdiffuse.restoration.plan import read_plan
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.volume import open_volume
@@ -146,7 +146,7 @@ def config(tmp_path, specimen, small_model, monkeypatch):
 
 
 def test_estimate_counts_match_the_plan(config, dataset, small_model):
-    from emdiffuse.restoration.planning import make_plan
+    from emdiffuse.restoration.planning.planner import make_plan
 
     read = read_config(config)
     cost = estimate(read).restorations[0]

@@ -12,7 +12,7 @@ from emdiffuse.evaluation.calibration import calibrate
 from emdiffuse.evaluation.evaluate import evaluate, measure_baselines
 from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.registration.register import register
-from emdiffuse.restoration.planning import make_plan
+from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.errors import OutputError
 
 CONFIG = validate(

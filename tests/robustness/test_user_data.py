@@ -24,7 +24,7 @@ from emdiffuse.models.sharing import export_torch
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.registration.pairs.align_pair import align
 from emdiffuse.registration.register import register
-from emdiffuse.restoration.planning import make_plan
+from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files import atomic
 from emdiffuse.runtime.files.atomic import replaced, swap_in

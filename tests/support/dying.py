@@ -24,8 +24,8 @@ def fork_server():
         [
             "emdiffuse.cli",
             "emdiffuse.enhance.adapt",
-            "emdiffuse.restoration.stitch",
-            "emdiffuse.restoration.tiles",
+            "emdiffuse.restoration.output.stitch",
+            "emdiffuse.restoration.running.worker",
             "emdiffuse.training.train",
             "pytest",
             "torch._dynamo",

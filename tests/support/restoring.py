@@ -11,9 +11,9 @@ from emdiffuse.config import Restoration
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array
 

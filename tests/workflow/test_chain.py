@@ -17,7 +17,7 @@ from ome_zarr_models.v05 import Image
 from restoring import content, flip
 from small_project import RESTORED, Project
 
-from emdiffuse.restoration.plan import read_plan
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
 

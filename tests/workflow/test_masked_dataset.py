@@ -6,7 +6,7 @@ import simulated
 import tifffile
 from small_project import Project
 
-from emdiffuse.restoration.plan import read_plan
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.stores.provenance import read_link
 
 TARGETS = ("--", "results/restored/a/m/restored.ome.zarr/zarr.json", "results/checks/a/m.json")

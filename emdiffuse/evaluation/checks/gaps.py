@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
 from emdiffuse.evaluation.checks.pictures import draw, left_out_row, side_row
-from emdiffuse.restoration.windows import Window
+from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.wording import plural, significant
 
 SIGNIFICANT = 2.0

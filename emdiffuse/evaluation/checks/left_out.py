@@ -28,7 +28,7 @@ from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.methods import baselines_of
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.warping import smoothed
-from emdiffuse.restoration.windows import Window
+from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.stores.volume import Volume
 
 KEPT = 4

@@ -14,7 +14,7 @@ from scipy.ndimage import gaussian_filter
 from emdiffuse.evaluation.checks.left_out import BLOCK, LeftOutSlice
 from emdiffuse.evaluation.methods import label
 from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar, save_figure
-from emdiffuse.restoration.windows import Window
+from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.wording import significant
 

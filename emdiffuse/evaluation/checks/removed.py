@@ -24,7 +24,7 @@ from scipy.ndimage import gaussian_filter, laplace, maximum_filter, minimum_filt
 
 from emdiffuse.evaluation.checks.second_scan import Image, SecondScan, fine_structure
 from emdiffuse.evaluation.checks.spectra import Invention, Lattice, find_lost_lattice, without_lattices
-from emdiffuse.restoration.windows import Window
+from emdiffuse.restoration.planning.probes import Window
 
 PATCH = 16
 """Side of the patches from which the added noise is assembled, in pixels."""

@@ -13,7 +13,7 @@ from emdiffuse.models.neighbours.bands import Floats
 from emdiffuse.models.neighbours.fusion import GAINS
 from emdiffuse.models.neighbours.risk import Method, estimate_errors
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.restoration.denoising import fuse, posterior_mean
+from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
 
 SIGMAS = (0.4, 0.6, 0.8, 1.1, 1.5, 2.0)
 """Gaussians that are tried, in pixels and in slices."""

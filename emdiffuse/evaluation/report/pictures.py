@@ -34,7 +34,7 @@ from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.truth_alignment import view_of
 from emdiffuse.imaging import figures
-from emdiffuse.restoration.grids import slice_grid
+from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.volume import Volume, open_volume
 

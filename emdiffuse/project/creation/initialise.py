@@ -39,7 +39,7 @@ from emdiffuse.runtime.progress import logger
 Ask = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
 UNSTATED: Size = (1.0, 1.0, 1.0)
-"""Size of the pixels of images that do not state it; `restoration.planning.UNKNOWN`."""
+"""Size of the pixels of images that do not state it; `restoration.planning.planner.UNKNOWN`."""
 
 
 @dataclass(frozen=True)

@@ -16,8 +16,8 @@ from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.tissue import read_tissue_mask
-from emdiffuse.restoration.skipping import occupied_tiles, tiles_near_tissue
-from emdiffuse.restoration.tissue_border import FADING_SLICES
+from emdiffuse.restoration.corrections.tissue_border import FADING_SLICES
+from emdiffuse.restoration.running.skipping import occupied_tiles, tiles_near_tissue
 from emdiffuse.stores.array import Array
 
 FEWEST_ROWS, MOST_ROWS, MOST_PIXELS = 6, 48, 2**28

@@ -29,9 +29,9 @@ from emdiffuse.project.estimation.empty_space import computed_share
 from emdiffuse.project.estimation.workload import FEW_DATASETS
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
-from emdiffuse.restoration.footprint import memory_mb
-from emdiffuse.restoration.grids import tile_axes
-from emdiffuse.restoration.tile_size import fit_tiling
+from emdiffuse.restoration.planning.footprint import memory_mb
+from emdiffuse.restoration.planning.grids import tile_axes
+from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import shard_shape
@@ -262,7 +262,7 @@ def _extent_of_pairs(pairs: Pairs, store: Path | None) -> Extent:
 def _restoration(
     config: Config, item: Restoration, description: Description, extent: Extent, folders: Sequence[Path]
 ) -> RestorationCost:
-    """Return the work of a restoration, with the tiles that `restoration.planning` will choose."""
+    """Return the work of a restoration, with the tiles that `restoration.planning.planner` will choose."""
     slices, height, width = extent.shape
     task = TASKS[description.task]
     sides = (height * task.scale, width * task.scale)

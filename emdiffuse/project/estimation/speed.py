@@ -37,11 +37,11 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import new_process
 from emdiffuse.project.estimation.estimate import Extent, RestorationCost, TrainingCost
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.restoration.assembly import Part, assemble, blend
-from emdiffuse.restoration.dependencies import required_box
-from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.plan import Plan
-from emdiffuse.restoration.planning import prepare
+from emdiffuse.restoration.corrections.reach import required_box
+from emdiffuse.restoration.output.assembly import Part, assemble, blend
+from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.planner import prepare
+from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import Stopped, silenced
 from emdiffuse.stores.array import SHARD, create_image_array

@@ -17,8 +17,8 @@ from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, Tra
 from emdiffuse.project.estimation.rates import RATES
 from emdiffuse.project.estimation.speed import Trials
 from emdiffuse.project.estimation.workload import helper_count
-from emdiffuse.restoration.footprint import held_voxels
-from emdiffuse.restoration.regions import CHECKPOINT_SECONDS
+from emdiffuse.restoration.planning.footprint import held_voxels
+from emdiffuse.restoration.running.regions import CHECKPOINT_SECONDS
 from emdiffuse.runtime.machine import cores
 from emdiffuse.stores.array import SHARD
 

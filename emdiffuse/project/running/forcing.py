@@ -17,8 +17,8 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import discard_training, kept_model
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.project.running.jobs import PARTS, Job
-from emdiffuse.restoration.plan import read_plan
-from emdiffuse.restoration.written import discard_chunks
+from emdiffuse.restoration.output.written import discard_chunks
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import discard_record, file_or_copy, read_link
 

@@ -23,8 +23,8 @@ from emdiffuse.config import layout
 from emdiffuse.project.running.folder import is_running
 from emdiffuse.project.running.jobs import PARTS, RULES, Job, JobRecord, is_newer
 from emdiffuse.project.running.outdated import outdated_jobs
-from emdiffuse.restoration.plan import Plan, read_plan
-from emdiffuse.restoration.written import completion
+from emdiffuse.restoration.output.written import completion
+from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import duration

@@ -34,9 +34,9 @@ from emdiffuse.project.running.jobs import PARTS
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.readers.tissue import tissue_link
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
-from emdiffuse.restoration.plan import Plan, read_plan
-from emdiffuse.restoration.provenance import complete_sampler, intervals_link, restoration_link
-from emdiffuse.restoration.tile_size import fit_tiling
+from emdiffuse.restoration.planning.plan import Plan, read_plan
+from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
+from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link

@@ -18,7 +18,7 @@ from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.checks.second_scan import compare_scans, fine_structure
 from emdiffuse.evaluation.checks.spectra import measure_invention
-from emdiffuse.restoration.windows import Window
+from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 

@@ -11,9 +11,9 @@ import torch
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.writers.tiff_facts import tiff_facts

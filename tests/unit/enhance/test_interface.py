@@ -31,9 +31,9 @@ from emdiffuse.config import Restoration
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.enhance.watch import watch
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import stitch
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.array import Array
 
@@ -277,7 +277,7 @@ def test_restoration_is_saved_and_not_computed_twice(specimen, small_model, tmp_
     made = emdiffuse.restore(specimen[:19:6, :40, :50], small_model, voxel_size=(60, 10, 10), samples=2)
     spread = np.asarray(made.uncertainty)
     monkeypatch.setattr(
-        "emdiffuse.restoration.inference.Inference.restore", None
+        "emdiffuse.restoration.running.inference.Inference.restore", None
     )  # nothing is left to compute
     made.save(tmp_path / "a.tif")
     made.save(tmp_path / "a.ome.zarr")
@@ -291,7 +291,7 @@ def test_restoration_is_saved_and_not_computed_twice(specimen, small_model, tmp_
 @pytest.mark.slow
 def test_notebook_shows_scan_and_result(specimen, small_model, tmp_path, monkeypatch):
     """The preview computes only the central tile."""
-    from emdiffuse.restoration.inference import Inference
+    from emdiffuse.restoration.running.inference import Inference
 
     whole, count = Inference.restore, []
     monkeypatch.setattr(Inference, "restore", lambda *given: count.append(1) or whole(*given))
@@ -305,7 +305,7 @@ def test_notebook_shows_scan_and_result(specimen, small_model, tmp_path, monkeyp
 
 
 def test_interrupted_save_resumes(specimen, small_model, tmp_path, monkeypatch):
-    from emdiffuse.restoration.inference import Inference
+    from emdiffuse.restoration.running.inference import Inference
 
     made = emdiffuse.restore(np.tile(specimen[::6, :40, :50], (2, 1, 1)), small_model, factor=6)
     whole, count = Inference.restore, []

@@ -11,7 +11,7 @@ from emdiffuse.config import Config, Model
 from emdiffuse.enhance import check
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.windows import spread_windows
+from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.stores.volume import open_volume
 
 MASK = np.zeros((6, 20, 20), np.uint8)

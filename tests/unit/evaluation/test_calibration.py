@@ -20,7 +20,7 @@ from emdiffuse.evaluation.calibration import (
     units_needed,
 )
 from emdiffuse.evaluation.second_scan import gauss_factor
-from emdiffuse.restoration.intervals import interval, read_calibration
+from emdiffuse.restoration.output.intervals import interval, read_calibration
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.provenance import SourceFile
 

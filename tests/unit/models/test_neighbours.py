@@ -28,7 +28,7 @@ from emdiffuse.models.neighbours.bands import CENTRES, Bands, as_tensor
 from emdiffuse.models.neighbours.fusion import draft
 from emdiffuse.models.neighbours.student import fuse_by_student, linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.restoration.denoising import denoise, fuse, fuse_tensors, posterior_mean
+from emdiffuse.restoration.corrections.denoising import denoise, fuse, fuse_tensors, posterior_mean
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 TISSUE = simulated.tissue((61, 96, 96))

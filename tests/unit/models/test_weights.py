@@ -18,8 +18,8 @@ from emdiffuse.models.networks.build import UNet, build_network, load_network
 from emdiffuse.models.networks.weights import SCHEDULE_BUFFERS, import_published, save_model
 from emdiffuse.models.processes import NativeProcess
 from emdiffuse.models.specs import UnetSpec
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError, ModelError
 
 SPEC = UnetSpec(in_channels=2, base_channels=8, multipliers=(1, 2), blocks=1, head_channels=8)

@@ -14,7 +14,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.workload import Workload
 from emdiffuse.project.running.progress import stages_of
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.running.worker import restore
 
 MEAN = {"name": None, "steps": 1, "samples": 1, "texture": None}
 

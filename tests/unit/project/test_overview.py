@@ -17,7 +17,7 @@ from emdiffuse.project.running.configuration import Origin
 from emdiffuse.project.running.folder import hold_lock
 from emdiffuse.project.running.jobs import Job, JobRecord
 from emdiffuse.project.running.progress import stages_of
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
 

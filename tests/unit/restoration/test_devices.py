@@ -17,10 +17,10 @@ from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import NativeNetwork, UNet, channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
-from emdiffuse.restoration.footprint import tile_bytes, tiles_at_once
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 
 

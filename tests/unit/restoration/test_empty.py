@@ -13,8 +13,8 @@ from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.report import empty_regions
 from emdiffuse.evaluation.report.pictures import View, panels
 from emdiffuse.models.description import read_description
-from emdiffuse.restoration import empty
-from emdiffuse.restoration.empty import BLOCK, HALO, detect_structure
+from emdiffuse.restoration.corrections import empty
+from emdiffuse.restoration.corrections.empty import BLOCK, HALO, detect_structure
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.facts import EMPTY_LAYER
 from emdiffuse.stores.volume import open_volume

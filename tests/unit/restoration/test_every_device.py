@@ -28,9 +28,9 @@ from emdiffuse.models.devices import pinned, ran_out_of_memory, resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import dtype_for
 from emdiffuse.models.processes import Batch, NativeProcess
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import stitch
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.interruption import Interrupted, Stop
 from emdiffuse.training import validation

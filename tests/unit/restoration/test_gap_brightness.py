@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import numpy as np
 import torch
 
-from emdiffuse.restoration.brightness import local_brightness, match_brightness
+from emdiffuse.restoration.corrections.brightness import local_brightness, match_brightness
 from emdiffuse.stores.intensity import Intensity
 
 SLICES = [0, 1, 2, 3]

@@ -13,11 +13,10 @@ from emdiffuse.core.boxes import overlaps
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE, BlockGrid, TileAxis, owned, support, tiles_in, tiles_of
 from emdiffuse.models.specs import NativeSpec, UnetSpec
-from emdiffuse.restoration.device_noise import device_noise
-from emdiffuse.restoration.footprint import NATIVE
-from emdiffuse.restoration.grids import tile_axes
-from emdiffuse.restoration.noise import cos_sin, logarithm, noise_field
-from emdiffuse.restoration.tile_size import TILE_MEMORY, TOLERANCE, fit_tiling
+from emdiffuse.restoration.planning.footprint import NATIVE
+from emdiffuse.restoration.planning.grids import tile_axes
+from emdiffuse.restoration.planning.tile_size import TILE_MEMORY, TOLERANCE, fit_tiling
+from emdiffuse.restoration.running.noise import cos_sin, device_noise, logarithm, noise_field
 
 factors = st.one_of(
     st.integers(2, 12).map(Fraction), st.fractions(2, 12, max_denominator=8).filter(lambda f: f >= 2)

@@ -19,10 +19,10 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.mean import faint_part
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch
-from emdiffuse.restoration import assembly
-from emdiffuse.restoration.inference import batch_for
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output import assembly
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.inference import batch_for
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.training.optimizers import orthogonal
 

@@ -4,7 +4,7 @@ import tempfile
 
 import torch
 
-from emdiffuse.restoration import gpus
+from emdiffuse.restoration.running import gpus
 
 
 def test_workers_take_free_gpus_before_sharing_one(monkeypatch, tmp_path):

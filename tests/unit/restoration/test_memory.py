@@ -10,8 +10,8 @@ from helpers import write_volume
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.footprint import LIBRARIES
-from emdiffuse.restoration.planning import make_plan
+from emdiffuse.restoration.planning.footprint import LIBRARIES
+from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.stores.array import Array
 
 # A separate process, because the peak never falls. It runs the small volume first, then the large one.
@@ -19,9 +19,9 @@ STAGE = """
 import json, math, sys
 from pathlib import Path
 from emdiffuse.config import Restoration
-from emdiffuse.restoration.plan import read_plan
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.stores.array import Array
 
@@ -32,7 +32,7 @@ def peak():
 stage, settings, *paths = sys.argv[1:]
 if stage == "restore":
     import torch
-    from emdiffuse.restoration.tiles import restore
+    from emdiffuse.restoration.running.worker import restore
     torch.set_num_threads(1)
 if stage != "plan":
     keep_freed_memory()  # as the commands do

@@ -17,8 +17,8 @@ import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.readers import open_source
-from emdiffuse.restoration.inference import Inference, Stopped
-from emdiffuse.restoration.on_demand import RestoredVolume
+from emdiffuse.restoration.running.inference import Inference, Stopped
+from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.stores.provenance import made_by
 from emdiffuse.stores.volume import open_volume
 

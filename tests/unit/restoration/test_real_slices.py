@@ -9,8 +9,8 @@ from helpers import raw_file, write_volume
 from restoring import content, image_model, run, settings, volumes
 
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.facts import RealSlices
 from emdiffuse.stores.volume import open_volume

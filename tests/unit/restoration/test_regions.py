@@ -16,17 +16,19 @@ from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.core.tiles import support, tiles_in, tiles_of
-from emdiffuse.restoration import planning, regions, shards, summaries
-from emdiffuse.restoration.assembly import Part, assemble, blend
-from emdiffuse.restoration.inference import Inference
-from emdiffuse.restoration.packing import pack, unpack
-from emdiffuse.restoration.plan import open_input
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.shards import Shards
-from emdiffuse.restoration.skipping import needed_tiles
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
-from emdiffuse.restoration.verify import verify_restoration
+from emdiffuse.restoration.output import stitch as summaries
+from emdiffuse.restoration.output.assembly import Part, assemble, blend
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.output.verify import verify_restoration
+from emdiffuse.restoration.planning import planner as planning
+from emdiffuse.restoration.planning.plan import open_input
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running import regions, shards
+from emdiffuse.restoration.running.inference import Inference
+from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.restoration.running.skipping import needed_tiles
+from emdiffuse.restoration.running.strips import pack, unpack
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array
@@ -308,7 +310,7 @@ def test_levels_and_empty_share_agree_with_the_whole_volume(undisturbed, tmp_pat
 
 @pytest.mark.parametrize("dtype", ["u1", "i1", "u2", "i2", "f4"])
 def test_linear_interpolates_without_seams(specimen, tmp_path, monkeypatch, dtype):
-    monkeypatch.setattr("emdiffuse.restoration.brightness.TOLERANCE", 2.0)
+    monkeypatch.setattr("emdiffuse.restoration.corrections.brightness.TOLERANCE", 2.0)
     low, high = (-1e3, 1e3) if dtype == "f4" else (np.iinfo(dtype).min, np.iinfo(dtype).max)
     values = (low + specimen[:9:4, :100, :84] / 255 * (high - low)).astype(dtype)
     volume = write_volume(tmp_path / "a.ome.zarr", values, (40, 10, 10), intensity={"low": low, "high": high})

@@ -19,12 +19,12 @@ from emdiffuse.models.networks.build import UNet
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import Batch
 from emdiffuse.models.specs import UnetSpec
-from emdiffuse.restoration.conditions import read_condition
-from emdiffuse.restoration.intervals import floors, interval
-from emdiffuse.restoration.plan import read_plan
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.intervals import floors, interval
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.conditions import read_condition
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, ModelError, StoreError
 from emdiffuse.stores.facts import CalibrationFacts
 from emdiffuse.stores.provenance import digest, made_by

@@ -13,13 +13,13 @@ from restoring import image_model, settings, small_shards, volumes
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.restoration import regions, skipping
-from emdiffuse.restoration.inference import Inference
-from emdiffuse.restoration.plan import open_input
-from emdiffuse.restoration.planning import make_plan
-from emdiffuse.restoration.shards import Shards
-from emdiffuse.restoration.stitch import pyramid, stitch
-from emdiffuse.restoration.tiles import restore
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.plan import open_input
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running import regions, skipping
+from emdiffuse.restoration.running.inference import Inference
+from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores import occupancy
 from emdiffuse.stores.array import Array

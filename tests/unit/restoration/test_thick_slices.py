@@ -11,9 +11,9 @@ from restoring import content, image_model, run, settings
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.assembly import assemble, blend
-from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.planning import make_plan
+from emdiffuse.restoration.output.assembly import assemble, blend
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume

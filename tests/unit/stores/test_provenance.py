@@ -13,7 +13,7 @@ from emdiffuse.config import Augmentation, Model, Network, Restoration, Sampler,
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.models import MeanNetwork
 from emdiffuse.config.settings import Section, added_field, parse
-from emdiffuse.restoration.planning import prepare
+from emdiffuse.restoration.planning.planner import prepare
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import (
     Link,

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.restoration.plan import Plan, has_tile_store
-from emdiffuse.restoration.shards import Shards
+from emdiffuse.restoration.planning.plan import Plan, has_tile_store
+from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import discard_record
 

@@ -13,7 +13,7 @@ from itertools import product
 from emdiffuse.config import Tiling
 from emdiffuse.core.tiles import TILE_MULTIPLE, TileAxis
 from emdiffuse.models.specs import NativeSpec, NetworkSpec, PluginSpec
-from emdiffuse.restoration.footprint import NATIVE
+from emdiffuse.restoration.planning.footprint import NATIVE
 
 TILE_MEMORY = 6e8
 """Bytes that a network may need for one tile."""

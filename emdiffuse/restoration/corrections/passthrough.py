@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.imaging.fill import OPEN, fill, open_canvas
-from emdiffuse.restoration.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import particles, to_unit
 from emdiffuse.stores.volume import Volume

@@ -16,14 +16,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.tiles import Tile
-from emdiffuse.restoration.assembly import Part, assemble, blend
-from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.footprint import SHARDS_AT_ONCE
-from emdiffuse.restoration.inference import on_threads, simultaneous
-from emdiffuse.restoration.plan import Plan
-from emdiffuse.restoration.shards import Index, Shards
-from emdiffuse.restoration.skipping import canvas_value, needed_tiles
-from emdiffuse.restoration.strips import Strips
+from emdiffuse.restoration.output.assembly import Part, assemble, blend
+from emdiffuse.restoration.planning.footprint import SHARDS_AT_ONCE
+from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.inference import on_threads, simultaneous
+from emdiffuse.restoration.running.shards import Index, Shards
+from emdiffuse.restoration.running.skipping import canvas_value, needed_tiles
+from emdiffuse.restoration.running.strips import Strips
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.runtime.threads import background_writer
 from emdiffuse.stores.volume import Volume

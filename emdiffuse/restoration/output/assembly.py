@@ -27,7 +27,9 @@ from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import gaussian, upsample
-from emdiffuse.restoration.dependencies import (
+from emdiffuse.restoration.corrections.empty import BLOCK, EmptyRegions
+from emdiffuse.restoration.corrections.passthrough import Passthrough
+from emdiffuse.restoration.corrections.reach import (
     UNCERTAINTY_RADIUS,
     UNCERTAINTY_SIGMA,
     even_weights,
@@ -35,11 +37,9 @@ from emdiffuse.restoration.dependencies import (
     with_even_neighbours,
     with_thick_slices,
 )
-from emdiffuse.restoration.empty import BLOCK, EmptyRegions
-from emdiffuse.restoration.intervals import floors, interval
-from emdiffuse.restoration.passthrough import Passthrough
-from emdiffuse.restoration.plan import BOUNDS, REMOVED, Plan
-from emdiffuse.restoration.tissue_border import TissueBorder, input_image
+from emdiffuse.restoration.corrections.tissue_border import TissueBorder, input_image
+from emdiffuse.restoration.output.intervals import floors, interval
+from emdiffuse.restoration.planning.plan import BOUNDS, REMOVED, Plan
 from emdiffuse.stores.intensity import Scaling
 from emdiffuse.stores.volume import Volume, open_volume
 

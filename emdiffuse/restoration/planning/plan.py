@@ -34,7 +34,7 @@ from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.mirroring import Annotations
-from emdiffuse.restoration.grids import tile_axes
+from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.disks import read_regular_file

@@ -21,7 +21,7 @@ from emdiffuse.core.boxes import ceil_to
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.imaging.fill import fill
 from emdiffuse.models.neighbours.bands import Floats
-from emdiffuse.restoration.conditions import read_stack
+from emdiffuse.restoration.running.conditions import read_stack
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 

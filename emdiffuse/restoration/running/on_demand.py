@@ -6,7 +6,9 @@ The input is measured lazily too; see `LazyVolume`.
 from __future__ import annotations
 
 import threading
-from contextlib import closing
+from collections import Counter, OrderedDict
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import starmap
@@ -24,14 +26,13 @@ from emdiffuse.core.tiles import Bounds, Tile, support, tiles_in
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.caches import MemoryCache, key_of
-from emdiffuse.restoration.conditions import neighbourhood, read_condition, read_image
-from emdiffuse.restoration.dependencies import EVEN_REACH, required_box
-from emdiffuse.restoration.engine import Engine, OnProgress
-from emdiffuse.restoration.flicker import reference_slices
-from emdiffuse.restoration.plan import REMOVED, Plan, is_denoising
-from emdiffuse.restoration.planning import prepare, warn_if_noisy, with_facts
-from emdiffuse.restoration.skipping import is_computed
+from emdiffuse.restoration.corrections.flicker import reference_slices
+from emdiffuse.restoration.corrections.reach import EVEN_REACH, required_box
+from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
+from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_facts
+from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image
+from emdiffuse.restoration.running.engine import Engine, OnProgress
+from emdiffuse.restoration.running.skipping import is_computed
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array
@@ -44,7 +45,8 @@ from emdiffuse.stores.volume import Volume
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
-    from emdiffuse.restoration.assembly import Part
+    from emdiffuse.restoration.output.assembly import Part
+
 
 MEMORY = 2**30
 """Memory for computed tiles, in bytes."""
@@ -110,7 +112,7 @@ class RestoredVolume:
         with self.cache.pinned(list(tiles)):
             self._compute(plan, volume, tiles, on_progress)
             parts = {tile: self.cache[key] for key, tile in tiles.items()}
-        from emdiffuse.restoration.assembly import assemble, blend  # loads PyTorch
+        from emdiffuse.restoration.output.assembly import assemble, blend  # loads PyTorch
 
         return assemble(plan, volume, partial(blend, plan.grid, parts), name, box)
 
@@ -270,3 +272,78 @@ def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:
                 after - before
             )
     return total
+
+
+def key_of(support: Box) -> Bounds:
+    """Return the key of a tile: its support, because gaps are renumbered as missing slices are discovered."""
+    return tuple((side.start, side.stop) for side in support)
+
+
+class MemoryCache:
+    """A thread-safe LRU cache of `capacity` bytes, on the model's device, in which no tile is made twice."""
+
+    def __init__(self, capacity: int) -> None:
+        self.capacity = capacity
+        self._tiles: OrderedDict[Bounds, Part] = OrderedDict()
+        self._claimed: set[Bounds] = set()
+        self._pins: Counter[Bounds] = Counter()
+        self._changed = threading.Condition()
+
+    def __contains__(self, key: Bounds) -> bool:
+        return key in self._tiles
+
+    def __getitem__(self, key: Bounds) -> Part:
+        with self._changed:
+            self._tiles.move_to_end(key)
+            return self._tiles[key]
+
+    def put(self, part: Part) -> None:
+        """Add a tile that the caller has claimed."""
+        with self._changed:
+            self._tiles[key_of(part.box)] = part
+            self._changed.notify_all()
+
+    def snapshot(self) -> list[Part]:
+        """Return the cached tiles, without copying their values."""
+        with self._changed:
+            return list(self._tiles.values())
+
+    @contextmanager
+    def pinned(self, keys: Sequence[Bounds]) -> Iterator[None]:
+        """Protect tiles from eviction, and shrink to the capacity on exit."""
+        pins = Counter(keys)
+        with self._changed:
+            self._pins += pins
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._pins -= pins
+                self._evict()
+
+    @contextmanager
+    def claim(self, keys: Sequence[Bounds]) -> Iterator[list[Bounds]]:
+        """Reserve missing tiles for the caller, who gets none only if all are cached.
+
+        While other threads hold all the missing ones, wait for these threads to finish or cancel.
+        """
+        claimed: list[Bounds] = []
+        try:
+            with self._changed:
+                while missing := [key for key in keys if key not in self]:
+                    if claimed := [key for key in missing if key not in self._claimed]:
+                        break
+                    self._changed.wait()
+                self._claimed.update(claimed)
+            yield claimed
+        finally:
+            with self._changed:
+                self._claimed.difference_update(claimed)
+                self._changed.notify_all()
+
+    def _evict(self) -> None:
+        size = sum(part.values.nbytes for part in self._tiles.values())
+        for key in [key for key in self._tiles if key not in self._pins]:
+            if size <= self.capacity:
+                break
+            size -= self._tiles.pop(key).values.nbytes

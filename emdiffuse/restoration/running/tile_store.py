@@ -18,10 +18,10 @@ from torch import Tensor
 
 from emdiffuse.core.boxes import Box, intersect, relative_to, shape_of
 from emdiffuse.core.tiles import Block, owned, tiles_of
-from emdiffuse.restoration.assembly import Part, add_parts, assemble, blend
-from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.plan import Plan, open_array_of
-from emdiffuse.restoration.shards import Index, Shards
+from emdiffuse.restoration.output.assembly import Part, add_parts, assemble, blend
+from emdiffuse.restoration.planning.plan import Plan, open_array_of
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.shards import Index, Shards
 from emdiffuse.runtime.errors import DamagedError
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.volume import Volume

@@ -34,16 +34,25 @@ from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import upsample
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import arithmetic
-from emdiffuse.restoration.assembly import Part
-from emdiffuse.restoration.brightness import Brightness, BrightnessMatch, local_brightness, match_brightness
-from emdiffuse.restoration.cells import CELL, among_cells
-from emdiffuse.restoration.conditions import read_image, stack_slices
-from emdiffuse.restoration.denoising import denoise_first, restore_with_neighbours
-from emdiffuse.restoration.device_noise import device_noise
-from emdiffuse.restoration.flicker import cell_means, flicker, reference_slices, with_steady_ranges
-from emdiffuse.restoration.footprint import tile_bytes, tiles_at_once
-from emdiffuse.restoration.noise import noise_field
-from emdiffuse.restoration.plan import Plan
+from emdiffuse.restoration.corrections.brightness import (
+    Brightness,
+    BrightnessMatch,
+    local_brightness,
+    match_brightness,
+)
+from emdiffuse.restoration.corrections.cells import CELL, among_cells
+from emdiffuse.restoration.corrections.denoising import denoise_first, restore_with_neighbours
+from emdiffuse.restoration.corrections.flicker import (
+    cell_means,
+    flicker,
+    reference_slices,
+    with_steady_ranges,
+)
+from emdiffuse.restoration.output.assembly import Part
+from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
+from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.running.conditions import read_image, stack_slices
+from emdiffuse.restoration.running.noise import device_noise, noise_field
 from emdiffuse.runtime.machine import memory
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.runtime.threads import Memo, in_order, thread_count

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from emdiffuse.restoration.plan import create_output, read_plan
+from emdiffuse.restoration.planning.plan import create_output, read_plan
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.verification import METADATA, losses, report_losses
 from emdiffuse.stores.volume import open_volume

@@ -23,11 +23,16 @@ from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.core.tiles import BlockGrid, Tile, support, tiles_in
 from emdiffuse.imaging.fill import OPEN, RUN
 from emdiffuse.imaging.uniform import any_in_ranges, uniform_value
-from emdiffuse.restoration.dependencies import required_box
-from emdiffuse.restoration.empty import HALO
-from emdiffuse.restoration.passthrough import Passthrough
-from emdiffuse.restoration.plan import Plan, open_input
-from emdiffuse.restoration.tissue_border import fading_gaps, in_input_pixels, is_near_tissue, reach
+from emdiffuse.restoration.corrections.empty import HALO
+from emdiffuse.restoration.corrections.passthrough import Passthrough
+from emdiffuse.restoration.corrections.reach import required_box
+from emdiffuse.restoration.corrections.tissue_border import (
+    fading_gaps,
+    in_input_pixels,
+    is_near_tissue,
+    reach,
+)
+from emdiffuse.restoration.planning.plan import Plan, open_input
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.intensity import to_unit

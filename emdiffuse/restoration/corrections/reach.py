@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, expand
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.restoration.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan
 
 EVEN_REACH = 2
 """Slices on each side that a real slice may be interpolated from."""

@@ -30,11 +30,12 @@ from emdiffuse.models.description import (
 )
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.flicker import with_steady_ranges
-from emdiffuse.restoration.footprint import memory_mb
-from emdiffuse.restoration.grids import output_intensity, slice_grid
-from emdiffuse.restoration.intervals import read_calibration
-from emdiffuse.restoration.plan import (
+from emdiffuse.restoration.corrections.flicker import with_steady_ranges
+from emdiffuse.restoration.corrections.trust import denoising, slice_trust
+from emdiffuse.restoration.output.intervals import read_calibration
+from emdiffuse.restoration.planning.footprint import memory_mb
+from emdiffuse.restoration.planning.grids import output_intensity, slice_grid
+from emdiffuse.restoration.planning.plan import (
     MARKS,
     WORK_PREFIX,
     Plan,
@@ -46,10 +47,9 @@ from emdiffuse.restoration.plan import (
     restored_voxel_size,
     write_plan,
 )
-from emdiffuse.restoration.provenance import complete_sampler, intervals_link, restoration_link
-from emdiffuse.restoration.skipping import estimate_tiles, keep_expected
-from emdiffuse.restoration.tile_size import fit_tiling
-from emdiffuse.restoration.trust import denoising, slice_trust
+from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
+from emdiffuse.restoration.planning.tile_size import fit_tiling
+from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.moving import remove

@@ -22,7 +22,14 @@ from torch import Tensor
 
 from emdiffuse.core.boxes import Box
 from emdiffuse.models.filters import upsample
-from emdiffuse.restoration.cells import CELL, RADIUS, among_cells, cell_moments, cells_around, smooth_cells
+from emdiffuse.restoration.corrections.cells import (
+    CELL,
+    RADIUS,
+    among_cells,
+    cell_moments,
+    cells_around,
+    smooth_cells,
+)
 from emdiffuse.stores.volume import Volume
 
 TOLERANCE = 0.06

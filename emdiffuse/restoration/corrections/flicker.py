@@ -17,7 +17,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from emdiffuse.restoration.cells import CELL, RADIUS, cell_moments, cells_around, smooth_cells
+from emdiffuse.restoration.corrections.cells import CELL, RADIUS, cell_moments, cells_around, smooth_cells
 from emdiffuse.stores.intensity import Intensity, firm_threshold
 from emdiffuse.stores.volume import Volume
 

@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, central_box, shape_of
 from emdiffuse.imaging.uniform import uniform_value
-from emdiffuse.restoration.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume

@@ -17,14 +17,14 @@ from emdiffuse.core.tiles import Tile
 from emdiffuse.models.description import model_link
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.assembly import Part
-from emdiffuse.restoration.engine import Engine
-from emdiffuse.restoration.plan import Plan, has_tile_store, open_input, read_plan
-from emdiffuse.restoration.regions import Region
-from emdiffuse.restoration.shards import Index, Shards, region_of
-from emdiffuse.restoration.skipping import needed_tiles
-from emdiffuse.restoration.strips import Strips
-from emdiffuse.restoration.tile_store import TileStore
+from emdiffuse.restoration.output.assembly import Part
+from emdiffuse.restoration.planning.plan import Plan, has_tile_store, open_input, read_plan
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.regions import Region
+from emdiffuse.restoration.running.shards import Index, Shards, region_of
+from emdiffuse.restoration.running.skipping import needed_tiles
+from emdiffuse.restoration.running.strips import Strips
+from emdiffuse.restoration.running.tile_store import TileStore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import background_writer

@@ -17,10 +17,10 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, hull, intersect
 from emdiffuse.core.tiles import Tile, TileAxis, require_worker, support
-from emdiffuse.restoration.dependencies import required_box
-from emdiffuse.restoration.footprint import REGION
-from emdiffuse.restoration.plan import Plan, open_array_of
-from emdiffuse.restoration.skipping import expected_tiles
+from emdiffuse.restoration.corrections.reach import required_box
+from emdiffuse.restoration.planning.footprint import REGION
+from emdiffuse.restoration.planning.plan import Plan, open_array_of
+from emdiffuse.restoration.running.skipping import expected_tiles
 
 Index = tuple[int, ...]
 

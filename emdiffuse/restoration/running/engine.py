@@ -15,7 +15,7 @@ from itertools import tee
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.core.tiles import Tile, in_batches
-from emdiffuse.restoration.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import Memo
@@ -24,7 +24,7 @@ from emdiffuse.stores.volume import Volume
 if TYPE_CHECKING:
     from emdiffuse.models.devices import DeviceError
     from emdiffuse.models.inference import RestorationModel
-    from emdiffuse.restoration.assembly import Part
+    from emdiffuse.restoration.output.assembly import Part
 
 OnProgress = Callable[[int], None]
 """Called after each network evaluation with the number of tiles in it; may raise to cancel the work."""
@@ -79,7 +79,7 @@ class Engine:
         import torch
 
         from emdiffuse.models.devices import DeviceError
-        from emdiffuse.restoration.inference import Inference, batch_for
+        from emdiffuse.restoration.running.inference import Inference, batch_for
 
         source = iter(tiles)
         started: deque[Tile] = deque()

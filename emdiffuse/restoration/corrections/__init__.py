@@ -1,0 +1,1 @@
+"""Corrections before and after the network, for noisy, uneven, empty or masked data."""

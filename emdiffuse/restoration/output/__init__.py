@@ -1,0 +1,1 @@
+"""The output: blending tiles into voxels, and completing and verifying the restored volume."""

@@ -1,0 +1,1 @@
+"""Planning: what is to be restored, with which settings and on which grid."""
