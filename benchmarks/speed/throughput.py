@@ -44,7 +44,7 @@ from emdiffuse.core.tiles import Tile
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours import wiener
 from emdiffuse.models.neighbours.networks import Refiner
-from emdiffuse.models.networks.linear import NoDetail
+from emdiffuse.models.networks.build import NoDetail
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions

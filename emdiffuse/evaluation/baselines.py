@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Axes are (z, y, x). `geometry.SliceGrid` places output slices relative to the real ones: thin real slices
+* Axes are (z, y, x). `SliceGrid` places output slices relative to the real ones: thin real slices
   are output slices, thick ones are at the centre of their thickness.
 * Every kind passes through the real slices. Each output slice depends on at most four real slices (`2 *
   REACH` for the spline), so a part of a volume needs only the few slices around it. Beyond the ends the

@@ -2,24 +2,31 @@
 
 A network mistakes their sharp edges for strong signal, and leaves the adjacent tissue noisy; `mirroring`
 hides them from it. Boxes are recognised as runs of equal pixels (`fill`) that end at straight edges, whereas
-clipped regions (vacuum, resin, charging) have ragged or soft outlines. For text see `lettering`.
+clipped regions (vacuum, resin, charging) have ragged or soft outlines.
 
 Detection works on whole slices, so all tiles of a slice agree.
+
+Text and scale bars may also be drawn directly on the image, in its darkest or brightest value (the *ink*).
+A glyph is a connected component of ink with thin strokes and a sharp outline. It counts as text if it shares
+a baseline with two others, or is large. How strict the tests are depends on the tissue: if it stays well away
+from the ink, anti-aliased and compressed text is accepted; if it is clipped to the same value, a large glyph
+counts only if it is a straight bar. A line of text must stand clear of other ink.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from math import ceil, floor
+from typing import Any, NamedTuple
 
 import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
 from emdiffuse.imaging.fill import RUN, fill
-from emdiffuse.imaging.lettering import JPEG_TOLERANCE, MARGIN, find_lettering
-from emdiffuse.imaging.morphology import Mask, close, components, coverage, dilate
+from emdiffuse.imaging.morphology import Mask, close, components, coverage, dilate, widest_stroke
 
 MAX_PIXELS = 2**25
 """Largest slice that is searched, in pixels; scanning microscopes write annotations into smaller ones."""
@@ -37,6 +44,25 @@ MIN_FLAT = 1e-3
 """Fraction of flat pixels above which boxes blurred by JPEG compression are searched for."""
 BLUR_RATIO = 1.1
 """Ratio of nearly flat to exactly flat pixels that indicates such blurring."""
+
+JPEG_TOLERANCE = 0.03
+"""Deviation of originally equal pixels in a JPEG, as a fraction of the image's range."""
+MIN_SIZE, LARGE_SIZE, MAX_HEIGHT = 6, 24, 150
+"""Smallest glyph, smallest one that may stand alone, and tallest glyph, in pixels."""
+MIN_DENSITY = 0.15
+"""Fraction of its bounding box that a glyph must fill, unless it is a bar."""
+MAX_STROKE = 0.35
+"""Widest stroke, as a fraction of the longer side of its glyph."""
+MIN_EXACT, MIN_SHARPNESS = (0.8, 0.5), (0.8, 0.98)
+"""Required fraction of pixels equal to the ink, and required sharpness: (lossless image, JPEG)."""
+MIN_HEADROOM = 0.3
+"""Distance from the tissue's extreme to the ink, relative to the median's, at which the ink is distinct."""
+MAX_STRAY_INK = 0.1
+"""Largest density of ink around a line of text, relative to that within it."""
+CELL = 32
+"""Side of the cells in which the tissue's extremes are measured, in pixels."""
+MARGIN = 2
+"""Pixels of anti-aliasing around a glyph."""
 
 
 def find_annotations(plane: NDArray[Any]) -> Mask | None:
@@ -122,3 +148,139 @@ def _frame(mask: Mask, box: Box, shape: tuple[int, ...]) -> Mask | None:
     frame = rows[:, None] | columns
     agreement = (frame == mask).mean()
     return frame if agreement >= 1 - (1 - MIN_FLAT_INSIDE) ** 2 and not frame.all() else None
+
+
+class Glyph(NamedTuple):
+    """A bounding box, the pixels in it, and the fraction of its surroundings that is not ink-like."""
+
+    box: Box
+    mask: Mask
+    sharpness: float = 0.0
+
+    @property
+    def height(self) -> int:
+        """Height in pixels."""
+        return len(self.mask)
+
+    @property
+    def is_bar(self) -> bool:
+        """Whether a straight horizontal line spans it, as in a scale bar with or without end marks."""
+        return self.mask.shape[1] >= max(2 * LARGE_SIZE, 3 * self.height) and bool(self.mask.all(1).any())
+
+    def follows(self, other: Glyph) -> bool:
+        """Return whether this glyph is the right-hand neighbour of another on the same baseline."""
+        short, tall = sorted((self.height, other.height))
+        gap = self.box[1].start - other.box[1].stop
+        aligned = abs(self.box[0].stop - other.box[0].stop) <= 1
+        return aligned and 0 <= gap <= tall and short >= max(MIN_SIZE, tall / 2)
+
+
+class Ink(NamedTuple):
+    """The darkest or brightest value of a slice (y, x). Distances from it are 1 at the slice's median."""
+
+    plane: NDArray[Any]
+    value: float
+    median: float
+
+    def distance(self, box: Box) -> NDArray[np.float64]:
+        """Return the distances of the pixels in a box."""
+        return (self.plane[box].astype(np.float64) - self.value) / (self.median - self.value)
+
+    def within(self, distance: float) -> Mask:
+        """Return the mask of the pixels within a distance."""
+        limit = self.value + distance * (self.median - self.value)
+        dark = self.value < self.median
+        if self.plane.dtype.kind != "f":  # comparing with a float would convert every pixel
+            limit = floor(limit) if dark else ceil(limit)
+        return self.plane <= limit if dark else self.plane >= limit
+
+    def headroom(self) -> float:
+        """Return how close the tissue comes, ignoring the fifth of the cells that comes closest."""
+        rows, columns = (side // CELL for side in self.plane.shape)
+        cells = self.plane[: rows * CELL, : columns * CELL].reshape(rows, CELL, columns, CELL)
+        closest = cells.min(1).min(-1) if self.value < self.median else cells.max(1).max(-1)
+        return float(np.quantile((closest - self.value) / (self.median - self.value), 0.2))
+
+
+def find_lettering(plane: NDArray[Any], covered: Mask) -> Iterator[tuple[Box, Mask]]:
+    """Yield the box and mask of each line of text in a slice (y, x), outside the pixels `covered`."""
+    visible = plane[~covered] if covered.any() else plane.ravel()
+    if not visible.size:
+        return
+    low, high, median = float(visible.min()), float(visible.max()), float(np.median(visible[::16]))
+    if visible.size < plane.size:
+        plane = np.where(covered, np.float32(median), plane)
+    for ink in (Ink(plane, value, median) for value in {low, high} - {median}):
+        tolerance, headroom = JPEG_TOLERANCE * (high - low) / abs(median - ink.value), ink.headroom()
+        inked = ink.within(tolerance)
+        glyphs = [glyph for glyph in _glyphs(inked, ink) if _is_crisp(glyph, ink)]
+        large = [g for g in glyphs if max(g.mask.shape) >= LARGE_SIZE and g.sharpness >= MIN_SHARPNESS[1]]
+        text = _in_lines(glyphs) + [glyph for glyph in large if headroom > tolerance or glyph.is_bar]
+        if headroom >= MIN_HEADROOM:
+            inked |= ink.within(min(0.8 * headroom, 0.5))
+            glyphs = [glyph for glyph in _glyphs(inked, ink) if glyph.sharpness >= MIN_SHARPNESS[1]]
+            text += _in_lines(glyphs) + [glyph for glyph in glyphs if glyph.is_bar]
+        for line in _clear_lines(inked, text):
+            yield line, dilate(inked[line], MARGIN)
+
+
+def _clear_lines(inked: Mask, text: Sequence[Glyph]) -> list[Box]:
+    """Return the lines of text that have hardly any ink around them, unlike specks of clipped tissue."""
+    lines = [_line_box(inked, glyph) for glyph in text]
+    outside = np.ones(inked.shape, np.bool_)
+    for line in lines:
+        outside[line] = False
+
+    def is_clear(line: Box) -> bool:
+        around = expand(line, CELL // 2, inked.shape)
+        neighbours = inked[around][outside[around]]
+        return bool(neighbours.size and neighbours.mean() <= MAX_STRAY_INK * inked[line].mean())
+
+    return list(filter(is_clear, lines))
+
+
+def _glyphs(inked: Mask, ink: Ink) -> Iterator[Glyph]:
+    """Yield the connected components that have the size and the thin strokes of a glyph."""
+    for box, pixels in components(inked, MIN_SIZE):
+        glyph = Glyph(box, pixels)
+        if glyph.height > MAX_HEIGHT or (pixels.mean() < MIN_DENSITY and not glyph.is_bar):
+            continue
+        if shape_of(expand(box, 1, inked.shape)) != tuple(side + 2 for side in pixels.shape):
+            continue  # what runs off the image is part of the scene
+        padded = expand(box, 2 * MARGIN, inked.shape)
+        mask = np.zeros(shape_of(padded), np.bool_)
+        mask[relative_to(box, padded)] = glyph.mask
+        ring = dilate(mask, MARGIN) & ~dilate(inked[padded], MARGIN - 1)
+        if not ring.any() or (sharpness := (ink.distance(padded)[ring] > 0.5).mean()) < MIN_SHARPNESS[0]:
+            continue
+        if widest_stroke(pixels) <= MAX_STROKE * max(pixels.shape):
+            yield glyph._replace(sharpness=float(sharpness))
+
+
+def _is_crisp(glyph: Glyph, ink: Ink) -> bool:
+    """Return whether a glyph is uniform and sharp enough to be drawn rather than imaged."""
+    exact = (ink.distance(glyph.box)[glyph.mask] == 0).mean()
+    return any(exact >= a and glyph.sharpness >= b for a, b in zip(MIN_EXACT, MIN_SHARPNESS, strict=True))
+
+
+def _in_lines(glyphs: Sequence[Glyph]) -> list[Glyph]:
+    """Return the glyphs that belong to a run of at least three."""
+    on_baseline = defaultdict(list)  # large slices have thousands, too many to compare each with all
+    for n, glyph in enumerate(glyphs):
+        for baseline in range(glyph.box[0].stop - 1, glyph.box[0].stop + 2):
+            on_baseline[baseline].append(n)
+    successors = [[n for n in on_baseline[glyph.box[0].stop] if glyphs[n].follows(glyph)] for glyph in glyphs]
+    members: set[int] = set()
+    for first, seconds in enumerate(successors):
+        members |= {n for second in seconds for third in successors[second] for n in (first, second, third)}
+    return [glyphs[n] for n in sorted(members)]
+
+
+def _line_box(inked: Mask, glyph: Glyph) -> Box:
+    """Return the box of a glyph's line of text, including punctuation and glyphs that were not detected."""
+    rows, columns = expand(glyph.box, max(glyph.height // 2, MARGIN), inked.shape)
+    occupied = np.flatnonzero(inked[rows].any(0))
+    words = np.split(occupied, np.flatnonzero(np.diff(occupied) > 2 * glyph.height) + 1)
+    word = next(word for word in words if word[-1] >= glyph.box[1].start)
+    first, last = min(columns.start, word[0] - MARGIN), max(columns.stop, word[-1] + 1 + MARGIN)
+    return rows, slice(max(int(first), 0), min(int(last), inked.shape[1]))

@@ -90,7 +90,7 @@ class Description(Record):
     * pixels: smallest and largest pixel size of the training images, in nanometers.
     * noise: noise of the training slices relative to their contrast; volume models only.
     * denoiser: the version of the shipped denoiser for noisy slices.
-    * corrects_slices: whether a volume model was trained on disturbed slices; see `restoration.corrections.trust`.
+    * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * sources: raw training files; empty if they are listed separately (`training_sources`).

@@ -24,10 +24,9 @@ from emdiffuse.config import Sampler
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.process import Process
+from emdiffuse.core.process import Process, evaluated
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import device_errors, exclusive, total_memory, working_device
-from emdiffuse.models.ensembles import ensemble_mean
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.models.networks.precision import arithmetic, autocast_for, dtype_for
@@ -35,6 +34,8 @@ from emdiffuse.models.processes import process_of
 from emdiffuse.runtime.errors import ModelError
 
 WhiteNoise = Callable[[int, int], Tensor]
+
+TRANSFORMS = [(rotation, flip) for flip in (False, True) for rotation in range(4)]
 
 
 @dataclass(frozen=True)
@@ -155,3 +156,19 @@ class RestorationModel:
 
 def _no_noise(step: int) -> Tensor:
     raise AssertionError("the posterior mean in one evaluation draws no noise")
+
+
+def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:
+    """Return the mean result of a network for the first `count` flips and rotations of images (..., y, x).
+
+    Every flip or rotation of a tile covers the same pixels, with the same grid of strides, so the average
+    depends on tiles as little as a single evaluation does.
+    """
+    total = network(images).float()
+    evaluated()
+    for rotation, flip in TRANSFORMS[1:count]:
+        rotated = torch.rot90(images, rotation, (-2, -1))
+        values = network(rotated.flip(-1) if flip else rotated).float()
+        evaluated()
+        total += torch.rot90(values.flip(-1) if flip else values, -rotation, (-2, -1))
+    return total / count if count > 1 else total

@@ -16,14 +16,16 @@ import logging
 import re
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
 from itertools import islice, pairwise
 from pathlib import Path
 from statistics import median_low
+from typing import NamedTuple
 
 from emdiffuse.config.sources import ENDINGS, NUMBER, PACKED
 from emdiffuse.config.tiles import refuse_tiles
 from emdiffuse.readers.reasons import warn_once
-from emdiffuse.readers.timestamps import timestamps
 from emdiffuse.runtime.errors import DataError
 
 _DIGITS = re.compile(r"(\d+)")
@@ -31,6 +33,23 @@ LONG_INTERVAL = 1.8
 """Multiple of the usual time between slices from which one may be missing."""
 Numbered = dict[Path, int]
 logger = logging.getLogger(__name__)
+
+_DATE_FIELDS = {
+    "Y": r"(?P<year>(?:19|20)\d\d)",
+    "y": r"(?P<year>\d\d)",
+    "m": r"(?P<month>0[1-9]|1[0-2])",
+    "d": r"(?P<day>0[1-9]|[12]\d|3[01])",
+}
+# Without a separator, hours and minutes alone could be a slice number.
+_TIME = (
+    r"(?P<hour>[01]\d|2[0-3])(?=\D|\d{4})[-_.:h]?(?P<minute>[0-5]\d)"
+    r"(?:[-_.:m]?(?P<second>[0-5]\d)(?:\.?(?P<fraction>\d{3}|\d{6}))?)?(?!\d)(?:[ _-]?(?P<half>[AP]M))?"
+)
+_PATTERNS = [
+    re.compile(rf"(?<!\d){first}(?P<separator>[-_.]?){second}(?P=separator){third}[-_. T]{{0,3}}{_TIME}")
+    for order in ("Ymd", "dmY", "mdY", "ymd", "dmy", "mdy")
+    for first, second, third in [[_DATE_FIELDS[field] for field in order]]
+]
 
 
 def sort_slices(
@@ -186,3 +205,37 @@ def _gaps(column: Sequence[int]) -> int:
     """Return how many numbers are missing in a column."""
     values = sorted(column)
     return (values[-1] - values[0]) // _step(values) + 1 - len(values)
+
+
+class Stamp(NamedTuple):
+    """The time in a name, and the rest of the name."""
+
+    time: datetime
+    rest: str
+
+
+def timestamps(names: Sequence[str]) -> list[Stamp]:
+    """Return the date and time in each name; an empty list unless all have one, in the same notation.
+
+    If day, month and year can be read in several orders, the one is taken that explains most of the
+    name, and then gives the shortest recording.
+    """
+    readings = []
+    for pattern in _PATTERNS:
+        with suppress(ValueError):
+            readings.append([_stamp(pattern, name) for name in names])
+    return min(
+        readings, key=lambda stamps: (len(stamps[0].rest), max(stamps).time - min(stamps).time), default=[]
+    )
+
+
+def _stamp(pattern: re.Pattern[str], name: str) -> Stamp:
+    match = pattern.search(name)
+    if match is None:
+        raise ValueError(name)
+    year, month, day, hour, minute = map(int, match.group("year", "month", "day", "hour", "minute"))
+    if match["half"]:
+        hour = hour % 12 + 12 * (match["half"] == "PM")
+    seconds = timedelta(seconds=float(f"{match['second'] or 0}.{match['fraction'] or 0}"))
+    time = datetime(year + 2000 * (year < 100), month, day, hour, minute) + seconds
+    return Stamp(time, f"{name[: match.start()]}_{name[match.end() :]}")

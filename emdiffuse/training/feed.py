@@ -30,9 +30,8 @@ from emdiffuse.models.microscope import disturbed_gaps
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array
-from emdiffuse.training.augmentation import CHOICES, augment
+from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment
 from emdiffuse.training.blind_spot import blind_spot_of, hide, preserve_scan_axes
-from emdiffuse.training.scan_noise import add_scan_noise
 
 WORKERS = 2
 """Threads that read and augment examples while the network works."""

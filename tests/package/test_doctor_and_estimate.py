@@ -19,7 +19,7 @@ from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER
 from emdiffuse.doctor import checks as doctor
 from emdiffuse.doctor import model_trials
 from emdiffuse.doctor.checks import Check, examine
-from emdiffuse.models.networks.linear import NoDetail
+from emdiffuse.models.networks.build import NoDetail
 from emdiffuse.project.estimation import speed, summary
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import Speed, Trials

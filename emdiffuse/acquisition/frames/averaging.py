@@ -14,13 +14,15 @@ from functools import cached_property
 import numpy as np
 from scipy import ndimage
 
-from emdiffuse.acquisition.frames.camera import bad_pixels, share_pattern, without_streaks
-from emdiffuse.acquisition.frames.coarse_pattern import (
+from emdiffuse.acquisition.frames.camera import (
     MAX_FRAMES,
     MIN_FRAMES,
     CoarsePattern,
+    bad_pixels,
     central_field,
     find_coarse_pattern,
+    share_pattern,
+    without_streaks,
 )
 from emdiffuse.acquisition.frames.contrast import Mask, detail, mean_product, relative_gain
 from emdiffuse.acquisition.frames.drift import (

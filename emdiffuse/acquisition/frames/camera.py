@@ -1,19 +1,31 @@
 """What a camera adds to every frame (y, x) in the same position: bad pixels and a fixed pattern.
 
 Both stand still while the specimen drifts, so an alignment that trusts them finds no drift at all.
+
+A pattern may be as coarse as the specimen itself, and is then separated from it as follows.
+At each spatial frequency f, frame k is ``specimen * exp(-2 pi i f . shift_k) + pattern``. For given shifts
+this is a linear regression over the frames, and the shifts are those that leave the smallest residual. The
+pattern is accepted only if this model predicts each frame from the others better than the two alternatives:
+the ordinary alignment, and a stationary specimen that changes steadily.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
 
 import cv2
 import numpy as np
 import scipy.fft
+from numpy.typing import NDArray
+from scipy.optimize import minimize
 
 from emdiffuse.acquisition.frames.contrast import Mask
 from emdiffuse.acquisition.frames.drift import Shift, find_shift_beside_pattern
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.noise import TINY
+from emdiffuse.imaging.phase_correlation import peak, spectrum_of
 from emdiffuse.imaging.warping import Image, correlation, identity, inside, smoothed, warp
 
 BAD_PIXEL = 4.0
@@ -26,6 +38,21 @@ SPECTRAL_BINS = 2.5
 """Sigma of the Gaussian that smooths a power spectrum, in frequency bins."""
 Motion = Sequence[tuple[float, Shift]]
 """The weight and the shift of each frame."""
+
+MIN_FRAMES, MAX_FRAMES = 4, 8
+"""Number of frames from which a pattern is estimated."""
+SIDE = 384
+"""Largest side of the central field that is examined, in pixels."""
+PERIODS = (7.0, 40.0)
+"""Range of the periods that are compared, in pixels."""
+RINGS = 10
+"""Number of rings per radian in which the spectrum is averaged."""
+RIDGE = 0.05
+"""Damps the frequencies at which the specimen moves too little to be separated from the pattern."""
+EVIDENCE = 0.93
+"""Largest ratio of the model's prediction error to that of the better alternative."""
+Spectra = NDArray[np.complexfloating[Any, Any]]
+Shifts = NDArray[np.float64]
 
 
 def bad_pixels(lowest: Image, highest: Image) -> Mask:
@@ -87,3 +114,100 @@ def _streaks(image: Image, variance: float, motion: Motion) -> Image:
     share = np.minimum(variance * np.abs(transfer) ** 2 / (power + TINY), 1)
     inner = tuple(slice(n, n + side) for n, side in zip(margins, image.shape, strict=True))
     return np.asarray(scipy.fft.ifft2(share * spectrum, norm="ortho").real[inner], np.float32)
+
+
+class _Band:
+    """The compared frequencies (2, N) of the central field of frames, in radians per pixel."""
+
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        self.box, self.shape = central_box(shape, SIDE), [min(side, SIDE) for side in shape]
+        grid = np.stack(
+            np.broadcast_arrays(np.fft.fftfreq(self.shape[0])[:, None], np.fft.rfftfreq(self.shape[1]))
+        )
+        self.mask = (np.hypot(*grid) < 1 / PERIODS[0]) & (np.hypot(*grid) > 1 / PERIODS[1])
+        self.frequencies = 2 * np.pi * grid[:, self.mask]
+        self.weights = np.ones(self.mask.sum())
+
+    def spectrum(self, field: Image) -> Spectra:
+        return np.asarray(spectrum_of(field, taper=0.5).values[..., self.mask] * self.weights)
+
+    def suppress_noise(self, fields: Image) -> None:
+        """Weight the frequencies by how much more the frames differ there than at the quietest ones."""
+        rings = np.unique((RINGS * np.hypot(*self.frequencies)).astype(int), return_inverse=True)[1]
+        power = np.bincount(rings, self.spectrum(fields).var(0)) / np.bincount(rings) + TINY
+        self.weights = np.sqrt(1 - 0.95 * power.min() / power)[rings]
+
+    def phases(self, shifts: Shifts) -> Spectra:
+        return np.exp(-1j * shifts @ self.frequencies)
+
+    def shift(self, fixed: Spectra, moving: Spectra) -> Shifts:
+        cross = np.zeros(self.mask.shape, np.complex64)
+        cross[self.mask] = fixed.conj() * moving
+        return peak(np.fft.fftshift(scipy.fft.irfft2(cross, self.shape)))
+
+
+@dataclass(frozen=True)
+class CoarsePattern:
+    """The spectra of a specimen and of the fixed pattern beneath which it drifts."""
+
+    band: _Band
+    specimen: Spectra
+    pattern: Spectra
+
+    def shift(self, first: Image, frame: Image) -> Shift:
+        """Return the sub-pixel drift (y, x) between two frames."""
+        spectra = (self.band.spectrum(image[self.band.box]) - self.pattern for image in (first, frame))
+        start, end = (self.band.shift(self.specimen, spectrum) for spectrum in spectra)
+        return (end - start).astype(np.float32)
+
+
+def central_field(frame: Image) -> Image:
+    """Return a copy of the part of a frame that is examined."""
+    return frame[central_box(frame.shape, SIDE)].copy()
+
+
+def find_coarse_pattern(fields: Image, aligned: Image, shape: tuple[int, ...]) -> CoarsePattern | None:
+    """Look for a pattern in the central fields (k, y, x) of frames of a `shape`, as read and as aligned."""
+    band = _Band(shape)
+    band.suppress_noise(fields)
+    spectra = band.spectrum(fields)
+    changes = spectra - spectra.mean(0)  # free of the pattern
+    changes /= np.sqrt(np.mean(np.abs(changes) ** 2) * changes.size) or 1
+    time = np.linspace(0, 1, len(fields))[:, None]
+    measured = np.array([band.shift(changes[0], change) for change in changes])
+    starts = (measured, time * measured[-1], time * measured[-1] / 2)
+    fits = [
+        minimize(_loss, start.ravel(), (band, changes), "L-BFGS-B", jac=True, tol=1e-5) for start in starts
+    ]
+    phases = band.phases(min(fits, key=lambda fit: fit.fun).x.reshape(-1, 2))
+    alternatives = _prediction_error(band.spectrum(aligned), 0 * time), _prediction_error(spectra, 2 * time)
+    if not _prediction_error(spectra, phases) < EVIDENCE * min(alternatives):
+        return None
+    specimen = _regress(spectra, phases)[0]
+    return CoarsePattern(band, specimen, spectra.mean(0) - specimen * phases.mean(0))
+
+
+def _regress(spectra: Spectra, regressor: NDArray[Any]) -> tuple[Spectra, Spectra, NDArray[np.float64]]:
+    """Fit a line over the frames at each frequency; return its slope, the residuals and their leverages."""
+    centred = regressor - regressor.mean(0)
+    power = np.abs(centred) ** 2
+    slope = (centred.conj() * spectra).sum(0) / (power.sum(0) + RIDGE)
+    leverages = 1 / len(spectra) + power / (power.sum(0) + RIDGE)
+    return slope, spectra - spectra.mean(0) - slope * centred, leverages
+
+
+def _prediction_error(spectra: Spectra, regressor: NDArray[Any]) -> float:
+    """Return the largest squared error with which a frame is predicted from the others.
+
+    A sum over the frames would reward a model that merely isolates one frame with a flash or a blur.
+    """
+    _, residuals, leverages = _regress(spectra, regressor)
+    return float(np.sum(np.abs(residuals / (1 - leverages)) ** 2, axis=1).max())
+
+
+def _loss(shifts: Shifts, band: _Band, spectra: Spectra) -> tuple[float, Shifts]:
+    """Return the penalised residual of the regression for flattened shifts, and its gradient."""
+    phases = band.phases(shifts.reshape(-1, 2))
+    specimen, residuals, _ = _regress(spectra, phases)
+    gradient = -2 * (residuals.conj() * specimen * phases).imag @ band.frequencies.T
+    return float(np.sum(np.abs(residuals) ** 2) + RIDGE * np.sum(np.abs(specimen) ** 2)), gradient.ravel()

@@ -20,10 +20,9 @@ from emdiffuse.evaluation.methods import label
 from emdiffuse.evaluation.provenance import report_hash
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.gallery import choose_cards
-from emdiffuse.evaluation.report.methods import methods
+from emdiffuse.evaluation.report.methods import methods, references
 from emdiffuse.evaluation.report.overview import summary
 from emdiffuse.evaluation.report.preparation import LISTED, alignments, training
-from emdiffuse.evaluation.report.references import references
 from emdiffuse.evaluation.report.restorations import gather
 from emdiffuse.evaluation.report.settings import datasets_of, models_of, parameters, subjects_of, versions
 from emdiffuse.evaluation.report.tables import as_csv, heading

@@ -12,13 +12,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 
 from emdiffuse.config.registry import NETWORKS
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
-from emdiffuse.models.networks.linear import NoDetail
 from emdiffuse.models.networks.native_before_1 import SIZES, FirstNativeNetwork
 from emdiffuse.models.networks.plugin import PluginNetwork, warn_if_edited
 from emdiffuse.models.networks.weights import load_weights, require_weights
@@ -63,3 +62,11 @@ def channels_last(network: nn.Module) -> nn.Module:
     """Convert a network to the channels-last layout, which is fastest in half precision on a GPU."""
     volumes = any(parameter.ndim == 5 for parameter in network.parameters())
     return network.to(memory_format=torch.channels_last_3d if volumes else torch.channels_last)
+
+
+class NoDetail(nn.Module):
+    """Stands in for a native network, and adds nothing to the linear interpolation of a gap."""
+
+    def forward(self, x: Tensor, gamma: Tensor, *batch: Tensor) -> Tensor:
+        """Return a flow of zero for the residual `x` (N, D, H, W)."""
+        return x.new_zeros(()).expand_as(x)

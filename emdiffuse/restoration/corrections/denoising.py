@@ -15,8 +15,7 @@ from torch import Tensor
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.ensembles import ensemble_mean
-from emdiffuse.models.inference import RestorationModel, WhiteNoise
+from emdiffuse.models.inference import RestorationModel, WhiteNoise, ensemble_mean
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error

@@ -1,6 +1,7 @@
 """The stitch and pyramid stages: complete what the restore workers wrote to an OME-Zarr volume.
 
-* A stitch worker builds its share of the coarser levels and of the `summaries`.
+* A stitch worker builds its share of the coarser levels and of the `Summaries`: the layer of empty regions
+  and the reliability scores.
 * A missing or damaged shard removes the marks of the stage that wrote it, so the next run recomputes it.
 * The pyramid stage adds the few coarsest levels, and writes the volume's ``zarr.json`` last; without it the
   volume is unfinished.

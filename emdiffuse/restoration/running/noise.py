@@ -5,7 +5,8 @@
 * The bits of every value are fixed, on any device: uniform words become normal values (Box & Muller 1958, doi
   10.1214/aoms/1177706645) using only additions, multiplications and square roots, which IEEE 754 rounds the
   same way everywhere. Library logarithms and cosines differ in the last bit between CPU and GPU.
-* `emdiffuse.restoration.running.noise` draws the same bits on a GPU.
+
+On a GPU, `device_noise` draws the same bits:
 
 * 64-bit words are stored as int64, whose sums and products wrap around like unsigned ones; only shifts and
   the high half of a product must take care of the sign.

@@ -1,12 +1,9 @@
 """Parts of tiles that are kept on disk until the shards that need them are written.
 
 Strips only save work. Every worker computes the same tile, so a strip that is missing, damaged or too
-small is simply computed again, and no worker ever waits for another. See `packing`
-for their content.
+small is simply computed again, and no worker ever waits for another.
 
-Packing
--------
-
+A strip is packed into little more than the space of its finished voxels, without changing the result.
 Most values of a tile are only scaled and rounded when the volume is assembled, so the rounded intensity can
 stand in for them. Values that are first mixed with others stay float32: those in seams, in empty regions and
 at the border of a tissue mask, those that are made consistent with thick slices, and the uncertainty.

@@ -364,7 +364,7 @@ class Brightness(Metric):
 def test_custom_metric_needs_only_one_class(tmp_path, monkeypatch):
     """Added to the list of metrics, it is measured over all blocks and listed for all methods."""
     monkeypatch.setattr(blocks, "TILE", 12)
-    monkeypatch.setattr("emdiffuse.evaluation.measuring.METRICS", (*METRICS, Brightness))
+    monkeypatch.setattr("emdiffuse.evaluation.evaluate.METRICS", (*METRICS, Brightness))
     monkeypatch.setitem(MEASURES, "brightness", Brightness.measures[0])
     case = Case(tmp_path, tissue((13, 24, 30)), restored=tissue((13, 24, 30)) // 2)
     case.run()

@@ -20,9 +20,9 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import Batch
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.training.augmentation import add_scan_noise
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer, orthogonal
-from emdiffuse.training.scan_noise import add_scan_noise
 from emdiffuse.training.state import network_spec
 from emdiffuse.training.train import train
 

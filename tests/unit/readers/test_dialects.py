@@ -28,8 +28,8 @@ from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.formats.amira import run_lengths
-from emdiffuse.readers.formats.java_lz4 import checksums, unpacked
-from emdiffuse.readers.formats.wkw import morton
+from emdiffuse.readers.formats.n5 import checksums, unpacked
+from emdiffuse.readers.formats.webknossos import morton
 from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.writers import write

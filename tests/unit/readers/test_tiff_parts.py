@@ -5,7 +5,7 @@ import pytest
 import tifffile
 
 from emdiffuse.readers import base, open_source, series
-from emdiffuse.readers.formats import tiff_parts
+from emdiffuse.readers.formats import tiff as tiff_parts
 
 LAYOUTS = {
     "one strip": {"rowsperstrip": 999, "byteorder": ">"},

@@ -10,7 +10,7 @@ from restoring import image_model, run
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.baselines import interpolate
-from emdiffuse.evaluation.report import empty_regions
+from emdiffuse.evaluation.report import restorations as empty_regions
 from emdiffuse.evaluation.report.pictures import View, panels
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import empty
