@@ -46,7 +46,7 @@ class Enhancement:
     * device: "auto", "cpu", a CUDA device or "mps".
     * precision: numerical precision of the network; see `models.networks.precision`.
     * repair: whether doubtful slices of a volume are restored like gaps, rather than refused.
-    * tiling: tiles and blocks; by default of the size that suits the image (`restoration.planning.tile_size`).
+    * tiling: tiles and blocks; by default of the size that suits the image (`planning.tile_size`).
     * memory: memory for tiles that are computed on demand, in bytes.
     * align: whether the slices of a volume are aligned first, if they need it.
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
