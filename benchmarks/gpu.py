@@ -117,7 +117,9 @@ def tissue(slices: int) -> Tensor:
 def sample(model: RestorationModel, batch: Batch) -> Tensor:
     """Return a sample that starts from fixed noise, on the CPU."""
     noise = torch.randn(batch.shape, generator=torch.Generator().manual_seed(0))
-    return model.restore(batch, Sampler(name="dpm++", steps=4), lambda *_: noise.to(model.device))[0].cpu()
+    return model.restore(batch, Sampler(name="dpm++", steps=4, texture=1), lambda *_: noise.to(model.device))[
+        0
+    ].cpu()
 
 
 CHECKS = {check.__name__: check for check in (published, repeated, training, compiled)}

@@ -25,6 +25,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.progress import silenced
@@ -76,7 +77,7 @@ def count(case: Case, side: int = 640, card: Card = A100) -> PerTile:
             path = Path(temporary, run, "plan.json")
             plan = make_plan(volume, model, settings, path)
             usage.reset()
-            restore(path, 1, 1, model=loaded)
+            restore(read_plan(path), 1, 1, model=loaded)
     tiles = len(tiles_in(plan.grid, tuple(map(slice, (0, 0, 0), plan.shape))))
     return PerTile(usage.launches / tiles, usage.waits / tiles, usage.seconds / tiles, usage.utilisation)
 

@@ -146,7 +146,11 @@ def costs(models: dict[str, RestorationModel], batch: Batch) -> dict[str, float]
             plain(images, torch.full((slices,), 0.5), *index)
 
     def call(model: RestorationModel) -> None:
-        model.restore(batch, Sampler(texture=1, steps=CALLS), lambda sample, step: torch.randn(batch.shape))
+        model.restore(
+            batch,
+            model.description.resolve(Sampler(texture=1, steps=CALLS)),
+            lambda sample, step: torch.randn(batch.shape),
+        )
 
     return {"plain": cpu_seconds(call_plain, 3)} | {
         name: cpu_seconds(partial(call, model), 3) / CALLS for name, model in models.items()

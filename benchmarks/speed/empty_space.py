@@ -57,9 +57,9 @@ def measure(values: Images, mask: Any, model: str, folder: Path) -> dict[str, fl
         "acquire": lambda: acquire(str(raw), (10 * FACTOR, 10, 10), acquired, "a"),
         "register": lambda: register(acquired, Alignment(), registered, folder / "q.json", folder / "q.png"),
         "plan": lambda: make_plan(registered, model_folder(model), settings, plan, tissue_mask=mask),
-        "restore": lambda: restore(plan, 1, 1),
-        "stitch": lambda: stitch(plan, 1, 1),
-        "pyramid": lambda: pyramid(plan),
+        "restore": lambda: restore(read_plan(plan), 1, 1),
+        "stitch": lambda: stitch(read_plan(plan), 1, 1),
+        "pyramid": lambda: pyramid(read_plan(plan)),
     }
     seconds = {name: cpu_seconds(stage) for name, stage in stages.items()}
     return {name: 1e9 * cpu / prod(read_plan(plan).shape) for name, cpu in seconds.items()}

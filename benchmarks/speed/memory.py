@@ -16,6 +16,7 @@ from benchmarks.support.data import temporary_folder, write_volume
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import in_new_process, peak_memory
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.restoration.planning.plan import read_plan
 
 SIZES = {"small": (22, 2048), "large": (44, 4096)}
 SETTINGS = {"dataset": "a", "model": "m", "tiling": {"fit": True}}
@@ -41,14 +42,14 @@ def run_stage(stage: str, plan: Path, *others: Any) -> float:
         from emdiffuse.restoration.running.worker import restore
 
         torch.set_num_threads(1)
-        restore(plan, 1, 1, "cpu")
+        restore(read_plan(plan), 1, 1, "cpu")
     else:
         from emdiffuse.restoration.output.stitch import pyramid, stitch
 
         if stage == "stitch":
-            stitch(plan, 1, 1)
+            stitch(read_plan(plan), 1, 1)
         else:
-            pyramid(plan)
+            pyramid(read_plan(plan))
     return peak_memory()
 
 

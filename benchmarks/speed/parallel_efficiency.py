@@ -39,7 +39,7 @@ def work(path: Path, worker: int, workers: int, ready: Barrier) -> None:
     warm_up = Engine(lambda: model)
     next(warm_up.compute(plan, open_input(plan), [Tile(0, 0, 0)], lambda tiles: None))
     ready.wait()
-    restore(path, worker, workers, "cpu", model)
+    restore(read_plan(path), worker, workers, "cpu", model)
     ready.wait()
 
 

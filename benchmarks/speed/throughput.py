@@ -46,6 +46,7 @@ from emdiffuse.models.neighbours import wiener
 from emdiffuse.models.neighbours.networks import Refiner
 from emdiffuse.models.networks.build import NoDetail
 from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions
 from emdiffuse.restoration.running.inference import Inference, Inputs
@@ -178,12 +179,12 @@ def measure(case: str, shape: tuple[int, int, int], folder: Path, workers: int) 
     with patch.object(Strips, "remove", sampled), patch.object(regions, "CHECKPOINT_SECONDS", inf):
         with timed() as restoring, stopwatch.running(), patch.object(Inference, "restore", counted):
             for worker in range(workers):
-                restore(path, worker + 1, workers, model=loaded)
+                restore(read_plan(path), worker + 1, workers, model=loaded)
         with timed() as stitching:
             for worker in range(workers):
-                stitch(path, worker + 1, workers)
+                stitch(read_plan(path), worker + 1, workers)
         with timed() as finishing:
-            pyramid(path)
+            pyramid(read_plan(path))
     samples.append(disk_use(folder))
     with timed() as copying:
         copy(Array(plan.restored / "restored" / "0"), folder / "copy")

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.restoration.planning.plan import read_plan
+
 if TYPE_CHECKING:  # the package is imported late, so that a process can measure the memory of one stage
     from emdiffuse.config.datasets import Disturbances
     from emdiffuse.core.slice_grid import SliceGrid
@@ -134,7 +136,7 @@ def restore_store(volume: Path, model: Path, folder: Path, **keys: Any) -> Plan:
 
     path = folder / "plan.json"
     plan = make_plan(volume, model, Restoration.model_validate({"dataset": "a", "model": "m", **keys}), path)
-    restore(path, 1, 1)
-    stitch(path, 1, 1)
-    pyramid(path)
+    restore(read_plan(path), 1, 1)
+    stitch(read_plan(path), 1, 1)
+    pyramid(read_plan(path))
     return plan

@@ -153,6 +153,7 @@ def restore(
 
     Batch size and compilation change the volume only by rounding.
     """
+    from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.restoration.running.gpus import claimed_device
     from emdiffuse.restoration.running.worker import restore as run
     from emdiffuse.runtime.allocator import keep_freed_memory
@@ -161,7 +162,7 @@ def restore(
     number, workers = parse_share(worker)
     with claimed_device(device, number) as chosen:
         run(
-            plan,
+            read_plan(plan),
             number,
             workers,
             chosen,
@@ -176,20 +177,22 @@ def restore(
 def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
     """Build a worker's share of the coarser levels, the layer of empty regions and the scores."""
     from emdiffuse.restoration.output.stitch import stitch as run
+    from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
-    run(plan, *parse_share(worker), done)
+    run(read_plan(plan), *parse_share(worker), done)
 
 
 @app.command(rich_help_panel=STAGES)
 def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
     from emdiffuse.restoration.output.stitch import pyramid as run
+    from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
-    run(plan)
+    run(read_plan(plan))
 
 
 @app.command(rich_help_panel=TOOLS)

@@ -160,7 +160,7 @@ def _compute(plan: Plan, model: RestorationModel, computed: RestoredVolume | Non
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)
     Shards(plan).remove_damaged()  # of an interrupted call; `verify` does not see the work folder
-    restore(plan.folder / "plan.json", 1, 1, model=model, reuse=reuse)
+    restore(plan, 1, 1, model=model, reuse=reuse)
 
 
 def _write(plan: Plan, data: OpenedInput, outputs: Outputs, overwrite: bool) -> None:
@@ -174,8 +174,8 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, overwrite: bool) -> 
     if kind is not VolumeFormat.ome_zarr:
         write(path, picture, kind, overwrite)
         return
-    stitch(plan.folder / "plan.json", 1, 1)
-    pyramid(plan.folder / "plan.json")
+    stitch(plan, 1, 1)
+    pyramid(plan)
     if not data.known[1]:
         _forget_unit(plan.restored)
     stamp_store(plan.restored, input_stamp)

@@ -17,10 +17,11 @@ from typing import Any
 
 from emdiffuse.config.registry import PLUGINS_VARIABLE
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.models.description import Description, evaluations, read_description, training_sources
+from emdiffuse.models.description import Description, read_description, training_sources
 from emdiffuse.models.specs import NativeSpec, PluginSpec
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.progress import clock
+from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import SourceFile
 
 CARD_FILE = "README.md"
@@ -72,9 +73,7 @@ def _usage(description: Description) -> list[str]:
     """Return how the model is run."""
     network = description.network.model_dump(exclude={"residual_scale"})
     factor_option = "--factor N " if TASKS[description.task].volumetric else ""
-    sampling = (
-        f"A sample takes {evaluations(description.sampler.steps)} ({description.sampler.name}) by default."
-    )
+    sampling = f"A sample takes {plural(description.sampler.steps, 'network evaluation')} ({description.sampler.name}) by default."
     if isinstance(description.network, PluginSpec):
         sampling = f"Its plug-in must be installed, or named in the variable {PLUGINS_VARIABLE}."
     return [

@@ -206,40 +206,27 @@ class Description(Record):
                 "would change; remove this key"
             )
 
-    def sharpens(self, sampler: Sampler) -> bool:
-        """Return whether the mean is sharpened by sampling that starts from it."""
-        return self.resolve(sampler).sharpen > 0
+    def gives_mean(self, resolved: Sampler) -> bool:
+        """Return whether the one-evaluation posterior mean is part of the restored volume."""
+        return self.native and resolved.texture != 1
 
-    def samples_drawn(self, sampler: Sampler) -> int:
+    def samples_drawn(self, resolved: Sampler) -> int:
         """Return the number of samples drawn: none if only the mean of a native network is requested."""
-        sampler = self.resolve(sampler)
-        mean_only = self.native and sampler.samples == 1 and not sampler.texture
-        return 0 if mean_only else sampler.samples
-
-    def draws(self, sampler: Sampler) -> list[tuple[int, int]]:
-        """Return the (sample, step) of all noise that a restoration draws, in order."""
-        resolved = self.resolve(sampler)
-        steps = range((resolved.steps or 1) if resolved.name == "ddpm" else 1)
-        trajectories = [*([0] if self.sharpens(sampler) else []), *range(self.samples_drawn(sampler))]
-        return [(sample, step) for sample in trajectories for step in steps]
+        mean_only = self.native and resolved.samples == 1 and not resolved.texture
+        return 0 if mean_only else resolved.samples
 
     def calls(self, sampler: Sampler) -> int:
         """Return the number of network evaluations per tile."""
         resolved = self.resolve(sampler)
-        per_trajectory = (2 if resolved.name == "heun" else 1) * (resolved.steps or 1)
-        trajectories = self.samples_drawn(sampler) + self.sharpens(sampler)
-        return per_trajectory * trajectories + (resolved.ensemble if self.gives_mean(sampler) else 0)
-
-    def gives_mean(self, sampler: Sampler) -> bool:
-        """Return whether the one-evaluation posterior mean is part of the restored volume."""
-        return self.native and self.resolve(sampler).texture != 1
+        trajectories = self.samples_drawn(resolved) + bool(resolved.sharpen)
+        return _calls_per_sample(resolved) * trajectories + resolved.ensemble * self.gives_mean(resolved)
 
     def estimator(self, sampler: Sampler) -> str:
         """Describe the estimate that a sampler produces, for reports and metadata."""
         sampler = self.resolve(sampler)
         if isinstance(self.network, LinearSpec):
             return "linear interpolation of the measured slices"
-        cost = f"{evaluations(sampler.steps or 1)} ({sampler.name})"
+        cost = f"{plural(_calls_per_sample(sampler), 'network evaluation')} ({sampler.name})"
         samples = f"{sampler.samples} samples" if sampler.samples > 1 else "one sample"
         if not self.native:
             texture = f", plus {sampler.texture:g} of the texture of the first" if sampler.texture else ""
@@ -297,9 +284,10 @@ class Description(Record):
         return not self.factors or min(self.factors) <= factor <= max(self.factors)
 
 
-def evaluations(steps: int) -> str:
-    """Return the number of network evaluations in words."""
-    return plural(steps, "network evaluation")
+def _calls_per_sample(resolved: Sampler) -> int:
+    """Return the number of network evaluations for one sample; Heun's method needs one at the last level."""
+    steps = resolved.steps or 1
+    return 2 * steps - 1 if resolved.name == "heun" else steps
 
 
 def _suggestion(name: str) -> str:

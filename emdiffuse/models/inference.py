@@ -30,7 +30,7 @@ from emdiffuse.models.devices import device_errors, exclusive, total_memory, wor
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.models.networks.precision import arithmetic, autocast_for, dtype_for
-from emdiffuse.models.processes import process_of
+from emdiffuse.models.processes import DirectProcess, process_of
 from emdiffuse.runtime.errors import ModelError
 
 WhiteNoise = Callable[[int, int], Tensor]
@@ -88,14 +88,13 @@ class RestorationModel:
     def restore(self, batch: Batch, sampler: Sampler, white: WhiteNoise) -> tuple[Tensor, Tensor]:
         """Return the restored slices and the standard deviation of the samples, each (N, D, H, W).
 
-        ``white(sample, step)`` returns standard normal noise of that shape; H and W are multiples of the
-        network's stride. The result is the mean, to which `sampler.texture` adds that fraction of the first
-        sample's deviation. Raises `ModelError` if the output is not finite.
+        The sampler is resolved, like that of a plan (`Description.resolve`). ``white(sample, step)`` returns
+        standard normal noise of that shape; H and W are multiples of the network's stride. The result is the
+        mean, to which `sampler.texture` adds that fraction of the first sample's deviation. Raises
+        `ModelError` if the output is not finite.
         """
         with self._computing():
-            restored, deviation = self._restore(
-                batch.to(self.device), self.description.resolve(sampler), white
-            )
+            restored, deviation = self._restore(batch.to(self.device), sampler, white)
             return restored.to(self.working_device), deviation.to(self.working_device)
 
     @contextmanager
@@ -106,7 +105,7 @@ class RestorationModel:
 
     def _restore(self, batch: Batch, sampler: Sampler, white: WhiteNoise) -> tuple[Tensor, Tensor]:
         restored = self._mean(batch, sampler) if self.description.gives_mean(sampler) else None
-        if self.description.sharpens(sampler):
+        if sampler.sharpen:
             assert isinstance(self.process, NativeProcess) and restored is not None
             restored = self.process.sharpen(self.network, batch, sampler, restored, partial(white, 0)).float()
         deviation = torch.zeros((), device=self.device).expand(batch.shape)
@@ -144,18 +143,13 @@ class RestorationModel:
 
     def _mean(self, batch: Batch, sampler: Sampler) -> Tensor:
         """Return the posterior mean in one evaluation, averaged over the sampler's ensemble."""
-        single_step = sampler.model_copy(update={"steps": 1})
+        process = self.process
+        assert isinstance(process, NativeProcess | DirectProcess)
 
         def evaluate(condition: Tensor) -> Tensor:
-            return self.process.sample(
-                self.network, batch._replace(condition=condition), single_step, _no_noise
-            )
+            return process.mean(self.network, batch._replace(condition=condition))
 
         return ensemble_mean(evaluate, batch.condition, sampler.ensemble)
-
-
-def _no_noise(step: int) -> Tensor:
-    raise AssertionError("the posterior mean in one evaluation draws no noise")
 
 
 def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:

@@ -70,6 +70,10 @@ class DirectProcess:
 
     def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
         """See `Process`; the result is always the same."""
+        return self.mean(network, batch)
+
+    def mean(self, network: nn.Module, batch: Batch) -> Tensor:
+        """Return the network's output."""
         restored: Tensor = network(*batch)
         return restored
 

@@ -17,7 +17,7 @@ from safetensors.torch import load_file, save_file
 
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.verify import verify_restoration
-from emdiffuse.restoration.planning.plan import open_input
+from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
@@ -66,9 +66,9 @@ def start_again(plan):
     path = plan.folder / "plan.json"
     for stage, mark in ((restore, "restored"), (stitch, "stitched")):
         if not (plan.folder / f"{mark}-1-of-1.done").exists():
-            stage(path, 1, 1)
+            stage(read_plan(path), 1, 1)
             (plan.folder / f"{mark}-1-of-1.done").touch()
-    pyramid(path)
+    pyramid(read_plan(path))
 
 
 @pytest.mark.parametrize("count", [2, 3], ids=["shards", "tiles"])
@@ -107,7 +107,7 @@ def test_worker_that_outlives_its_run_changes_nothing(
 ):
     """It is paused as it begins to write a file, or is about to rename it; meanwhile the settings change."""
     for run_stage in (restore, stitch)[:stage]:
-        run_stage(plan.folder / "plan.json", 1, 1)
+        run_stage(read_plan(plan.folder / "plan.json"), 1, 1)
     log = tmp_path_factory.mktemp("log") / "log"
     with start.paused(*stages(plan, count)[stage][0], before=before, moment=moment, log=log) as worker:
         plan_in_small_shards(plan.input, plan.model, plan.folder, seed=4)
@@ -124,7 +124,7 @@ def test_duplicate_workers_do_not_change_the_result(plan, reference, start, coun
         for worker in workers:
             worker.join()
         assert [worker.exitcode for worker in workers] == [0] * 2 * count
-    pyramid(plan.folder / "plan.json")
+    pyramid(plan)
     assert content(plan.restored) == content(reference.restored)
 
 
@@ -152,12 +152,12 @@ def test_restoration_resumes_after_a_full_disk(dataset, small_model, reference, 
 @pytest.mark.parametrize("damage", [flip, cut, Path.unlink])
 @pytest.mark.parametrize("count", [2, 3], ids=["shards", "tiles"])
 def test_strips_that_are_lost_between_two_workers_are_recomputed(plan, reference, damage, count):
-    restore(plan.folder / "plan.json", 1, count)
+    restore(plan, 1, count)
     strips = list(plan.strips.glob("*/*.npz"))
     assert strips
     damage(strips[0])
     for worker in (*range(2, count + 1), 1):
-        restore(plan.folder / "plan.json", worker, count)
+        restore(plan, worker, count)
     (plan.folder / "restored-1-of-1.done").touch()
     start_again(plan)
     assert content(plan.restored) == content(reference.restored)
@@ -227,7 +227,7 @@ def test_changed_input_is_refused(specimen, small_model, tmp_path, change):
     values = specimen[:19:6, :64, :64]
     path = write_volume(tmp_path / "a.ome.zarr", values, (60, 10, 10), sources=[raw_file("1")])
     make_plan(path, small_model, settings(steps=1, samples=1), tmp_path / "plan.json")
-    restore(tmp_path / "plan.json", 1, 1, "cpu")
+    restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
     facts = {"sources": [raw_file("2" if change == "sources" else "1")]}
     if change == "values":
         facts["intensity"] = {"low": 10.0, "high": 230.0}
@@ -236,7 +236,7 @@ def test_changed_input_is_refused(specimen, small_model, tmp_path, change):
     write_volume(path, values, (50 if change == "size" else 60, 10, 10), **facts)
     for stage in (restore, stitch):
         with pytest.raises(StoreError, match="changed since"):
-            stage(tmp_path / "plan.json", 1, 1)
+            stage(read_plan(tmp_path / "plan.json"), 1, 1)
     plan = run(path, small_model, tmp_path, steps=1, samples=1)
     again = run(path, small_model, tmp_path / "again", steps=1, samples=1)
     assert content(plan.restored) == content(again.restored)
@@ -253,11 +253,11 @@ def test_input_that_is_replaced_under_a_worker_is_not_read(dataset, small_model,
 def test_changed_model_is_refused(dataset, small_model, tmp_path):
     model = shutil.copytree(small_model, tmp_path / "model")
     make_plan(dataset, model, settings(), tmp_path / "plan.json")
-    restore(tmp_path / "plan.json", 1, 2, "cpu")
+    restore(read_plan(tmp_path / "plan.json"), 1, 2, "cpu")
     weights = load_file(model / "model.safetensors")
     save_file({name: value * 1.1 for name, value in weights.items()}, model / "model.safetensors")
     with pytest.raises(StoreError, match="model: changed since"):
-        restore(tmp_path / "plan.json", 2, 2, "cpu")
+        restore(read_plan(tmp_path / "plan.json"), 2, 2, "cpu")
     plan = run(dataset, model, tmp_path)
     again = run(dataset, model, tmp_path / "again")
     assert content(plan.restored) == content(again.restored)

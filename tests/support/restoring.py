@@ -12,6 +12,7 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores import array
@@ -56,10 +57,10 @@ def run(dataset, model, folder, block=(2, 2, 1), workers=1, order=None, tile=64,
     """Plan, restore and stitch; return the plan. `others` are those of `settings`."""
     plan = make_plan(dataset, model, settings(block, tile, **others), folder / "plan.json")
     for worker in order or range(1, workers + 1):
-        restore(folder / "plan.json", worker, workers, "cpu", batch=batch)
+        restore(read_plan(folder / "plan.json"), worker, workers, "cpu", batch=batch)
     for worker in range(1, workers + 1):
-        stitch(folder / "plan.json", worker, workers)
-    pyramid(folder / "plan.json")
+        stitch(read_plan(folder / "plan.json"), worker, workers)
+    pyramid(read_plan(folder / "plan.json"))
     return plan
 
 

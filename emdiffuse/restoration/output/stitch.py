@@ -32,7 +32,6 @@ from emdiffuse.restoration.planning.plan import (
     has_tile_store,
     open_array_of,
     open_input,
-    read_plan,
     restored_origin,
     restored_voxel_size,
 )
@@ -54,12 +53,11 @@ BINS = 1000
 Summary = dict[str, NDArray[Any]]
 
 
-def stitch(path: Path, worker: int, workers: int, done: Path | None = None) -> None:
-    """Complete the share of `worker` (counted from 1) in the levels and summaries of the plan at `path`.
+def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> None:
+    """Complete the share of `worker` (counted from 1) in the levels and summaries of a plan.
 
     At the end, the mark `done` is written.
     """
-    plan = read_plan(path)
     volume, pyramids = open_input(plan), pyramids_of(plan)
     first = pyramids["restored"]
     top = first.shared_level(workers)
@@ -117,9 +115,8 @@ def _lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
     )
 
 
-def pyramid(path: Path) -> None:
-    """Add the coarsest levels and the metadata to the stitched volume of the plan at `path`."""
-    plan = read_plan(path)
+def pyramid(plan: Plan) -> None:
+    """Add the coarsest levels and the metadata to the stitched volume of a plan."""
     pyramids, summaries = pyramids_of(plan), Summaries(plan, open_input(plan))
     for leftover in _leftovers(plan.restored):
         leftover.unlink(missing_ok=True)

@@ -18,7 +18,7 @@ from emdiffuse.models.description import model_link
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.output.assembly import Part
-from emdiffuse.restoration.planning.plan import Plan, has_tile_store, open_input, read_plan
+from emdiffuse.restoration.planning.plan import Plan, has_tile_store, open_input
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.regions import Region
 from emdiffuse.restoration.running.shards import Index, Shards, region_of
@@ -35,7 +35,7 @@ SHARDS_PER_WORKER = 2
 
 
 def restore(
-    path: Path,
+    plan: Plan,
     worker: int,
     workers: int,
     device: str = "auto",
@@ -46,15 +46,14 @@ def restore(
     reuse: Mapping[Tile, Part] | None = None,
     done: Path | None = None,
 ) -> None:
-    """Restore what is unfinished of the share of `worker` (counted from 1) in the plan at `path`.
+    """Restore what is unfinished of the share of `worker` (counted from 1) in a plan.
 
     `model` is the plan's model, if it is already loaded; `compilation` is a mode of `torch.compile`. `reuse`
     holds tiles of the same restoration that were computed on demand. At the end, the mark `done` is written.
     """
-    plan = read_plan(path)
     volume = open_input(plan)
     if model_link(plan.model).hash != plan.restored_by.inputs[1].hash:
-        raise StoreError(f"{plan.model}: changed since {path} was made; run the stage `plan` again")
+        raise StoreError(f"{plan.model}: changed since the plan was made; run the stage `plan` again")
 
     def load_model() -> RestorationModel:
         loaded = model or RestorationModel.load(plan.model, resolve_device(device), precision)

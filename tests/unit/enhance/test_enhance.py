@@ -12,6 +12,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
@@ -34,9 +35,9 @@ def test_enhance_equals_the_pipeline(specimen, small_model, tmp_path):
     settings = Restoration(dataset="a", model="m", sampler=SAMPLER)
     plan = make_plan(tmp_path / "a.ome.zarr", small_model, settings, tmp_path / "plan.json")
     for worker in (1, 2, 3):
-        restore(tmp_path / "plan.json", worker, 3, "cpu")
-    stitch(tmp_path / "plan.json", 1, 1)
-    pyramid(tmp_path / "plan.json")
+        restore(read_plan(tmp_path / "plan.json"), worker, 3, "cpu")
+    stitch(read_plan(tmp_path / "plan.json"), 1, 1)
+    pyramid(read_plan(tmp_path / "plan.json"))
     chain = open_volume(plan.restored).array[:, :, :]
     spread = open_volume(plan.restored / "uncertainty").array[:, :, :]
 

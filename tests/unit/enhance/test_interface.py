@@ -32,6 +32,7 @@ from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.enhance.watch import watch
 from emdiffuse.restoration.output.stitch import stitch
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -131,8 +132,8 @@ def test_all_entry_points_give_the_same_voxels(specimen, denoiser, tmp_path):
     acquire(str(tmp_path / "in/scan.tif"), (5, 5, 5), tmp_path / "a.ome.zarr", "a", images=True)
     path = tmp_path / "plan.json"
     plan = make_plan(tmp_path / "a.ome.zarr", denoiser, Restoration(dataset="a", model="m"), path)
-    restore(path, 1, 1, "cpu")
-    stitch(path, 1, 1)
+    restore(read_plan(path), 1, 1, "cpu")
+    stitch(read_plan(path), 1, 1)
     doors["workflow"] = Array(plan.restored / "restored/0")[:, :, :][0]
     for name, values in doors.items():
         np.testing.assert_array_equal(values, doors["python"], err_msg=name)

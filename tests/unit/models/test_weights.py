@@ -18,6 +18,7 @@ from emdiffuse.models.networks.build import UNet, build_network, load_network
 from emdiffuse.models.networks.weights import SCHEDULE_BUFFERS, import_published, save_model
 from emdiffuse.models.processes import NativeProcess
 from emdiffuse.models.specs import UnetSpec
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError, ModelError
@@ -275,5 +276,5 @@ def test_non_finite_output_names_the_model(small_model, dataset, tmp_path, monke
         NativeProcess, "sample", lambda self, n, batch, *_: torch.full(batch.shape, torch.nan)
     )
     with pytest.raises(ModelError, match=f"^{small_model}: the network returns NaN"):
-        restore(tmp_path / "plan.json", 1, 1, "cpu")
+        restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
     assert not list(tmp_path.rglob("c/*")), "a shard of these would count as done"

@@ -14,6 +14,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.workload import Workload
 from emdiffuse.project.running.progress import stages_of
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 
 MEAN = {"name": None, "steps": 1, "samples": 1, "texture": None}
@@ -60,7 +61,7 @@ def test_progress_does_not_count_blank_shards(values, tmp_path):
         tmp_path / "results/restored/a/m",
     )
     plan = plan_in_small_shards(volume, model_folder("linear"), folder, **MEAN)
-    restore(folder / "plan.json", 1, 1)
+    restore(read_plan(folder / "plan.json"), 1, 1)
     for path in shard_files(plan):
         if int(path.name) < 3:
             path.unlink()

@@ -17,6 +17,7 @@ from emdiffuse.project.running.configuration import Origin
 from emdiffuse.project.running.folder import hold_lock
 from emdiffuse.project.running.jobs import Job, JobRecord
 from emdiffuse.project.running.progress import stages_of
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
@@ -88,7 +89,7 @@ def test_progress_follows_a_restoration_outside_the_workflow(dataset, small_mode
 
     folder, now = tmp_path / "results/restored/a/m", time.time()
     plan = plan_in_small_shards(dataset, small_model, folder)
-    restore(folder / "plan.json", 1, 1)
+    restore(read_plan(folder / "plan.json"), 1, 1)
     for path in shard_files(plan)[2:]:
         path.unlink()
     os.utime(folder / "plan.json", (now - 100, now - 100))
@@ -98,7 +99,7 @@ def test_progress_follows_a_restoration_outside_the_workflow(dataset, small_mode
         if path.exists():
             os.utime(path, (now - 700, now - 700))
     assert state().state == "stopped"
-    restore(folder / "plan.json", 1, 1)
+    restore(read_plan(folder / "plan.json"), 1, 1)
     assert (state().stage, state().percent) == ("stitch", 0)
     run(dataset, small_model, folder)
     assert state().state == "done"

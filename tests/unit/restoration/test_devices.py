@@ -19,6 +19,7 @@ from emdiffuse.models.networks.build import NativeNetwork, UNet, channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
@@ -46,9 +47,9 @@ def counting(small_model, most=1000):
 def restored(dataset, small_model, folder, model, batch):
     """Return the plan of a restoration by a loaded model, with 8 tiles in a block."""
     plan = make_plan(dataset, small_model, settings(block=(2, 2, 2)), folder / "plan.json")
-    restore(folder / "plan.json", 1, 1, "cpu", model, batch)
-    stitch(folder / "plan.json", 1, 1)
-    pyramid(folder / "plan.json")
+    restore(read_plan(folder / "plan.json"), 1, 1, "cpu", model, batch)
+    stitch(read_plan(folder / "plan.json"), 1, 1)
+    pyramid(read_plan(folder / "plan.json"))
     return plan
 
 
@@ -221,8 +222,8 @@ def test_compiled_network_gives_the_same_result(dataset, small_model, tmp_path, 
     for name, compilation in (("plain", None), ("compiled", "reduce-overhead")):
         folder = tmp_path / name
         plans.append(make_plan(dataset, small_model, settings(block=(2, 3, 1)), folder / "plan.json"))
-        restore(folder / "plan.json", 1, 1, "cpu", model, 4, compilation)
-        stitch(folder / "plan.json", 1, 1)
+        restore(read_plan(folder / "plan.json"), 1, 1, "cpu", model, 4, compilation)
+        stitch(read_plan(folder / "plan.json"), 1, 1)
     for plain, compiled in zip(*map(volumes, plans), strict=True):
         difference = np.abs(plain.astype(np.float64) - compiled)
         assert difference.max() <= (1 if plain.dtype == np.uint8 else 1e-3)

@@ -29,6 +29,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import dtype_for
 from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.restoration.output.stitch import stitch
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
@@ -124,8 +125,8 @@ def test_volume_is_restored_on_each_device(thin, small_model, tmp_path, usage, s
     for device in ("cpu", "auto"):
         wanted = settings(**{"texture": None, **sampler})
         plans.append(make_plan(thin, small_model, wanted, tmp_path / device / "plan.json"))
-        restore(tmp_path / device / "plan.json", 1, 1, device)
-        stitch(tmp_path / device / "plan.json", 1, 1)
+        restore(read_plan(tmp_path / device / "plan.json"), 1, 1, device)
+        stitch(read_plan(tmp_path / device / "plan.json"), 1, 1)
         assert (device == "auto") == bool(usage.launches)
     ours, theirs = (volumes(plan)[0].astype(int) for plan in plans)
     assert np.abs(ours - theirs).max() <= 1
@@ -141,7 +142,7 @@ def test_only_finished_voxels_leave_the_device(specimen, tmp_path, usage, model)
     results = []
     for device in ("cpu", "auto"):
         plan = make_plan(volume, model_folder(model), settings(**sampler), tmp_path / device / "plan.json")
-        restore(plan.folder / "plan.json", 1, 1, device)
+        restore(plan, 1, 1, device)
         results += volumes(plan)
     matrices = [each for each in usage.downloads if each.dtype != torch.uint8]
     assert torch.cat([each for each in usage.downloads if each.dtype == torch.uint8]).shape == plan.shape
@@ -159,7 +160,7 @@ def test_network_runs_in_one_thread_on_full_batches(usage, thin, small_model, tm
         return model.network(x, *others)
 
     make_plan(thin, small_model, settings(steps=1, samples=1, texture=None), tmp_path / "plan.json")
-    restore(tmp_path / "plan.json", 1, 1, model=replace(model, network=network), batch=3)
+    restore(read_plan(tmp_path / "plan.json"), 1, 1, model=replace(model, network=network), batch=3)
     assert calls == [(threading.current_thread(), 3)]
 
 
@@ -216,7 +217,7 @@ def test_sampler_does_not_wait_for_the_gpu_in_each_step(usage, small_model):
     waited = []
     for steps in (2, 6):
         usage.reset()
-        sampler = Sampler(steps=steps, samples=1, texture=1.0)
+        sampler = model.description.resolve(Sampler(steps=steps, samples=1, texture=1.0))
         model.restore(batch, sampler, lambda sample, step: torch.randn(1, 1, 32, 32, device="cuda"))
         waited.append(usage.waits)
     assert waited[0] == waited[1]

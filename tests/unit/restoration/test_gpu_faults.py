@@ -20,6 +20,7 @@ from emdiffuse.core.networks.mean import faint_part
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.output import assembly
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.inference import batch_for
 from emdiffuse.restoration.running.worker import restore
@@ -134,7 +135,7 @@ def test_apple_gpu_is_used_by_one_thread_at_a_time(plan, specimen, small_model):
     torch.set_num_threads(3)
     try:
         with simulated(M2) as usage, ThreadPoolExecutor(3) as pool:
-            restore(plan, 1, 1, "mps")
+            restore(read_plan(plan), 1, 1, "mps")
             assert usage.launches
             usage.reset()
             lazy = emdiffuse.restore(specimen[:19:6, :64, :64], small_model, factor=6, device="mps")
@@ -157,7 +158,9 @@ def test_error_of_cudnn_is_quoted(plan, small_model, caplog):
         raise RuntimeError(said)
 
     with simulated(A100), pytest.raises(EmdiffuseError, match=f'"{said}".*LD_LIBRARY_PATH'):
-        restore(plan, 1, 1, model=replace(RestorationModel.load(small_model, "cuda"), network=network))
+        restore(
+            read_plan(plan), 1, 1, model=replace(RestorationModel.load(small_model, "cuda"), network=network)
+        )
     assert said in caplog.text and "out of memory" not in caplog.text
 
 
@@ -168,7 +171,7 @@ def test_full_gpu_during_assembly_gives_one_sentence(plan, monkeypatch):
 
     monkeypatch.setattr(assembly, "to_intensities", full)
     with simulated(A100, dry=True), pytest.raises(EmdiffuseError, match=r"ran out of memory; .* `batch`"):
-        restore(plan, 1, 1, "cuda")
+        restore(read_plan(plan), 1, 1, "cuda")
 
 
 @pytest.mark.slow

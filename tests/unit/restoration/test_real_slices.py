@@ -9,6 +9,7 @@ from helpers import raw_file, write_volume
 from restoring import content, image_model, run, settings, volumes
 
 from emdiffuse.evaluation.evaluate import evaluate
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError, StoreError
@@ -83,7 +84,7 @@ def test_outdated_denoised_slices_are_refused(dataset, denoiser, small_model, tm
     make_plan(first.restored, small_model, settings(real_slices="denoise"), tmp_path / "plan.json")
     run(dataset, denoiser, tmp_path / "n", by="denoise", samples=1, seed=4)
     with pytest.raises(StoreError, match=r"restored.ome.zarr: changed since .*plan.json was made"):
-        restore(tmp_path / "plan.json", 1, 1, "cpu")
+        restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
 
 
 @pytest.mark.parametrize(("real_slices", "says"), [(None, "not set"), ("sharpen", "sharpen")])

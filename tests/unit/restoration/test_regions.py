@@ -21,7 +21,7 @@ from emdiffuse.restoration.output.assembly import Part, assemble, blend
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.verify import verify_restoration
 from emdiffuse.restoration.planning import planner as planning
-from emdiffuse.restoration.planning.plan import open_input
+from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions, shards
 from emdiffuse.restoration.running.inference import Inference
@@ -83,8 +83,8 @@ def strips(plan):
 
 def finish(plan):
     for stage in (restore, stitch):
-        stage(plan.folder / "plan.json", 1, 1)
-    pyramid(plan.folder / "plan.json")
+        stage(read_plan(plan.folder / "plan.json"), 1, 1)
+    pyramid(plan)
 
 
 @pytest.mark.slow
@@ -94,12 +94,12 @@ def test_each_tile_is_computed_once_for_any_number_of_workers(
 ):
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
     for worker in np.random.default_rng(0).permutation(workers) + 1:
-        restore(tmp_path / "plan.json", worker, workers)
+        restore(read_plan(tmp_path / "plan.json"), worker, workers)
     assert len(computed) == len(set(computed)) == 7 * plan.grid.y.count * plan.grid.x.count
     assert not strips(plan)
     for worker in range(workers, 0, -1):
-        stitch(tmp_path / "plan.json", worker, workers)
-    pyramid(tmp_path / "plan.json")
+        stitch(read_plan(tmp_path / "plan.json"), worker, workers)
+    pyramid(read_plan(tmp_path / "plan.json"))
     assert content(plan.restored) == content(undisturbed.restored)
 
 
@@ -109,7 +109,7 @@ def test_worker_computes_the_tiles_of_its_neighbours_last(stack, computed, tmp_p
     layout = Shards(plan)
     workers = len(layout.owned(1, 1)) // 2
     worker = next(n for n in range(1, workers + 1) if (0, 1, 1) in layout.owned(n, workers))
-    restore(tmp_path / "plan.json", worker, workers)
+    restore(read_plan(tmp_path / "plan.json"), worker, workers)
     first = computed[: len(tiles_in(plan.grid, layout.box(layout.owned(worker, workers)[0])))]
     foreign = [layout.home(tile) not in layout.owned(worker, workers) for tile in first]
     assert foreign == sorted(foreign) and set(foreign) == {False, True}
@@ -153,11 +153,11 @@ def test_shards_strips_and_old_tile_stores_give_the_same_bytes(
 def test_only_the_damaged_block_of_an_old_tile_store_is_recomputed(stack, undisturbed, computed, tmp_path):
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
     store = add_tile_store(plan)
-    restore(tmp_path / "plan.json", 1, 1)
+    restore(read_plan(tmp_path / "plan.json"), 1, 1)
     shutil.rmtree(plan.restored / "restored/0/c")  # which earlier versions left to the stitch stage
     flip(store.chunk_path((0, 1, 0, 1)))
     with pytest.raises(StoreError, match="start again; only lost shards are recomputed"):
-        stitch(tmp_path / "plan.json", 1, 1)
+        stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     computed.clear()
     finish(plan)
     assert computed == tiles_of(plan.grid, plan.grid.at((1, 0, 1)))
@@ -169,7 +169,7 @@ def test_workers_share_the_tiles_of_too_few_shards_equally(stack, computed, tmp_
     plan, counts = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json"), []
     for worker in range(1, 21):
         computed.clear()
-        restore(tmp_path / "plan.json", worker, 20)
+        restore(read_plan(tmp_path / "plan.json"), worker, 20)
         counts.append(len(computed))
     assert min(counts) > 0 and np.ptp(counts) <= 1
     Array(plan.restored / "restored/0").require_whole()
@@ -204,7 +204,7 @@ def test_packed_tiles_are_small_and_give_the_same_voxels(specimen, tmp_path, dty
 @pytest.mark.parametrize("damage", [flip, cut, lambda path: path.write_bytes(b"")])
 def test_damaged_strips_are_recomputed(stack, undisturbed, tmp_path, damage):
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
-    restore(tmp_path / "plan.json", 1, 2)
+    restore(read_plan(tmp_path / "plan.json"), 1, 2)
     assert strips(plan)
     for path in strips(plan):
         damage(path)
@@ -228,7 +228,7 @@ def test_interrupted_worker_resumes(stack, undisturbed, computed, tmp_path, monk
     with monkeypatch.context() as patch, pytest.raises(error):
         patch.setattr(regions, "CHECKPOINT_SECONDS", seconds)
         patch.setattr(Inference, "restore", interrupt)
-        restore(tmp_path / "plan.json", 1, 1)
+        restore(read_plan(tmp_path / "plan.json"), 1, 1)
     before = Array(plan.restored / "restored/0").written()
     finish(plan)
     assert before and before.items() <= Array(plan.restored / "restored/0").written().items()
@@ -239,11 +239,11 @@ def test_interrupted_worker_resumes(stack, undisturbed, computed, tmp_path, monk
 @pytest.mark.slow
 def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undisturbed, computed, tmp_path):
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
-    restore(tmp_path / "plan.json", 1, 1)
+    restore(read_plan(tmp_path / "plan.json"), 1, 1)
     (tmp_path / "restored-1-of-1.done").touch()
     flip(plan.restored / "restored/0/c/1/2/2")
     with pytest.raises(StoreError, match="start again; only lost shards are recomputed"):
-        stitch(tmp_path / "plan.json", 1, 1)
+        stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     assert not (tmp_path / "restored-1-of-1.done").exists()
     computed.clear()
     finish(plan)
@@ -290,9 +290,9 @@ def test_pyramid_keeps_attributes_that_a_user_added(stack, tmp_path):
     nodes = ("", "restored", "restored/1", "empty", "empty/0")
     for node in nodes:
         zarr.open(plan.restored / node).attrs["specimen"] = node
-    pyramid(tmp_path / "plan.json")
+    pyramid(read_plan(tmp_path / "plan.json"))
     (plan.restored / "zarr.json").unlink()  # as Snakemake does before it reruns the job
-    pyramid(tmp_path / "plan.json")
+    pyramid(read_plan(tmp_path / "plan.json"))
     assert tuple(zarr.open(plan.restored / node, mode="r").attrs["specimen"] for node in nodes) == nodes
 
 

@@ -143,12 +143,12 @@ def test_single_step_needs_no_noise_and_has_no_uncertainty(dataset, small_model,
 @pytest.mark.slow
 def test_finished_shards_are_not_recomputed(dataset, small_model, tmp_path):
     plan = plan_in_small_shards(dataset, small_model, tmp_path)
-    restore(tmp_path / "plan.json", 1, 1, "cpu")
+    restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
     before = [path.stat().st_mtime_ns for path in shard_files(plan)]
     shard_files(plan)[2].unlink()
     make_plan(dataset, small_model, settings(), tmp_path / "plan.json")
     for worker in (1, 2, 3):
-        restore(tmp_path / "plan.json", worker, 3, "cpu")
+        restore(read_plan(tmp_path / "plan.json"), worker, 3, "cpu")
     after = [path.stat().st_mtime_ns for path in shard_files(plan)]
     assert [n for n in range(len(after)) if before[n] != after[n]] == [2]
 
@@ -162,7 +162,7 @@ def test_restoration_with_other_settings_is_not_resumed(dataset, small_model, tm
     assert not (plan.restored / "zarr.json").exists()
     (tmp_path / "plan.json").write_text(old)  # a worker of the old plan must not write into the new stores
     with pytest.raises(StoreError, match="other settings"):
-        restore(tmp_path / "plan.json", 1, 1, "cpu")
+        restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
 
 
 def test_model_without_weights_is_refused(dataset, small_model, tmp_path):
@@ -271,8 +271,8 @@ def test_calibrated_restoration_holds_intervals(dataset, small_model, tmp_path):
     path = calibration_for(mean, tmp_path)
     plan = make_plan(dataset, small_model, settings(texture=None), tmp_path / "plan.json", path)
     for stage in (restore, stitch):
-        stage(tmp_path / "plan.json", 1, 1)
-    pyramid(tmp_path / "plan.json")
+        stage(read_plan(tmp_path / "plan.json"), 1, 1)
+    pyramid(read_plan(tmp_path / "plan.json"))
     assert plan.outputs == ("restored", "uncertainty", "lower", "upper")
     made = {name: open_volume(plan.restored / name).array[:, :, :] for name in plan.outputs}
     restored, uncertainty = volumes(mean)

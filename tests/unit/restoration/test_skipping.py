@@ -14,7 +14,7 @@ import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import open_input
+from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions, skipping
 from emdiffuse.restoration.running.inference import Inference
@@ -58,7 +58,7 @@ def planned(volume, model, folder, mask=None, **sampler):
 def restored(volume, model, folder, mask=None, workers=1, **sampler):
     plan = planned(volume, model, folder, mask, **sampler)
     for worker in range(1, workers + 1):
-        restore(folder / "plan.json", worker, workers, "cpu")
+        restore(read_plan(folder / "plan.json"), worker, workers, "cpu")
     return volumes(plan)
 
 
@@ -96,7 +96,7 @@ def test_blank_canvas_is_skipped_without_changing_a_voxel(
 def test_grey_canvas_that_the_network_would_change_is_computed(small_model, computed, tmp_path):
     volume = write_volume(tmp_path / "a.zarr", on_canvas(128), (30, 10, 10), intensity=RANGE)
     plan = planned(volume, small_model, tmp_path, **MEAN, empty="restore")
-    restore(tmp_path / "plan.json", 1, 1)
+    restore(read_plan(tmp_path / "plan.json"), 1, 1)
     assert plan.skipped == 0 and len(computed) == 4 * plan.grid.x.count
 
 
@@ -129,7 +129,7 @@ def test_workers_get_equal_shares_of_the_computed_tiles(
     plan, counts = planned(corner, LINEAR, tmp_path, **MEAN), []
     for worker in range(1, workers + 1):
         (plan.work / "expected.npz").write_bytes(b"")  # each worker must then come to the same shares
-        restore(tmp_path / "plan.json", worker, workers)
+        restore(read_plan(tmp_path / "plan.json"), worker, workers)
         counts.append(len(computed) - sum(counts))
     Array(plan.restored / "restored/0").require_whole()
     assert min(counts) > 0.4 * max(counts)
@@ -139,15 +139,15 @@ def test_workers_get_equal_shares_of_the_computed_tiles(
 
 def test_blank_shards_are_small_and_a_missing_one_is_an_error(corner, tmp_path):
     plan = planned(corner, LINEAR, tmp_path, **MEAN)
-    restore(tmp_path / "plan.json", 1, 1)
+    restore(read_plan(tmp_path / "plan.json"), 1, 1)
     finest = Array(plan.restored / "restored/0")
     assert finest.chunk_path((0, 1, 9)).stat().st_size < 1000 and finest.uniform_value((0, 1, 9)) == 0
     finest.chunk_path((0, 1, 9)).unlink()
     with pytest.raises(StoreError, match="c/0/1/9: this shard is missing"):
-        stitch(tmp_path / "plan.json", 1, 1)
+        stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     for stage in (restore, stitch):
-        stage(tmp_path / "plan.json", 1, 1)
-    pyramid(tmp_path / "plan.json")
+        stage(read_plan(tmp_path / "plan.json"), 1, 1)
+    pyramid(read_plan(tmp_path / "plan.json"))
     coarser = Array(plan.restored / "restored/1")
     whole = tuple(slice(0, n) for n in coarser.shape)
     np.testing.assert_array_equal(coarser[whole], average_box(finest, whole, (2, 2, 2)))
@@ -207,7 +207,7 @@ def test_restored_voxels_fade_out_without_a_step(tmp_path):
         return [inference._windowed(tile, [slices[0][1][None] + step]) for tile, slices, _ in inputs]
 
     with mock.patch.object(Inference, "restore", brighter):
-        restore(tmp_path / "plan.json", 1, 1)
+        restore(read_plan(tmp_path / "plan.json"), 1, 1)
     added = volumes(plan)[0].astype(int) - open_input(plan).array[:, :, :]
     assert (added[4, 40:56, 40:56] == 60).all() and not added[0].any() and not added[:, :16].any()
     along_z, *lateral = (np.abs(np.diff(added, axis=axis)).max() for axis in range(3))
@@ -225,4 +225,4 @@ def test_changed_mask_gives_another_plan(corner, tmp_path):
     assert hashes[0] == hashes[1] != hashes[2]
     plan.tissue_file.write_bytes(b"")
     with pytest.raises(StoreError, match="run the stage `plan` again"):
-        restore(tmp_path / "plan.json", 1, 1)
+        restore(read_plan(tmp_path / "plan.json"), 1, 1)
