@@ -42,7 +42,8 @@ from emdiffuse.config import Model
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.training import train as loop
+from emdiffuse.training import run as bookkeeping
+from emdiffuse.training.train import train
 
 Images = NDArray[Any]
 SIZE = 64
@@ -208,8 +209,8 @@ def train_and_restore(
     )
     cut_patches([store], model, folder / "p.zarr")
     # minutes are CPU time here, as the machine may be shared
-    loop.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
-    seconds = cpu_seconds(lambda: loop.train(folder / "p.zarr", model, "a", folder / "e", "cpu"))
+    bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
+    seconds = cpu_seconds(lambda: train(folder / "p.zarr", model, "a", folder / "e", "cpu"))
     enhance(folder / "noisy.tif", folder / "made.tif", Enhancement(folder / "e/best", device="cpu"))
     return tifffile.imread(folder / "made.tif").reshape(noisy.shape), seconds
 

@@ -1,0 +1,289 @@
+"""All that surrounds the steps of a training run: checking its inputs, resuming, saving and stopping."""
+
+from __future__ import annotations
+
+import math
+import shlex
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import imagecodecs
+import numpy as np
+from torch import Tensor, nn
+
+from emdiffuse.config import Model, Training
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.models.backups import kept_model
+from emdiffuse.models.devices import device_errors
+from emdiffuse.models.networks.precision import arithmetic
+from emdiffuse.models.networks.weights import require_model_folder
+from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore
+from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
+from emdiffuse.runtime.extras import require
+from emdiffuse.runtime.files.atomic import replaced_file, write_json
+from emdiffuse.runtime.interruption import Interrupted, Stop
+from emdiffuse.runtime.progress import logger, progress
+from emdiffuse.runtime.status import TRAINING_STATUS
+from emdiffuse.stores.facts import require_made
+from emdiffuse.stores.provenance import Link
+from emdiffuse.training import checkpoints
+from emdiffuse.training.curve import STATS_FILE
+from emdiffuse.training.feed import batch_rows, batches, draw_batch
+from emdiffuse.training.outlook import Timing
+from emdiffuse.training.parallel import Ranks, process_group
+from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
+from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps
+from emdiffuse.training.starting_model import with_range_of
+from emdiffuse.training.state import TrainingState, finish, new_state, resume, save
+from emdiffuse.training.validation import batch_picture, validate
+
+if TYPE_CHECKING:  # only installed for training
+    from torch.utils.tensorboard import SummaryWriter
+
+LOSS_EVERY = 10
+"""Number of steps whose mean loss is one point of the curve in TensorBoard."""
+
+
+@contextmanager
+def open_run(
+    store: Path, model: Model, name: str, experiment: Path, device: str, stop: Stop
+) -> Iterator[Run]:
+    """Begin or resume a training run; the arguments are those of `train`."""
+    patches = PatchStore(store)
+    require_cut_for(patches, model)
+    patches_link = require_made(patches.facts, store)
+    model = pin_starting_model(model, name, patches_link, experiment)
+    initial, folder = model.training.init_from, experiment / "run"
+    require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])
+    folder.mkdir(parents=True, exist_ok=True)
+    with (
+        process_group(device) as ranks,
+        device_errors("raise `training.accumulate`"),
+        arithmetic(ranks.device, model.training.precision),
+        checkpoints.training_lock(folder / "lock") if ranks.first else nullcontext(),
+    ):
+        ranks.require_divides(model.training.batch)
+        state = new_state(model, patches, ranks.device)
+        run = Run(state, model, patches, folder, round_links(model, name, patches_link), ranks, stop)
+        run.resume()
+        with _open_board(folder, state, ranks) as run.board:
+            yield run
+
+
+@dataclass
+class Run:
+    """A training run in one process; only the first process has a `board`, validates and saves.
+
+    `rounds` holds the provenance of the model after each round, and `round` is the number of the current one.
+    """
+
+    state: TrainingState
+    model: Model
+    patches: PatchStore
+    folder: Path
+    rounds: list[Link]
+    ranks: Ranks
+    stop: Stop
+    board: SummaryWriter | None = None
+    round: int = 0
+    _stop_reason: str = ""
+    _signal: int = 0
+    _begin: float = 0.0
+    _seconds: float = 0.0
+    _saved: float = 0.0
+
+    @cached_property
+    def forward(self) -> nn.Module:
+        """The network, whose gradients are averaged over the processes."""
+        return self.ranks.wrap(self.state.network)
+
+    def resume(self) -> None:
+        """Load the latest saved state of the same settings and data, if there is one."""
+        state, ranks, identities = self.state, self.ranks, [link.hash for link in self.rounds]
+        self.round = int(ranks.gather(latest_round(self.folder, identities) if ranks.first else 0)[0][0])
+        resume(self.folder, identities[self.round], state)
+        if ranks.first:
+            record_settings(self.folder, self.rounds[0])
+        if ranks.first and state.step == 0:
+            warn_of_raised_steps(self.model, kept_model(self.folder.parent / "best"))
+        if len({step for (step,) in ranks.gather(state.step)}) > 1:
+            raise StoreError(
+                f"{self.folder}: the processes found different states; all nodes must share this folder"
+            )
+        logger.info(
+            "training %s on %s, process %d of %d: %d weights, %d training patches, %d validation patches",
+            self.rounds[0].name, ranks.device, ranks.rank + 1, ranks.size,
+            sum(p.numel() for p in state.network.parameters()),
+            len(self.patches.training), len(self.patches.validation),
+        )  # fmt: skip
+
+    def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
+        """Yield the examples of each remaining step, and the fraction of its round that has passed."""
+        state = self.state
+        if state.start and state.step == 0:
+            state.history.clear()
+            with with_range_of(state.average, state.start.spec):
+                self.validate()  # the score to beat
+        for number in range(self.round, len(self.rounds)):
+            self.round = number
+            if number == len(state.round_starts):
+                logger.info("continuing from step %d for %d more steps", state.step, self._round_length)
+                state.round_starts.append((state.step, state.seconds))
+                state.stale = 0
+            yield from self._steps_of_round()
+            validated = bool(state.history) and state.history[-1]["step"] == state.step
+            if not self.ranks.gather(validated)[0][0]:
+                self.validate()
+            if self.ranks.first:
+                self._save()
+                keep_round(self.folder, number)
+
+    def mean_over_processes(self, loss: float) -> float:
+        """Return the loss of the whole batch, which must be finite; signals and the time are shared too."""
+        losses, signals, seconds = zip(
+            *self.ranks.gather(loss, self.stop.number, time.monotonic() - self._begin), strict=True
+        )
+        loss, self._signal, self._seconds = sum(losses) / self.ranks.size, int(max(signals)), seconds[0]
+        if not math.isfinite(loss):
+            self._fail(loss)
+        return loss
+
+    def count_step(self, loss: float) -> None:
+        """Record a finished step."""
+        state = self.state
+        state.losses.append(loss)
+        state.step, state.seconds = state.step + 1, self._seconds
+        if self.board and (state.step % LOSS_EVERY == 0 or state.step in (1, self._last_step)):
+            self.board.add_scalar("loss", np.mean(state.losses[-LOSS_EVERY:]), state.step)
+
+    def validate(self) -> None:
+        """Validate, and share the number of validations without improvement with all processes."""
+        state = self.state
+        if self.board:
+            validate(state, self.patches, self.folder, self.board, self.ranks.device, self.model.augmentation)
+        state.losses.clear()
+        state.stale = int(self.ranks.gather(state.stale)[0][0])
+
+    def save_if_due(self) -> None:
+        """Save the state from time to time, and after a signal, which then raises `Interrupted`."""
+        interrupted = self._signal and self.state.step < self._last_step
+        due = time.monotonic() - self._saved > 60 * self.model.training.checkpoint_minutes
+        if self.ranks.first and (interrupted or due):
+            self._save()
+        if interrupted:
+            self.ranks.wait()  # until it is saved
+            raise Interrupted(
+                self._signal,
+                f"{self.folder}: received {signal.Signals(self._signal).name}; the state after step "
+                f"{self.state.step} is saved; start again to resume",
+            )
+
+    def finish(self) -> None:
+        """Write the model, with a picture of the first batch."""
+        model, experiment, device = self.model, self.folder.parent, self.ranks.device
+        if self.ranks.first:
+            examples = draw_batch(self.patches, model, 0, np.arange(model.training.batch))
+            with replaced_file(experiment / "best" / "batch.png") as partial:
+                partial.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
+            finish(experiment, self.rounds[-1], model, self.patches, self.state, device, self._stop_reason)
+            (self.folder / TRAINING_STATUS).unlink(missing_ok=True)
+        self.ranks.wait()
+
+    @property
+    def _round_length(self) -> int:
+        return self.model.training.rounds[self.round]
+
+    @property
+    def _last_step(self) -> int:
+        return self.state.round_starts[-1][0] + self._round_length
+
+    def _steps_of_round(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
+        """Yield the steps of the current round until they are used up, or another limit is reached."""
+        state, ranks, training, limit = self.state, self.ranks, self.model.training, self._last_step
+        (first_step, first_second), allowed = state.round_starts[-1], 60 * (training.minutes or math.inf)
+        self._begin, self._saved = time.monotonic() - state.seconds, time.monotonic()
+        examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
+        steps, seconds = range(state.step, limit), state.seconds - first_second
+        status = self.folder / TRAINING_STATUS
+        bar = progress(steps, limit, "training", "step", state.step, allowed - seconds, status)
+        timing = Timing(training, limit, state.step, seconds)
+        self._stop_reason = f"all {limit} steps were completed"
+        for step in bar if ranks.first else steps:
+            fraction = max((step - first_step) / self._round_length, (state.seconds - first_second) / allowed)
+            if reason := _stop_reason(state, training, fraction):
+                self._stop_reason = f"{reason} after {step} steps"
+                return
+            yield next(examples), fraction
+            if ranks.first and (estimate := timing.after(state.step)):
+                logger.info("%s", estimate)
+
+    def _save(self) -> None:
+        save(self.folder, self.rounds[self.round].hash, self.state)
+        self._saved = time.monotonic()
+
+    def _fail(self, loss: float) -> None:
+        """Save the state before a step whose loss is not finite, list the patches of its batch, and raise."""
+        state, patches, batch = self.state, self.patches, self.folder / "failed_batch.json"
+        if self.ranks.first:
+            self._save()
+            rows = patches.origins[batch_rows(patches, self.model.training, state.step)]
+            names = [patches.facts.datasets[row[0]] for row in rows.tolist()]
+            origins = [
+                {**dict(zip(ORIGIN_COLUMNS, row, strict=True)), "dataset": name}
+                for row, name in zip(rows.tolist(), names, strict=True)
+            ]
+            write_json(batch, {"step": state.step, "loss": str(loss), "patches": origins})
+        self.ranks.wait()  # until it is saved
+        raise EmdiffuseError(
+            f"{self.folder}: the loss is {loss} at step {state.step}; the state before it is saved; lower "
+            f"`learning_rate`, or check the patches of this batch, whose origins are in {batch}"
+        )
+
+
+def require_cut_for(patches: PatchStore, model: Model) -> None:
+    """Refuse patches of other gaps, because a model must have seen what it claims to be trained for."""
+    recorded = require_made(patches.facts, patches.path).settings
+    expected = {"task": model.task, "factors": [*model.factors], "thicknesses": [*model.thicknesses]}
+    for key, value in expected.items():
+        if key in recorded and recorded[key] != value:
+            raise DataError(
+                f"{patches.path}: cut for {key} {recorded[key]}, but the model needs {value}; "
+                "cut them again with `emdiffuse patches`"
+            )
+
+
+def _stop_reason(state: TrainingState, training: Training, fraction: float) -> str | None:
+    """Return why a training stops before its last step, or None."""
+    if fraction >= 1:
+        return f"the limit of {training.minutes:g} minutes was reached"
+    if training.patience and state.stale >= training.patience:
+        return f"{state.stale} validations in a row were no better than {state.best:.2f} dB (`patience`)"
+    return None
+
+
+@contextmanager
+def _open_board(run: Path, state: TrainingState, ranks: Ranks) -> Iterator[SummaryWriter | None]:
+    """Open the TensorBoard log in the first process, without the steps that an interruption undid."""
+    if not ranks.first:
+        yield None
+        return
+    require("tensorboard", "workflow", "Training")
+    from torch.utils.tensorboard import SummaryWriter
+
+    logger.info("to watch the curves, run: tensorboard --logdir %s", shlex.quote(str(run / "tensorboard")))
+    if not state.history:
+        (run / STATS_FILE).unlink(missing_ok=True)  # of a training with other settings
+    undone = state.step + 1 if state.step else 0
+    try:
+        with SummaryWriter(str(run / "tensorboard"), purge_step=undone, flush_secs=10) as board:
+            yield board
+    except OSError as error:
+        error.filename = error.filename or str(run / "tensorboard")  # its writer does not name the file
+        raise
