@@ -6,8 +6,8 @@ Conventions
   spreadsheets write.
 * Where a section expects text, a value is taken as typed: a dataset may be named ``2026-03-14``, ``012`` or
   ``no``, which YAML alone reads as a date, the number 10 and false. Keys are always text.
-* A text is read in one pass that keeps its own stack, so that neither depth nor aliases can exhaust the
-  machine; whatever exceeds the limits below is refused at once.
+* Neither depth nor aliases can exhaust the machine: whatever exceeds the limits below is refused before it is
+  built.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ COMMON_SYMBOLS = bytes.fromhex("a0 91 92 93 94 96 97 85 80 a3 a7 b0 b1 b2 b3 b7 
 """Non-ASCII symbols that are plausible in such a file: quotation marks, dashes, degrees and so on."""
 
 Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-"""Scanner of libyaml, if PyYAML was built with it; only its events are used."""
+"""Parser of libyaml, if PyYAML was built with it."""
 
 
 def read_file(path: Path) -> str:
@@ -95,7 +95,9 @@ def read_text(text: str, where: str, section: type[BaseModel] | None = None) -> 
     except (ValueError, RecursionError):
         pass
     try:
-        return _build(yaml.parse(text, Loader), ExpectedValue.of(section))
+        _require_within_limits(yaml.parse(text, Loader))
+        document = yaml.compose(text, Loader)
+        return document and _value(document, ExpectedValue.of(section), {})
     except ConfigError as error:
         raise ConfigError(f"{where}: {error}") from None
     except (yaml.YAMLError, ValueError) as error:
@@ -156,109 +158,77 @@ class ExpectedValue:
         return self._inner[name]
 
 
-class _Container:
-    """A list or mapping that is being read."""
-
-    def __init__(self, expected: ExpectedValue, anchor: str | None = None, mapping: bool = False) -> None:
-        self.expected, self.anchor, self.mapping = expected, anchor, mapping
-        self.items: list[Any] = []
-        self.entries: dict[str, Any] = {}
-        self.merged: list[Any] = []
-        self.key: str | None = None
-        self.size = 1
-
-    @property
-    def next(self) -> ExpectedValue:
-        """What is expected of the next value."""
-        if not self.mapping:
-            return self.expected.inside(None)
-        return self.expected if self.key == "<<" else self.expected.inside(self.key)
-
-    def add(self, value: Any) -> None:
-        """Add a value, or the key of the next one."""
-        if not self.mapping:
-            self.items.append(value)
-        elif self.key is None:
-            if not isinstance(value, str):
-                raise ConfigError("a key must be text, not a list or a mapping")
-            if value in self.entries:
-                raise ConfigError(f"the key '{value}' appears twice in a mapping; keep one")
-            self.key = value
-        else:
-            if self.key == "<<":
-                self.merged += value if isinstance(value, list) else [value]
-            else:
-                self.entries[self.key] = value
-            self.key = None
-
-    def finished(self) -> Any:
-        """Return the list or mapping; explicit keys override those merged with ``<<``."""
-        if not all(isinstance(values, dict) for values in self.merged):
-            raise ConfigError("`<<` merges only mappings")
-        merged = {key: value for values in reversed(self.merged) for key, value in values.items()}
-        return {**merged, **self.entries} if self.mapping else self.items
-
-
-def _build(events: Iterable[yaml.Event], root: ExpectedValue) -> Any:
-    """Return the value that the events of a YAML text describe."""
-    stack, anchors = [_Container(ExpectedValue({}, {}))], dict[str, tuple[Any, int]]()
+def _require_within_limits(events: Iterable[yaml.Event]) -> None:
+    """Refuse YAML that is too deep or too large, or that is not one document without cycles."""
+    anchors: list[str | None] = []  # of the lists and mappings that are open
+    counts: list[int] = []  # the values before each of them
+    sizes: dict[str | None, int] = {}
+    count = 0
     for event in events:
-        try:
-            _handle_event(event, root, stack, anchors)
-        except ConfigError as error:
-            line = f"line {event.start_mark.line + 1}: " if event.start_mark else ""
-            raise ConfigError(f"{line}{error}") from None
-    (document,) = stack
-    return document.items[0] if document.items else None
+        if isinstance(event, yaml.DocumentStartEvent) and count:
+            raise _error(event, "another document begins (`---`); keep one")
+        if isinstance(event, yaml.CollectionStartEvent):
+            anchors.append(event.anchor)
+            counts.append(count)
+            count += 1
+        elif isinstance(event, yaml.CollectionEndEvent):
+            sizes[anchors.pop()] = count - counts.pop()
+        elif isinstance(event, yaml.ScalarEvent):
+            sizes[event.anchor], count = 1, count + 1
+        elif isinstance(event, yaml.AliasEvent):
+            if event.anchor not in sizes:
+                raise _error(event, f"no value is marked `&{event.anchor}` before this")
+            count += sizes[event.anchor]
+        if len(anchors) > DEEPEST:
+            raise _error(event, f"nested more than {DEEPEST} levels deep; check the brackets")
+        if count > LARGEST:
+            raise _error(event, f"more than {LARGEST:,} values, counting aliases each time")
 
 
-def _handle_event(
-    event: yaml.Event, root: ExpectedValue, stack: list[_Container], anchors: dict[str, tuple[Any, int]]
-) -> None:
-    """Apply one YAML parser event to the stack of open containers."""
-    parent, size = stack[-1], 1
-    if isinstance(event, yaml.DocumentStartEvent) and parent.items:
-        raise ConfigError("another document begins (`---`); keep one")
-    if isinstance(event, yaml.MappingStartEvent | yaml.SequenceStartEvent):
-        if len(stack) > DEEPEST:
-            raise ConfigError(f"nested more than {DEEPEST} levels deep; check the brackets")
-        if event.tag is not None and not event.tag.endswith((":map", ":seq")):
-            raise ConfigError(f"the tag {event.tag} is not supported; remove it")
-        expected = root if len(stack) == 1 else parent.next
-        stack.append(_Container(expected, event.anchor, isinstance(event, yaml.MappingStartEvent)))
-        return
-    if isinstance(event, yaml.MappingEndEvent | yaml.SequenceEndEvent):
-        container, parent = stack.pop(), stack[-1]
-        value, size, anchor = container.finished(), container.size, container.anchor
-    elif isinstance(event, yaml.ScalarEvent):
-        value, anchor = _scalar(event, parent), event.anchor
-    elif isinstance(event, yaml.AliasEvent):
-        if event.anchor not in anchors:
-            raise ConfigError(f"no value is marked `&{event.anchor}` before this")
-        (value, size), anchor = anchors[event.anchor], None
+def _value(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> Any:
+    """Return the value of a node; an alias has the value that was `built` for its anchor."""
+    if node in built:
+        return built[node]
+    if isinstance(node, yaml.ScalarNode):
+        value = _scalar(node.value, node.tag)
+        built[node] = node.value if expected.text and value is not None else value
+    elif not node.tag.endswith((":map", ":seq")):
+        raise _error(node, f"the tag {node.tag} is not supported; remove it")
+    elif isinstance(node, yaml.SequenceNode):
+        built[node] = [_value(item, expected.inside(None), built) for item in node.value]
     else:
-        return
-    parent.size += size
-    if parent.size > LARGEST:
-        raise ConfigError(f"more than {LARGEST:,} values, counting aliases each time")
-    if anchor is not None:
-        anchors[anchor] = value, size
-    parent.add(value)
+        built[node] = _mapping(node, expected, built)
+    return built[node]
 
 
-def _scalar(event: yaml.ScalarEvent, parent: _Container) -> Any:
-    """Return a single value, typed by YAML unless text is expected or it was quoted."""
-    if parent.mapping and parent.key is None:
-        return event.value
-    value = event.value if event.tag is None and not event.implicit[0] else _value(event.value, event.tag)
-    return value if value is None or not parent.next.text else event.value
+def _mapping(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> dict[str, Any]:
+    """Return a mapping, whose own keys override those merged with ``<<``."""
+    entries: dict[str, Any] = {}
+    merged: dict[str, Any] = {}
+    for key, inner in node.value:
+        if not isinstance(key, yaml.ScalarNode):
+            raise _error(key, "a key must be text, not a list or a mapping")
+        if key.value in entries:
+            raise _error(key, f"the key '{key.value}' appears twice in a mapping; keep one")
+        if key.value != "<<":
+            entries[key.value] = _value(inner, expected.inside(key.value), built)
+            continue
+        others = _value(inner, expected, built)
+        for other in others if isinstance(others, list) else [others]:
+            if not isinstance(other, dict):
+                raise _error(key, "`<<` merges only mappings")
+            merged = other | merged
+    return merged | entries
 
 
 @cache
-def _value(text: str, tag: str | None) -> Any:
-    reader = yaml.SafeLoader("")
-    tag = tag or reader.resolve(yaml.ScalarNode, text, (True, False))
+def _scalar(text: str, tag: str) -> Any:
+    """Return a single value as YAML types it, except for dates and octal or sexagesimal numbers."""
     octal_or_sexagesimal = tag.endswith((":int", ":float")) and re.match(r"[-+]?0\d|.*:", text)
-    if octal_or_sexagesimal or tag.endswith((":timestamp", ":merge", ":value")):
+    if octal_or_sexagesimal or tag.endswith((":str", ":timestamp", ":merge", ":value")):
         return text
-    return reader.construct_object(yaml.ScalarNode(tag, text))
+    return yaml.SafeLoader("").construct_object(yaml.ScalarNode(tag, text))
+
+
+def _error(place: yaml.Event | yaml.Node, problem: str) -> ConfigError:
+    return ConfigError(f"line {place.start_mark.line + 1}: {problem}" if place.start_mark else problem)
