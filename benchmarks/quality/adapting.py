@@ -35,7 +35,7 @@ from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.training import train
+from emdiffuse.training import run as bookkeeping
 
 Images = NDArray[Any]
 
@@ -71,7 +71,7 @@ def main(
     model: str = "vemdiffuse",
 ) -> None:
     torch.set_num_threads(1)
-    train.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
+    bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
     table = Table("volume", "smoothed", model, *(f"{limit:g} min" for limit in minutes))
     for name in volumes:
         kind = KINDS[name]

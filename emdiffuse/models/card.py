@@ -73,7 +73,8 @@ def _usage(description: Description) -> list[str]:
     """Return how the model is run."""
     network = description.network.model_dump(exclude={"residual_scale"})
     factor_option = "--factor N " if TASKS[description.task].volumetric else ""
-    sampling = f"A sample takes {plural(description.sampler.steps, 'network evaluation')} ({description.sampler.name}) by default."
+    calls = plural(description.sampler.steps, "network evaluation")
+    sampling = f"A sample takes {calls} ({description.sampler.name}) by default."
     if isinstance(description.network, PluginSpec):
         sampling = f"Its plug-in must be installed, or named in the variable {PLUGINS_VARIABLE}."
     return [

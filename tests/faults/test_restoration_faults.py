@@ -107,7 +107,7 @@ def test_worker_that_outlives_its_run_changes_nothing(
 ):
     """It is paused as it begins to write a file, or is about to rename it; meanwhile the settings change."""
     for run_stage in (restore, stitch)[:stage]:
-        run_stage(read_plan(plan.folder / "plan.json"), 1, 1)
+        run_stage(plan, 1, 1)
     log = tmp_path_factory.mktemp("log") / "log"
     with start.paused(*stages(plan, count)[stage][0], before=before, moment=moment, log=log) as worker:
         plan_in_small_shards(plan.input, plan.model, plan.folder, seed=4)

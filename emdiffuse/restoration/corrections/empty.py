@@ -92,11 +92,11 @@ class Analysis(NamedTuple):
 class EmptyRegions:
     """The empty regions of the input slices around a box (y, x) of the output.
 
-    The attribute `sides` is the position of that box within the analysed area, in output pixels.
+    `size` is the side of a block, and `sides` the position of the box among the blocks, in output pixels.
     """
 
     def __init__(self, plan: Plan, volume: Volume, sides: Box) -> None:
-        self.volume, scale = volume, plan.scale
+        self.volume, self.size, scale = volume, BLOCK * plan.scale, plan.scale
         self._area = [
             slice(max(side.start // scale - HALO, 0) // BLOCK * BLOCK, min(side.stop // scale + HALO, length))
             for side, length in zip(sides, volume.array.shape[1:], strict=True)
@@ -116,7 +116,7 @@ class EmptyRegions:
 
         return self._recent.get(z, compute)
 
-    def structure(self, slices: Sequence[int]) -> Blocks:
+    def weights(self, slices: Sequence[int]) -> Blocks:
         """Return the highest structure score of each block over one or two slices."""
         return reduce(np.maximum, map(self._structure, slices))
 
@@ -132,4 +132,4 @@ class EmptyRegions:
 def has_empty_regions(plan: Plan, volume: Volume) -> bool:
     """Return whether a hundredth of the first, the middle or the last gap of a volume is empty."""
     regions, last = EmptyRegions(plan, volume, central_box(plan.shape[1:], PROBED)), volume.array.shape[0] - 2
-    return any(np.mean(regions.structure((z, z + 1)) == 0) > 0.01 for z in {0, last // 2, last})
+    return any(np.mean(regions.weights((z, z + 1)) == 0) > 0.01 for z in {0, last // 2, last})

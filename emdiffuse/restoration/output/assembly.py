@@ -27,7 +27,7 @@ from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import gaussian, upsample
-from emdiffuse.restoration.corrections.empty import BLOCK, EmptyRegions
+from emdiffuse.restoration.corrections.fades import Fade, Fades, pixel_weights
 from emdiffuse.restoration.corrections.passthrough import Passthrough
 from emdiffuse.restoration.corrections.reach import (
     UNCERTAINTY_RADIUS,
@@ -37,7 +37,7 @@ from emdiffuse.restoration.corrections.reach import (
     with_even_neighbours,
     with_thick_slices,
 )
-from emdiffuse.restoration.corrections.tissue_border import TissueBorder, input_image
+from emdiffuse.restoration.corrections.tissue_border import input_image
 from emdiffuse.restoration.output.intervals import floors, interval
 from emdiffuse.restoration.planning.plan import BOUNDS, REMOVED, Plan
 from emdiffuse.stores.intensity import Scaling
@@ -105,8 +105,7 @@ class _Assembly:
     def __init__(self, plan: Plan, volume: Volume, read_sums: ReadSums, sides: Box) -> None:
         self.plan, self.volume, self.read_sums, self.sides = plan, volume, read_sums, sides
         self.grid = plan.grid.z
-        self.passthrough, self.empty = Passthrough(plan, volume, sides), EmptyRegions(plan, volume, sides)
-        self.border = volume.tissue_mask and TissueBorder(plan, volume.tissue_mask, sides)
+        self.passthrough, self.fades = Passthrough(plan, volume, sides), Fades.of(plan, volume, sides)
 
     def output(self, name: str, zs: slice) -> NDArray[Any]:
         """Return slices of the output called `name`."""
@@ -142,7 +141,7 @@ class _Assembly:
     def restored(self, zs: slice) -> Tensor:
         """Return the rounded result, with the real slices as measured."""
         estimate = self._consistent_estimate(zs) if self.plan.consistency else self._estimate(zs)
-        for slices, gap, weight in self._gaps_beyond_the_tissue(estimate, zs):
+        for slices, gap, weight in self._faded_gaps(self.fades.border, estimate, zs):
             images = [_like(estimate, input_image(self.plan, self.volume, z, self.sides)) for z in slices]
             estimate[gap].mul_(weight).add_(self._interpolated(images, _indices(zs)[gap]).mul_(1 - weight))
         return self.copy_unchanged(rounded(estimate, self.volume.array.dtype), zs)
@@ -158,8 +157,8 @@ class _Assembly:
             values = values[relative_to(box, padded)].contiguous()
         else:
             values = self.read_sums(1, box)
-        for gaps in (self._gaps_with_empty_regions, self._gaps_beyond_the_tissue):
-            for _, gap, weight in gaps(values, zs):
+        for fade in self.fades:
+            for _, gap, weight in self._faded_gaps(fade, values, zs):
                 values[gap].mul_(weight)
         values *= _like(values, plan.intensity.at(_indices(zs)).span / 2)
         for slices, gap in self._gaps(zs):
@@ -187,7 +186,7 @@ class _Assembly:
     def _estimate(self, zs: slice) -> Tensor:
         """Return the generated intensities, before rounding."""
         values = self.read_sums(0, (zs, *self.sides))
-        for slices, gap, weight in self._gaps_with_empty_regions(values, zs):
+        for slices, gap, weight in self._faded_gaps(self.fades.empty, values, zs):
             images, fallbacks = values[gap], self._fallbacks(slices, _indices(zs)[gap], values)
             images += fallbacks.sub_(images).mul_(1 - weight)
         return to_intensities(values, self.plan.intensity.at(_indices(zs)))
@@ -209,30 +208,21 @@ class _Assembly:
             correction[window].add_(_like(values, shares)[:, None, None] * residual)
         return values.add_(correction)[relative_to((zs,), (padded,))]
 
-    def _gaps_with_empty_regions(
-        self, like: Tensor, zs: slice
+    def _faded_gaps(
+        self, fade: Fade | None, like: Tensor, zs: slice
     ) -> Iterator[tuple[Sequence[int], slice, Tensor]]:
-        """Yield the `_gaps` that have empty regions to replace, and the weight of their own values."""
-        if self.plan.sampler.empty != "plain":
-            return
+        """Yield the `_gaps` that a fade changes, and the weight of their own values."""
         for slices, gap in self._gaps(zs):
-            if (structure := self.empty.structure(slices)).min() < 1:
-                yield slices, gap, self._to_pixels(structure, like)
-
-    def _gaps_beyond_the_tissue(
-        self, like: Tensor, zs: slice
-    ) -> Iterator[tuple[Sequence[int], slice, Tensor]]:
-        """Yield the `_gaps` that reach beyond the tissue mask, and the weight of their own values."""
-        if border := self.border:
-            for slices, gap in self._gaps(zs):
-                if (weights := border.weights(slices)).min() < 1:
-                    yield slices, gap, upsample(weights, border.size, border.sides, like.device)
+            if (weights := pixel_weights(fade, slices, like.device)) is not None:
+                yield slices, gap, weights
 
     def _fallbacks(self, slices: Sequence[int], generated: range, like: Tensor) -> Tensor:
         """Return what replaces the empty regions of the generated slices of a gap, in network units."""
+        empty = self.fades.empty
+        assert empty is not None
         if isinstance(self.grid, ImageStack):
-            return self._to_pixels(self.empty.analyse(slices[0]).means, like)[None]
-        images = [_like(like, self.empty.analyse(z).pixels)[self.empty.sides] for z in slices]
+            return upsample(empty.analyse(slices[0]).means, empty.size, empty.sides, like.device)[None]
+        images = [_like(like, empty.analyse(z).pixels)[empty.sides] for z in slices]
         return self._interpolated(images, generated)
 
     def _interpolated(self, images: Sequence[Tensor], generated: range) -> Tensor:
@@ -242,9 +232,6 @@ class _Assembly:
         before, after = images
         fractions = np.clip([float(self.grid.position(self.grid.gap_of(z), z)) for z in generated], 0, 1)
         return ((after - before) * _like(before, fractions)[:, None, None]).add_(before)
-
-    def _to_pixels(self, blocks: NDArray[Any], like: Tensor) -> Tensor:
-        return upsample(blocks, BLOCK * self.plan.scale, self.empty.sides, like.device)
 
     def _gaps(self, zs: slice) -> Iterator[tuple[Sequence[int], slice]]:
         """Yield the real slices that bound each gap, and its generated slices, counted from `zs.start`."""

@@ -281,7 +281,7 @@ class Summaries:
         inside = self._in_blocks((box[0], *regions.sides))[1:]
         generated = (z for z in range(box[0].start, box[0].stop) if grid.real(z) is None)
         for slices, zs in itertools.groupby(generated, grid.beside):
-            yield [z - box[0].start for z in zs], 1 - regions.structure(slices)[inside]
+            yield [z - box[0].start for z in zs], 1 - regions.weights(slices)[inside]
 
     def _histograms(self, box: Box) -> NDArray[np.int64]:
         """Return the histogram of the uncertainty of each slice of a box, (z, bin)."""

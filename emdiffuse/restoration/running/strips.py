@@ -24,9 +24,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, intersect, relative_to
 from emdiffuse.core.tiles import Tile, TileAxis
 from emdiffuse.models.devices import device_errors, upload
-from emdiffuse.models.filters import upsample
-from emdiffuse.restoration.corrections.empty import BLOCK, EmptyRegions
-from emdiffuse.restoration.corrections.tissue_border import TissueBorder
+from emdiffuse.restoration.corrections.fades import Fades
 from emdiffuse.restoration.output.assembly import SMALLER_BATCH, Part, download, rounded, to_intensities
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.files.atomic import replaced_file
@@ -115,16 +113,7 @@ def _mixed(plan: Plan, volume: Volume, tile: Tile, box: Box) -> NDArray[np.bool_
     """Return the mask (y, x) of the pixels of a box that are blended with other values."""
     grid = plan.grid
     mixed = _in_seams(grid.y, tile.row, box[1])[:, None] | _in_seams(grid.x, tile.column, box[2])
-    if plan.sampler.empty == "plain":
-        regions = EmptyRegions(plan, volume, box[1:])
-        structure = regions.structure(grid.z.beside(box[0].start))
-        mixed |= upsample(structure, BLOCK * plan.scale, regions.sides, torch.device("cpu")).numpy() != 1
-    if volume.tissue_mask:
-        border = TissueBorder(plan, volume.tissue_mask, box[1:])
-        cells = border.weights(grid.z.beside(box[0].start))
-        weights = upsample(cells, border.size, border.sides, torch.device("cpu")).numpy()
-        mixed |= (weights > 0) & (weights < 1)
-    return mixed
+    return np.asarray(mixed | Fades.of(plan, volume, box[1:]).mixed(grid.z.beside(box[0].start)).numpy())
 
 
 def _in_seams(axis: TileAxis, number: int, side: slice) -> NDArray[np.bool_]:

@@ -83,7 +83,7 @@ def strips(plan):
 
 def finish(plan):
     for stage in (restore, stitch):
-        stage(read_plan(plan.folder / "plan.json"), 1, 1)
+        stage(plan, 1, 1)
     pyramid(plan)
 
 

@@ -1,0 +1,52 @@
+"""The corrections that fade the network's result into a cheaper estimate: empty regions and tissue masks.
+
+Each gives the result a weight from 0 to 1 on a grid of cells, which is the same in all slices of a gap. The
+assembly blends by these weights, and strips keep full precision wherever it will do so.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import torch
+from torch import Tensor
+
+from emdiffuse.core.boxes import Box
+from emdiffuse.models.filters import upsample
+from emdiffuse.restoration.corrections.empty import EmptyRegions
+from emdiffuse.restoration.corrections.tissue_border import TissueBorder
+from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.stores.volume import Volume
+
+Fade = EmptyRegions | TissueBorder
+
+
+class Fades(NamedTuple):
+    """The fades that a plan applies in a box (y, x) of the output; None stands for one that it does not."""
+
+    empty: EmptyRegions | None
+    border: TissueBorder | None
+
+    @classmethod
+    def of(cls, plan: Plan, volume: Volume, sides: Box) -> Fades:
+        """Return the fades of a plan, whose input is `volume`."""
+        empty = EmptyRegions(plan, volume, sides) if plan.sampler.empty == "plain" else None
+        border = TissueBorder(plan, volume.tissue_mask, sides) if volume.tissue_mask else None
+        return cls(empty, border)
+
+    def mixed(self, slices: Sequence[int]) -> Tensor:
+        """Return which pixels between some input slices are computed from unrounded results."""
+        mixed, cpu = torch.tensor(False), torch.device("cpu")
+        if (weights := pixel_weights(self.empty, slices, cpu)) is not None:
+            mixed = mixed | (weights != 1)
+        if (weights := pixel_weights(self.border, slices, cpu)) is not None:
+            mixed = mixed | ((weights > 0) & (weights < 1))
+        return mixed
+
+
+def pixel_weights(fade: Fade | None, slices: Sequence[int], device: torch.device) -> Tensor | None:
+    """Return the weights (y, x) of the result between some input slices, or None if they are all 1."""
+    if fade is None or (cells := fade.weights(slices)).min() >= 1:
+        return None
+    return upsample(cells, fade.size, fade.sides, device)
