@@ -36,7 +36,7 @@ from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.restoration.corrections.denoising import denoise, posterior_mean
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import progress
-from emdiffuse.training.optimizers import Muon
+from emdiffuse.training.optimizers import Muon, update
 
 SHARD, CHECKPOINT, WARMUP = 500, 1000, 100
 """Examples per file, steps between checkpoints, and steps in which the learning rate rises."""
@@ -220,14 +220,12 @@ def train(
         torch.manual_seed(first)
         total = 0.0
         for step in range(first, first + CHECKPOINT):
-            for group in optimizer.param_groups:
-                group["lr"] = recipe.learning_rate * min((step + 1) / WARMUP, 1 - step / recipe.steps)
             optimizer.zero_grad()
             with autocast:
                 loss = recipe.loss(network, examples)
             torch.autograd.backward(loss)
-            nn.utils.clip_grad_norm_(network.parameters(), 1.0)
-            optimizer.step()
+            rate = recipe.learning_rate * min((step + 1) / WARMUP, 1 - step / recipe.steps)
+            update(network, optimizer, rate)
             total += loss.item()
         save((first + CHECKPOINT, network.state_dict(), optimizer.state_dict()), checkpoint)
         print(f"step {first + CHECKPOINT} of {recipe.steps}: loss {total / CHECKPOINT:.4f}", flush=True)

@@ -1,4 +1,4 @@
-"""The optimizers: AdamW, and Muon for convolutions.
+"""The update step of all our networks, and its optimizers: AdamW, and Muon for convolutions.
 
 Muon turns the averaged gradient of a convolution, as a matrix, into the nearest one whose rows are orthogonal
 and equally long, so that rare directions are learned as fast as frequent ones (Jordan et al. 2024,
@@ -8,6 +8,7 @@ kellerjordan.github.io/posts/muon). The size of an update is like that of AdamW 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -17,11 +18,45 @@ from torch import Tensor, nn
 from emdiffuse.config import Training
 from emdiffuse.models.networks.precision import arithmetic
 
+LARGEST_GRADIENT = 1.0
+"""Norm to which gradients are clipped."""
 MOMENTUM = 0.95
 UPDATE_RMS = 0.2
 """Root mean square of an update, in units of the learning rate: that of AdamW."""
 NEWTON_SCHULZ = ((3.4445, -4.7750, 2.0315),) * 5
 """Coefficients of the Newton-Schulz iteration."""
+
+
+def learning_rate(training: Training, step: int, fraction: float) -> float:
+    """Return the learning rate at a step of a round, of which `fraction` has passed."""
+    warm = min(1.0, (step + 1) / max(training.warmup, 1))
+    return training.learning_rate * warm * (0.01 + 0.99 * 0.5 * (1 + math.cos(math.pi * fraction)))
+
+
+def update(
+    network: nn.Module,
+    optimizer: torch.optim.Optimizer,
+    rate: float,
+    scaler: torch.amp.GradScaler | None = None,
+) -> None:
+    """Clip the gradients of a network, and take one step; `scaler` is the one that scaled the loss."""
+    scaler = scaler or torch.amp.GradScaler(enabled=False)
+    for group in optimizer.param_groups:
+        group["lr"] = rate
+    scaler.unscale_(optimizer)
+    nn.utils.clip_grad_norm_(network.parameters(), LARGEST_GRADIENT)
+    scaler.step(optimizer)
+    scaler.update()
+
+
+@torch.no_grad()
+def update_average(average: nn.Module, network: nn.Module, decay: float, step: int) -> None:
+    """Update the moving average of a network's weights, which follows them closely in the first steps."""
+    decay = min(decay, (1 + step) / (10 + step))
+    for averaged, weight in zip(average.parameters(), network.parameters(), strict=True):
+        averaged.lerp_(weight, 1 - decay)
+    for copy, buffer in zip(average.buffers(), network.buffers(), strict=True):
+        copy.copy_(buffer)  # such as the running statistics of batch normalisation
 
 
 def new_optimizer(network: nn.Module, training: Training) -> torch.optim.Optimizer:

@@ -12,6 +12,7 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import json
 import math
@@ -36,11 +37,13 @@ from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
+from emdiffuse.training.optimizers import update, update_average
 
 VALIDATION_SAMPLES = 24
 THICK = 64
 """Minimum number of slices of a volume, in which planes are taken along all three axes."""
 REPORT_SECONDS = 120.0
+STATEFUL = ("network", "average", "optimizer")
 Image = NDArray[np.float32]
 Weights = dict[str, Tensor]
 
@@ -175,7 +178,7 @@ class _Training:
     recipe: Recipe
     network: torch.nn.Module
     optimizer: torch.optim.Optimizer
-    average: Weights
+    average: torch.nn.Module
     step: int = 0
     seconds: float = 0.0
     losses: list[float] = field(default_factory=list)
@@ -190,31 +193,26 @@ class _Training:
         rng = np.random.default_rng((recipe.seed, 1, self.step))
         strength = min(1.0, 0.25 + 2.25 * self.progress)  # full strength after a third of the time
         moving, fixed, truth = _batch(rng, sources, recipe, strength)
-        for group in self.optimizer.param_groups:
-            group["lr"] = recipe.rate * _one_cycle(self.progress)
         flows = self.network(fixed, moving, num_flow_updates=recipe.updates)
         loss = sequence_loss(flows, truth, recipe.gamma)
         self.optimizer.zero_grad()
         loss.backward()
-        torch.nn.utils.clip_grad_norm_(self.network.parameters(), 1.0)
-        self.optimizer.step()
+        update(self.network, self.optimizer, recipe.rate * _one_cycle(self.progress))
         self.losses.append(loss.item())
         self.step += 1
-        decay = min(recipe.ema, (1 + self.step) / (10 + self.step))
-        for name, value in self.network.state_dict().items():
-            self.average[name].lerp_(value, 1 - decay)
+        update_average(self.average, self.network, recipe.ema, self.step)
 
     def save(self, path: Path, identity: str) -> None:
         """Write the state to resume from."""
-        state = {"network": self.network.state_dict(), "optimizer": self.optimizer.state_dict()}
-        facts = {"average": self.average, "step": self.step, "seconds": self.seconds, "identity": identity}
+        state = {name: getattr(self, name).state_dict() for name in STATEFUL}
+        facts = {"step": self.step, "seconds": self.seconds, "identity": identity}
         checkpoints.write(path, {**state, **facts})
 
     def restore(self, saved: dict[str, Any]) -> None:
         """Resume from a saved state."""
-        self.network.load_state_dict(saved["network"])
-        self.optimizer.load_state_dict(saved["optimizer"])
-        self.average, self.step, self.seconds = saved["average"], saved["step"], saved["seconds"]
+        for name in STATEFUL:
+            getattr(self, name).load_state_dict(saved[name])
+        self.step, self.seconds = saved["step"], saved["seconds"]
 
 
 def train_raft(
@@ -243,8 +241,7 @@ def train_raft(
     identity = hashlib.sha256(json.dumps([asdict(recipe), shapes]).encode()).hexdigest()
     network = build()
     optimizer = torch.optim.AdamW(network.parameters(), lr=recipe.rate, weight_decay=1e-5)
-    average = {name: value.clone() for name, value in network.state_dict().items()}
-    training = _Training(recipe, network, optimizer, average)
+    training = _Training(recipe, network, optimizer, copy.deepcopy(network))
     state = out.with_name(f".{out.name}.training")
     out.parent.mkdir(parents=True, exist_ok=True)
     if (saved := checkpoints.read(state, identity)) is not None:
@@ -256,13 +253,13 @@ def train_raft(
         if training.seconds - reported >= REPORT_SECONDS or training.progress >= 1:
             reported = training.seconds
             training.save(state, identity)
-            error, baseline = validate(training.average, [part for _, part in parts], recipe)
+            error, baseline = validate(training.average.state_dict(), [part for _, part in parts], recipe)
             logger.info(
                 "step %d, %.0f min: loss %.3f; validation: error %.3f px, %.3f px without registration",
                 *(training.step, training.seconds / 60, np.mean(training.losses), error, baseline),
             )
             training.losses.clear()
-    _write(out, training.average)
+    _write(out, training.average.state_dict())
     state.unlink(missing_ok=True)
 
 

@@ -13,7 +13,6 @@ Conventions
 
 from __future__ import annotations
 
-import math
 from pathlib import Path
 
 import torch
@@ -25,12 +24,10 @@ from emdiffuse.core.process import Draws
 from emdiffuse.runtime.interruption import Stop
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.training.feed import DIFFUSION, DROPOUT, seed_of
+from emdiffuse.training.optimizers import learning_rate, update, update_average
 from emdiffuse.training.parallel import Ranks
 from emdiffuse.training.run import open_run
 from emdiffuse.training.state import TrainingState
-
-LARGEST_GRADIENT = 1.0
-"""Norm to which gradients are clipped."""
 
 
 def train(
@@ -76,7 +73,9 @@ def train(
         for examples, fraction in run.steps():
             loss = _backward(state, run.forward, training, examples, run.ranks)
             loss = run.mean_over_processes(loss)
-            _update(state, training, fraction)
+            rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
+            update(state.network, state.optimizer, rate, state.scaler)
+            update_average(state.average, state.network, training.ema, state.step)
             run.count_step(loss)
             if state.step % training.validate_every == 0:
                 run.validate()
@@ -109,21 +108,3 @@ def _backward(
             state.scaler.scale(loss).backward()
         total += float(loss.detach())
     return total
-
-
-def _update(state: TrainingState, training: Training, fraction: float) -> None:
-    """Take an optimizer step, at the learning rate for this fraction of the round."""
-    warm = min(1.0, (state.step - state.round_starts[-1][0] + 1) / max(training.warmup, 1))
-    for group in state.optimizer.param_groups:
-        group["lr"] = training.learning_rate * warm * (0.01 + 0.99 * 0.5 * (1 + math.cos(math.pi * fraction)))
-    state.scaler.unscale_(state.optimizer)
-    torch.nn.utils.clip_grad_norm_(state.network.parameters(), LARGEST_GRADIENT)
-    state.scaler.step(state.optimizer)
-    state.scaler.update()
-    decay = min(training.ema, (1 + state.step) / (10 + state.step))
-    with torch.no_grad():
-        pairs = zip(state.average.parameters(), state.network.parameters(), strict=True)
-        for average, current in pairs:
-            average.lerp_(current, 1 - decay)
-        for copy, buffer in zip(state.average.buffers(), state.network.buffers(), strict=True):
-            copy.copy_(buffer)  # such as the running statistics of batch normalisation

@@ -84,19 +84,19 @@ def test_adapting_to_thin_noisy_slices_gets_a_warning(thin, tmp_path, caplog, si
 @pytest.mark.slow
 def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch, caplog):
     settings = Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu")
-    update = training._update
+    update = training.update_average
 
-    def interrupted(state, *rest):
-        update(state, *rest)
-        if state.step == 2:
+    def interrupted(average, network, decay, step):
+        update(average, network, decay, step)
+        if step == 2:
             os.kill(os.getpid(), signal.SIGTERM)
 
-    monkeypatch.setattr(training, "_update", interrupted)
+    monkeypatch.setattr(training, "update_average", interrupted)
     monkeypatch.setattr("emdiffuse.enhance.adapt.MAX_STEPS", 6)
     with pytest.raises(Interrupted, match="after step 4 is saved"):
         adapt(thin, tmp_path / "mine", settings)
     assert not (tmp_path / "mine").exists() and (tmp_path / ".mine.adapting").is_dir()
-    monkeypatch.setattr(training, "_update", update)
+    monkeypatch.setattr(training, "update_average", update)
     monkeypatch.setattr("emdiffuse.runtime.progress.logger.propagate", True)
     caplog.set_level("INFO", "emdiffuse")
     adapt(thin, tmp_path / "mine", settings)

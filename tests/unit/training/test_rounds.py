@@ -22,9 +22,9 @@ from emdiffuse.training.launch import TrainingJob
 @pytest.fixture
 def run(store, monkeypatch):
     """Return a function that trains, and returns the steps that it took."""
-    steps, update = [], training._update
+    steps, update = [], training.update_average
     monkeypatch.setattr(
-        training, "_update", lambda state, *rest: (steps.append(state.step), update(state, *rest))
+        training, "update_average", lambda *arguments: (steps.append(arguments[-1]), update(*arguments))
     )
     monkeypatch.setattr("emdiffuse.training.validation.PATCHES", 2)
 
