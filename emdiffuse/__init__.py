@@ -50,7 +50,8 @@ def open(source: Any, *, voxel_size: Any = None, **settings: Any) -> Scan:
     Returns
     -------
     Scan
-        An array (z, y, x), or (y, x) for a single image, with a `voxel_size` and a `dask` array.
+        An array (z, y, x), or (y, x) for a single image, with a `voxel_size` and a `dask` array. Labels keep
+        their stored type.
 
     Raises
     ------

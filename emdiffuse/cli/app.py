@@ -8,6 +8,7 @@ import gc
 import logging
 import os
 import shlex
+import signal
 import sys
 import textwrap
 import threading
@@ -179,7 +180,7 @@ Share = Annotated[
 Overwrite = Annotated[
     bool,
     typer.Option(
-        "--overwrite", help="Replace files that emdiffuse did not write, and results of other inputs."
+        "--overwrite", help="Replace a file that is not an earlier result of the same input and task."
     ),
 ]
 Done = Annotated[Path | None, typer.Option(help="File to write when this worker's share is done.")]
@@ -237,6 +238,10 @@ def main() -> None:
     system.prepare_console()
     try:
         app(system.command_arguments(), windows_expand_args=False)  # a pattern may name one stack
+    except SystemExit as end:
+        if end.code == 128 + signal.SIGTERM:
+            logger.warning("stopped by SIGTERM before the work was finished; run the same command again")
+        raise
     except Exception as error:
         mistake = as_user_error(error)
         if mistake is None:

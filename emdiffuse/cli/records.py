@@ -20,7 +20,7 @@ def provenance(
     from emdiffuse.stores.provenance import read_link
 
     if path.suffix.lower() in SUFFIXES or (path.suffix.lower() in ENDINGS and is_own_file(path)):
-        from emdiffuse.enhance.results import file_history
+        from emdiffuse.writers.stamps import file_history
 
         print(file_history(path).replace("; ", "\n"))
     else:

@@ -79,9 +79,7 @@ def enhance(
         raise ConfigError("--format: also name the output")
     paths = [source, *([output] if output else []), *(more or [])]
     if job := assign_paths(paths, out, settings.reading):
-        run(
-            job.source, job.output, settings, uncertainty, overwrite=overwrite, format=format, named=job.named
-        )
+        run(job.source, job.output, settings, uncertainty, overwrite=overwrite, format=format)
     elif uncertainty or format:
         raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
     elif out:

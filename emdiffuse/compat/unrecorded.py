@@ -12,6 +12,8 @@ from emdiffuse.stores.provenance import Link, made_by
 
 RESTORED_PHRASE = "restored from the dataset"
 """The words by which a result without a stamp is recognised; converted and aligned files lack them."""
+CONVERTED_PHRASE = "converted from "
+"""The words by which those are recognised; the name of their input follows."""
 
 
 class Defaults(NamedTuple):

@@ -108,6 +108,11 @@ def _numbers_in(text: str) -> list[float]:
         cells = [cell for row in rows for cell in row]
     else:
         cells = [with_decimal_point(row[column]) if column < len(row) else "" for row in rows]
+        if "" in cells:
+            line = list(numbered_rows)[cells.index("")]
+            raise ValueError(
+                f"line {line} has no position; give one for each slice, also if it is missing or left out"
+            )
     if heading and unit is None and _counts(cells):
         raise ValueError(f"'{heading}' only counts the slices; add a column z with positions in nanometers")
     return [(unit or 1.0) * _number(cell) for cell in cells]

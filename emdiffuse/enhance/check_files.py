@@ -11,7 +11,7 @@ from emdiffuse.config.migrations import numbered
 from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.many_files import for_each_file, source_path, without_results
-from emdiffuse.enhance.results import is_stamped, require_same_input, stamp, stamp_picture
+from emdiffuse.enhance.results import stamp_picture
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.provenance import check_link
 from emdiffuse.models.description import model_link
@@ -25,6 +25,7 @@ from emdiffuse.runtime.system import expand_wildcards
 from emdiffuse.stores.provenance import restore_from_copy, write_and_keep
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
 
 def check_files(
@@ -60,17 +61,17 @@ def check_files(
             if paths.count(path) > 1:
                 raise ConfigError(f"{path}: two of the files would have this output; check them one by one")
             require_free(path, inputs, overwrite)
-            if not overwrite and path not in (out, figures) and is_stamped(path):
-                require_same_input(path, file)
+            if not overwrite and names_its_input(path):
+                require_replaceable(path, stamp(file, path))
 
     def check_one(file: str) -> None:
         picture, json = outputs[file]
         source = tuple(files) if len(files) > 1 and not several else file
         result = check(Restored(source, settings), Restored(second_scan, settings) if second_scan else None)
         result.save(picture)
-        stamp_picture(picture, file)
+        stamp_picture(picture, stamp(file, picture))
         if json is not None:
-            write_json(json, {"program": PROGRAM, "stamp": stamp(file, json), **result.as_json()})
+            write_json(json, {"program": PROGRAM, "stamp": str(stamp(file, json)), **result.as_json()})
         report(f"{result}\nPicture: {picture}" + "\n" * several)
 
     if several:

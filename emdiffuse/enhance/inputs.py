@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.checksums import checksums
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.sizes import agreed_voxel_size
@@ -30,6 +31,7 @@ from emdiffuse.restoration.planning.planner import ASSUMED_THIN
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.context import require_several
+from emdiffuse.writers.stamps import Stamp, require_replaceable, stamp
 
 
 class OpenedInput:
@@ -82,6 +84,19 @@ class OpenedInput:
     def restoration(self) -> Restoration:
         """Settings of the restoration."""
         return self.settings.settings(self.name, self.is_stack)
+
+    def stamp_for(self, output: Path) -> Stamp:
+        """Return the stamp by which an output names this input."""
+        return stamp(self.given, output, self.settings.reading)
+
+    def require_earlier_result(self, output: Path) -> None:
+        """Refuse an output of emdiffuse that is not the result of this input and the model's task."""
+        require_replaceable(
+            output,
+            self.stamp_for(output),
+            read_description(self.settings.model).task,
+            lambda: (file.sha256 for file in checksums(self.source, self.name)),
+        )
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import base64
 import html
+from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 from functools import cached_property
@@ -33,22 +34,24 @@ from emdiffuse.enhance.arrays import LazyArray, portions
 from emdiffuse.enhance.command import enhance_command
 from emdiffuse.enhance.ignored import warn_of_ignored
 from emdiffuse.enhance.inputs import OpenedInput, source_of
-from emdiffuse.enhance.one_file import enhance
+from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
+from emdiffuse.readers.labels import open_labels, open_segmentation
 from emdiffuse.readers.tissue import tissue_link
 from emdiffuse.restoration.planning.plan import restored_voxel_size
 from emdiffuse.restoration.running.on_demand import RestoredVolume
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filtered, python_wording
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.writers import require_writable, write
 from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.stamps import history_in
 
 
 def identity_of(source: Source) -> Link:
@@ -75,7 +78,7 @@ class Scan(LazyArray):
     @cached_property
     def source(self) -> Source:
         """The data, opened again in every process."""
-        return upright(source_of(self.given, self.settings, images=True))
+        return upright(_image_or_labels(self.given, self.settings))
 
     @classmethod
     def of(cls, source: Any, **overrides: Any) -> Scan:
@@ -223,12 +226,12 @@ class Restored(LazyArray):
             several samples the uncertainty is written too: in the OME-Zarr, or beside a file as
             ``NAME.uncertainty.tif``.
         overwrite : bool
-            Whether to replace a file that emdiffuse did not write.
+            Whether to replace a file that is not an earlier result of the same input and task.
 
         Raises
         ------
         OutputError
-            If the path is an input, or exists and was not written by emdiffuse.
+            If the path is an input, or another file that may not be replaced.
         """
         with python_wording():
             path = local_path(path)
@@ -236,10 +239,13 @@ class Restored(LazyArray):
                 enhance(self.given, path, self.settings, overwrite=overwrite, computed=self.volume)
                 return
             require_writable(path, self._data.inputs, overwrite)
+            if not overwrite:
+                self._data.require_earlier_result(path)
             size = self.voxel_size or (None,) * self.ndim
             z, y, x = size if self.ndim == 3 else (None, *size)
             voxels = self if self.ndim == 3 else np.asarray(self)[None]
-            write(path, OutputImage(voxels, (z, y, x), name=self.output, history=repr(self)))
+            history = history_of_result(self.volume.plan, self.output, self._data.stamp_for(path))
+            write(path, OutputImage(voxels, (z, y, x), name=self.output, history=history), None, overwrite)
 
     def __getstate__(self) -> dict[str, Any]:
         return _picklable_state(self, "_data", "volume", "_preview")
@@ -297,6 +303,24 @@ def _default_settings(source: Any) -> Enhancement:
     """Return the default settings, with the voxel size of a source that is one of our lazy arrays."""
     size = source.voxel_size if isinstance(source, LazyArray) else None
     return with_settings(Enhancement(Path()), {"voxel_size": size})
+
+
+def _image_or_labels(given: Any, settings: Enhancement) -> Source:
+    """Open data as an image, or as labels if the reader of images would refuse or convert their numbers."""
+    if not isinstance(given, str | Path) or settings.reading.combines:
+        return source_of(given, settings, images=True)
+    try:
+        image = source_of(given, settings, images=True)
+    except DataError:
+        with suppress(DataError):
+            if (labels := open_labels(given, settings.reading)).declared_labels:
+                return labels
+        raise
+    if image.stored.kind not in "iu" or image.stored.itemsize <= 2:
+        return image
+    if "export-of:" in history_in(Path(given)):  # which may have been given `--labels`
+        return open_labels(given, settings.reading)
+    return open_segmentation(given, settings.reading) or image
 
 
 def _is_flat(source: Source) -> bool:

@@ -31,33 +31,29 @@ LOSSY = (".jpg", ".jpeg")
 
 
 class Job(NamedTuple):
-    """One restoration. A tuple as the source names the frames of one field.
-
-    `named` says that the user chose the name of the output.
-    """
+    """One restoration. A tuple as the source names the frames of one field."""
 
     source: str | tuple[str, ...]
     output: Path
-    named: bool
 
 
 def assign_paths(paths: Sequence[str], out: Path | None, reading: Reading) -> Job | None:
     """Return the job that the arguments of `enhance` describe, or None for a batch into the folder `out`."""
-    first, named = paths[0], True
+    first = paths[0]
     if out is None and len(paths) > 1 and (not reading.frames or _ends_with_output(paths)):
         paths, output = paths[:-1], local_path(paths[-1])
     elif out is None:
-        output, named = beside(first), False
+        output = beside(first)
     elif _has_output_suffix(out) and (is_marked(out) or not out.is_dir()):
         output = out
     elif reading.frames and _is_single_image(first, reading):
-        output, named = out / output_name(first), False
+        output = out / output_name(first)
     else:
         return None
     if len(paths) > 1 and not reading.frames:
         raise ConfigError("several files need a folder for the results; add --out, such as --out restored")
     frames = without_results(paths) if len(paths) > 1 else paths
-    return Job(tuple(frames) if len(frames) > 1 else frames[0], output, named)
+    return Job(tuple(frames) if len(frames) > 1 else frames[0], output)
 
 
 def _ends_with_output(paths: Sequence[str]) -> bool:
@@ -121,7 +117,7 @@ def enhance_several(
     model = settings.load_model()
 
     def restore(file: str) -> None:
-        enhance(file, out / output_name(file), settings, model=model, overwrite=overwrite, named=False)
+        enhance(file, out / output_name(file), settings, model=model, overwrite=overwrite)
 
     for_each_file(list(outputs.values()), restore, "restored")
 

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.inputs import OpenedInput
-from emdiffuse.enhance.results import require_same_input, stamp, stamp_store
+from emdiffuse.enhance.results import stamp_store
 from emdiffuse.enhance.resuming import resumed_restoration
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.restoration.corrections.empty import has_empty_regions
@@ -53,6 +53,7 @@ from emdiffuse.writers import (
 )
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.stamps import Stamp
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of, first_slice, labels_of, spread
 
@@ -72,15 +73,13 @@ def enhance(
     overwrite: bool = False,
     computed: RestoredVolume | None = None,
     format: VolumeFormat | None = None,
-    named: bool = True,
 ) -> None:
     """Restore a file, a folder of slices or an array, and write the result.
 
     An interrupted call resumes. The `format` is by default that of the extension; with several samples, their
     standard deviation goes to `uncertainty`, by default beside the output. `model` saves loading it again,
-    and `computed` is the same restoration on demand, whose tiles are reused. Files that emdiffuse did not
-    write are replaced only with `overwrite`, and so is the result of another file, unless the user has
-    `named` the output.
+    and `computed` is the same restoration on demand, whose tiles are reused. An existing file is replaced
+    only with `overwrite`, unless it is an earlier result of the same input and task.
     """
     start = time.monotonic()
     source = source_text(source) if isinstance(source, str | Path) else source
@@ -89,8 +88,8 @@ def enhance(
     data = OpenedInput(source, how, integers=outputs["restored"][1] is VolumeFormat.png)
     for path, kind in outputs.values():  # fail before the computation
         require_writable(path, data.inputs, overwrite, kind)
-    if not (named or overwrite):
-        require_same_input(output, source, data.source.files)
+        if not overwrite:
+            data.require_earlier_result(path)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
     with resumed(output, "restoring", _has_results) as work:
         names: dict[Path, Path | str] = {work / "input.ome.zarr": data.source.name, work: output}
@@ -165,11 +164,11 @@ def _compute(plan: Plan, model: RestorationModel, computed: RestoredVolume | Non
 
 def _write(plan: Plan, data: OpenedInput, outputs: Outputs, overwrite: bool) -> None:
     """Write the stitched volume in the formats of the outputs."""
-    input_stamp = stamp(data.given, outputs["restored"][0])
+    input_stamp = data.stamp_for(outputs["restored"][0])
     picture = _picture(plan, data, input_stamp)
     if "uncertainty" in outputs:
         path, kind = outputs["uncertainty"]
-        write(path, _uncertainty(plan, picture, input_stamp), kind, overwrite)
+        write(path, _uncertainty(plan, picture, data.stamp_for(path)), kind, overwrite)
     path, kind = outputs["restored"]
     if kind is not VolumeFormat.ome_zarr:
         write(path, picture, kind, overwrite)
@@ -201,7 +200,7 @@ def _forget_unit(image: Path) -> None:
             write_json(path, metadata)
 
 
-def _picture(plan: Plan, data: OpenedInput, input_stamp: str) -> OutputImage:
+def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     """Return the restored volume with all that its source states; unknown sizes are omitted."""
     source, reading, (spacing_known, pixel_known) = data.source, data.settings.reading, data.known
     z, y, x = restored_voxel_size(plan)
@@ -217,7 +216,7 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: str) -> OutputImage:
         volume=plan.facts.kind == "volume" or (spacing_known and plan.shape[0] > 1),
         display=plan.facts.display,
         name=plan.facts.dataset or "restored",
-        history=_history(plan, "restored", input_stamp),
+        history=history_of_result(plan, "restored", input_stamp),
         labels=spread(labels_of(facts, source.shape[0], reading), numbers),
         mrc_metadata=mrc_metadata_of(source, first_slice(reading)),
         tiff_metadata=facts if same_pixels else facts.on_new_pixels(),
@@ -225,24 +224,24 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: str) -> OutputImage:
     )
 
 
-def _uncertainty(plan: Plan, picture: OutputImage, input_stamp: str) -> OutputImage:
+def _uncertainty(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> OutputImage:
     """Return the uncertainty of a restored picture, which has its pixels, but other intensities."""
     return replace(
         picture,
         voxels=Array(plan.restored / "uncertainty" / "0"),
-        history=_history(plan, "uncertainty", input_stamp),
+        history=history_of_result(plan, "uncertainty", input_stamp),
         display=picture.display.model_copy(update={"window": None}),
         tiff_metadata=picture.tiff_metadata and without_calibration(picture.tiff_metadata),
     )
 
 
-def _history(plan: Plan, quantity: str, input_stamp: str) -> str:
+def history_of_result(plan: Plan, quantity: str, input_stamp: Stamp) -> str:
     """Return the provenance of a quantity: files, model, settings."""
     sources = ", ".join(f"{Path(source.path).name} SHA-256 {source.sha256}" for source in plan.facts.sources)
     prefix = "" if quantity == "restored" else f"{quantity} of data "
     sampler = plan.sampler.model_dump_json(exclude_none=True)
     parts = (
-        input_stamp,  # first, because the header of an MRC file may not hold the rest
+        str(input_stamp),  # first, because the header of an MRC file may not hold the rest
         f"{prefix}{describe_origin(plan)}",
         f"sources: {sources}",
         f"sampler: {sampler}",
@@ -274,7 +273,10 @@ def explain(plan: Plan, data: OpenedInput, model: RestorationModel) -> Iterator[
         and spacing >= MINIMUM_FACTOR
         and (all(data.known) or data.settings.factor)
     ):
-        yield f"its slices are {spacing:.3g} pixels apart; `--model vemdiffuse` computes those in between"
+        yield (
+            f"its slices are {spacing:.3g} pixels apart; `--model vemdiffuse`, with another output, computes "
+            "those in between"
+        )
     if not plan.images and plan.sampler.empty == "plain" and has_empty_regions(plan, open_input(plan)):
         yield "empty regions, such as resin, are only interpolated; `--empty restore` switches this off"
     if plan.corrects_slices and plan.sampler.consistent is None:

@@ -25,11 +25,11 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from emdiffuse.acquisition.checksums import file_checksums
 from emdiffuse.config.migrations import KEY, latest, migrate
 from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.enhance.results import is_stamped, require_same_input
 from emdiffuse.enhance.resuming import ResolvedSettings, resumed_watch
-from emdiffuse.models.description import model_link
+from emdiffuse.models.description import model_link, read_description
 from emdiffuse.readers import READABLE, SUFFIXES
 from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, InUseError, StoreError, printable
 from emdiffuse.runtime.files.atomic import scratch, short, write_atomically
@@ -42,6 +42,7 @@ from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.interruption import accept_sigterm
 from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
+from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
 MARK = ".emdiffuse-watch"
 """File in the output folder with the settings in one line, and the version of its format."""
@@ -273,8 +274,14 @@ class _Watcher:
             } | targets
         for target in targets.values():
             require_free(target, [path], overwrite=None)
-        if is_stamped(restored):
-            require_same_input(restored, path, [path], remedy="move it")
+        if names_its_input(restored):
+            require_replaceable(
+                restored,
+                stamp(path, restored, self.settings.reading),
+                read_description(self.settings.model).task,
+                lambda: [file_checksums([path], path.name)[0].sha256],
+                remedy="move it",
+            )
         if not self._is_finished(restored, image):
             with scratch(restored) as work:
                 with with_user_paths({work / name: target for name, target in targets.items()}):

@@ -21,6 +21,7 @@ from emdiffuse.models.backups import keep_model, kept_model, restore_backup
 from emdiffuse.models.card import CARD_FILE, write_card
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
+    UNHASHED_KEYS,
     WEIGHTS_FILE,
     Description,
     read_description,
@@ -94,13 +95,14 @@ def _holds(out: Path, source: Path) -> bool:
 
 
 def is_copy(folder: Path, source: Path) -> bool:
-    """Return whether a model was imported from another: the same network, provenance and weights.
+    """Return whether a model was imported from another: they agree in all that can change a voxel.
 
     The kept copy of an import that is forced to run again has no weights, and still tells the version.
     """
     copy = read_description(folder)
     original = _for_task(read_description(source), copy.task)
-    if any(getattr(copy, key) != getattr(original, key) for key in ("task", "network", "student", "made")):
+    keys = {*Description.model_fields} - UNHASHED_KEYS | {"made"}
+    if any(getattr(copy, key) != getattr(original, key) for key in keys):
         return False
     if not (folder / WEIGHTS_FILE).exists():
         return True

@@ -277,7 +277,8 @@ class Source(ABC):
             if largest > MAX_EXACT_INTEGER:
                 raise DataError(
                     f"{self.where(z0)}: there are values of {largest}, which no supported type represents "
-                    "exactly; scale them to 16 bits"
+                    "exactly; if these are intensities, scale them to 16 bits, and if they are labels, use "
+                    "`emdiffuse export --labels`"
                 )
         with np.errstate(over="ignore"):  # values beyond float32 become infinite, and are refused
             return values.astype(self.dtype)

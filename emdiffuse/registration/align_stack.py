@@ -27,6 +27,7 @@ from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.writers import outcome, require_writable, write
 from emdiffuse.writers.from_source import image_of_source
+from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
 logger = logging.getLogger(__name__)
 
@@ -66,16 +67,25 @@ def align_stack(
         require_writable(out, inputs, overwrite)
     for written in (transforms_file, figure):
         require_free(written, inputs, overwrite)
+    input_stamp = stamp(path, out, kind="alignment")
+    outputs = [*([] if transforms_only else [out]), transforms_file, figure]
+    for written in outputs:
+        if not overwrite and (names_its_input(written) or (written == out and not transforms_only)):
+            require_replaceable(written, input_stamp)
     spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
     stack, alignment = aligned(source, spacing, options.method, options.tolerance, options.transforms)
-    outputs = [*([] if transforms_only else [out]), transforms_file, figure]
     outcomes = {file: outcome(file) for file in outputs}
     if not transforms_only:
         image = image_of_source(stack, Path(path), options.reading)
         header = image.mrc_metadata.of_slices(alignment.transforms.order)
-        write(out, replace(image, mrc_metadata=header), overwrite=overwrite, keep=True)
+        image = replace(image, mrc_metadata=header, history=f"{input_stamp}; {image.history}")
+        write(out, image, overwrite=overwrite, keep=True)
     alignment.transforms.write(
-        transforms_file, stack=path, method=options.method, conclusion=alignment.sentence
+        transforms_file,
+        stamp=str(input_stamp),
+        stack=path,
+        method=options.method,
+        conclusion=alignment.sentence,
     )
     draw_paths(stack.unaligned, stack, alignment.sentence, figure)
     logger.info("%s: %s", out, alignment.sentence)

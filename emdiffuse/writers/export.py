@@ -33,6 +33,7 @@ from emdiffuse.writers.from_source import image_of_source, voxels_of
 from emdiffuse.writers.label_grids import positions_in
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage, Voxels
+from emdiffuse.writers.stamps import require_replaceable, stamp, unstamped_conversion
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.views import nearest_voxels, resample_voxels, rescale_intensity
 
@@ -65,7 +66,9 @@ def export_volume(
     """
     inputs = [parse_source(str(path)).path for path in (source, like) if path is not None]
     require_writable(out, inputs, overwrite, format)
-    reading = reading or Reading()
+    reading, input_stamp = reading or Reading(), stamp(source, out, reading, "export")
+    if not overwrite:
+        require_replaceable(out, input_stamp, evidence=lambda: unstamped_conversion(source, out))
     if like is not None:
         if labels is False:
             raise ConfigError("--like: this resamples labels; omit it, or omit `--no-labels`")
@@ -76,6 +79,7 @@ def export_volume(
             image = resampled(image, voxel_size, source)
     if bits is not None:
         image = _narrowed(image, bits, source) if image.objects and not span else with_bits(image, bits, span)
+    image = replace(image, history=f"{input_stamp}; {image.history}")
     logger.info("%s: %s", out, write(out, image, format, overwrite, keep=True))
 
 

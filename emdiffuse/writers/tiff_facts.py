@@ -27,6 +27,7 @@ from emdiffuse.readers.file_types import detect_type
 from emdiffuse.readers.formats.tiff_sizes import level_factors, ome_image, voxel_size
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.outputs import PROGRAM
 
 KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
 """Tags that are kept: names, times and persons; and private tags (from 32768 on) not in `FORMAT_TAGS`."""
@@ -149,8 +150,9 @@ def history_of(path: Path) -> str:
         with tifffile.TiffFile(path) as tif:
             tag = tif.pages.first.tags.get(IMAGE_HISTORY)
             history = "" if tag is None else str(tag.value)
+            is_own = tif.pages.first.software == PROGRAM
     except (OSError, tifffile.TiffFileError) as error:
         raise DataError(f"{path}: cannot be read as a TIFF ({error}); check the path", path) from None
-    if "emdiffuse" not in history:
+    if not (PROGRAM in history or (is_own and history)):
         raise DataError(f"{path}: emdiffuse did not make this file, so its provenance is not known", path)
     return history

@@ -28,6 +28,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import scratch, write_json
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
 SIDECARS = ("flow.tif", "mask.tif", "json", "png")
 """Suffixes of the files written beside the warped image."""
@@ -54,6 +55,8 @@ def align(
     stem = out.name[: -len(out.suffix)]
     for name in (out.name, *(f"{stem}.{ending}" for ending in SIDECARS)):
         require_free(out.with_name(name), [moving, fixed], overwrite)
+        if not overwrite and names_its_input(out.with_name(name)):
+            require_replaceable(out.with_name(name), stamp(moving, out, kind="alignment"))
     source, reference = _read_image(moving)[0], _read_image(fixed)
     target = averaged(reference[0], scale)
     try:
@@ -71,6 +74,7 @@ def align(
         tifffile.imwrite(folder / f"{stem}.mask.tif", result.mask.astype(np.uint8) * 255, **tiff_options)
         report = {
             "program": PROGRAM,
+            "stamp": str(stamp(moving, out, kind="alignment")),
             "moving": str(moving),
             "fixed": str(fixed),
             "weights": weights,

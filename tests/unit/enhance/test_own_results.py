@@ -1,4 +1,4 @@
-"""Earlier results are neither taken for raw data, nor replaced under a name that emdiffuse chose."""
+"""Earlier results are neither taken for raw data, nor replaced by those of another input or task."""
 
 import shutil
 from pathlib import Path
@@ -14,7 +14,9 @@ from emdiffuse.acquisition.layouts import find_pairs
 from emdiffuse.cli import app
 from emdiffuse.enhance.results import is_result
 from emdiffuse.readers import source_files
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError, OutputError
+from emdiffuse.writers import write
+from emdiffuse.writers.output_image import OutputImage
 
 
 @pytest.fixture
@@ -29,7 +31,7 @@ def run(image_models, specimen, tmp_path, monkeypatch):
         words = command.split()
         words += (
             ["--model", str(image_models / "emdiffuse-n")]
-            if words[0] not in ("export", "init", "provenance")
+            if words[0] not in ("export", "init", "provenance", "align") and "--model" not in words
             else []
         )
         return CliRunner().invoke(app, words, catch_exceptions=False).output
@@ -79,9 +81,48 @@ def test_result_of_another_file_is_kept(run, suffix):
     assert snapshot(Path("cleaned")) == before
     assert is_result(Path(f"cleaned/a{suffix}")) and not is_result(Path(f"day1/a{suffix}"))
     run(f"enhance day2/a{suffix} --out cleaned --overwrite")
-    run(f"export day1/a{suffix} day2/a{suffix}")
+    run(f"export day1/a{suffix} day2/a{suffix} --overwrite")
     run(f"enhance ./day1/../day2/a{suffix} --out cleaned")  # the same path, with other content
-    run(f"enhance day1/a{suffix} cleaned/a{suffix}")  # a name that the user chose
+    with pytest.raises(EmdiffuseError, match="result of another file"):
+        run(f"enhance day1/a{suffix} cleaned/a{suffix}")
+
+
+COMMANDS = {
+    "denoise": "enhance a.tif",
+    "denoise another": "enhance b.tif",
+    "denoise a part": "enhance a.tif --series 0",
+    "fill gaps": "enhance a.tif --model linear",
+    "convert": "export a.tif",
+    "convert another": "export b.tif",
+    "align": "align a.tif --method shift",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("first", "suffix"), [("denoise", ".ome.zarr"), ("convert", ".tif"), ("align", ".mrc")]
+)
+def test_only_the_same_command_replaces_an_output(run, specimen, first, suffix):
+    for name, values in (("a.tif", specimen[:3, :64, :64]), ("b.tif", specimen[3:6, :64, :64])):
+        write(Path(name), OutputImage(values, (20, 10, 10)))
+    run(f"{COMMANDS[first]} out/x{suffix}")
+    before = snapshot(Path("out"))
+    for other in COMMANDS.keys() - {first}:
+        with pytest.raises(OutputError, match="--overwrite"):
+            run(f"{COMMANDS[other]} out/x{suffix}")
+    assert snapshot(Path("out")) == before
+    assert "replaced" in run(f"{COMMANDS[first]} out/x{suffix}")
+
+
+def test_result_of_an_array_is_replaced_only_by_that_of_equal_values(specimen, tmp_path):
+    def save(values, **options):
+        emdiffuse.restore(values[:, :32, :32], "linear", factor=2).save(tmp_path / "a.tif", **options)
+
+    save(specimen[:3])
+    save(specimen[:3].copy())
+    with pytest.raises(OutputError, match="result of another"):
+        save(specimen[3:6])
+    save(specimen[3:6], overwrite=True)
 
 
 @pytest.mark.parametrize("suffix", [".tif", ".png", ".mrc", ".h5"])
@@ -116,4 +157,6 @@ def test_check_keeps_the_answer_for_another_file(run):
         with pytest.raises(EmdiffuseError, match="result of another file; add `--overwrite`"):
             run(f"check day2/scan_0.tif {outputs}")
     run("check day1/scan_0.tif --out checks_1.5kV --json numbers")
-    run("check day2/scan_0.tif --out checks_1.5kV/scan_0.check.png")
+    run("enhance day1/scan_0.tif a.png")
+    with pytest.raises(EmdiffuseError, match="another task"):
+        run("check day1/scan_0.tif --out a.png")

@@ -40,4 +40,5 @@ main()
 @pytest.mark.parametrize("where", ["finaliser", "bare_except"])
 def test_sigterm_is_not_lost_where_exceptions_are_discarded(where):
     done = subprocess.run([sys.executable, "-c", PROGRAM, "work", where], capture_output=True, text=True)
-    assert (done.returncode, done.stdout, done.stderr) == (128 + signal.SIGTERM, "cleaned up\n", "")
+    assert (done.returncode, done.stdout) == (128 + signal.SIGTERM, "cleaned up\n")
+    assert "SIGTERM" in done.stderr and len(done.stderr.splitlines()) == 1

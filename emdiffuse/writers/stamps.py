@@ -1,0 +1,144 @@
+"""Tell from its metadata what an output was made from, so that only its own earlier version is replaced.
+
+An output carries a *stamp*, such as ``result-of:0123456789ab``: its kind, and a digest of its input's path,
+which does not reveal that path. For an input in the output's own folder only the name counts, so that the
+folder can be moved. A second digest follows if the input is one of several images in a file.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, RESTORED_PHRASE
+from emdiffuse.config.reading import Reading
+from emdiffuse.config.sources import parse_source
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.runtime.errors import OutputError
+from emdiffuse.runtime.files.outputs import is_own_file
+from emdiffuse.runtime.files.own_files import is_own
+from emdiffuse.stores.provenance import digest
+from emdiffuse.writers import ENDINGS, VolumeFormat
+
+MRC_LABELS = slice(224, 1024)
+"""The bytes of text in the header of an MRC file."""
+OVERWRITE = "add `--overwrite` to replace it"
+_STAMP = re.compile(r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?")
+_TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
+_NOWHERE = digest("")[:12]
+"""The place of an array, which identifies nothing."""
+
+
+class Stamp(NamedTuple):
+    """The kind of an output, and the digests of its input's path and of the image that was selected in it."""
+
+    kind: str
+    place: str
+    part: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.kind}-of:{self.place}{self.part and '/'}{self.part}"
+
+
+def stamp(
+    source: Any,
+    output: Path,
+    reading: Reading | None = None,
+    kind: Literal["result", "export", "alignment"] = "result",
+) -> Stamp:
+    """Return the stamp of the output of a path, an array or a tuple of frames."""
+    first = source[0] if isinstance(source, list | tuple) else source
+    location, inside, reading = "", "", reading or Reading()
+    if isinstance(first, str | Path):
+        name = parse_source(str(first))
+        path, inside = Path(os.path.realpath(name.path)), name.inside
+        beside = path.parent == output.parent.resolve()
+        location = name.path.partition("?")[0] if name.remote else path.name if beside else str(path)
+    selection = [inside or None, reading.series, reading.channel, reading.timepoint]
+    selected = any(choice is not None for choice in selection)
+    return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "")
+
+
+def require_replaceable(
+    output: Path,
+    new: Stamp,
+    task: str | None = None,
+    evidence: Callable[[], Iterable[str]] = tuple,
+    remedy: str = OVERWRITE,
+) -> None:
+    """Refuse to replace an output of emdiffuse, unless it was made from the same input for the same purpose.
+
+    `task` is that of the model. An input that was moved, or has no path, is recognised if the earlier output
+    mentions all of the `evidence`, such as the checksums of its files.
+    """
+    history = history_in(output)
+    if not is_own(output) or (output.is_dir() and not history):  # an unfinished store holds no result
+        return
+    old, old_task = _stamp_in(history), next(iter(_TASK.findall(history)), None)
+    if old.kind != new.kind:
+        problem = f"this is not an earlier {new.kind} of the same input"
+    elif old.part != new.part or not (old.place == new.place != _NOWHERE or _mentions(history, evidence())):
+        problem = f"this is the {old.kind} of another file"
+    elif new.kind == "result" and old_task != task:
+        problem = f"this is the result of another task ({old_task or 'check'})"
+    else:
+        return
+    raise OutputError(f"{output}: {problem}; {remedy}, or choose another output")
+
+
+def _stamp_in(history: str) -> Stamp:
+    """Return the stamp of an output; of those that earlier versions wrote, only the kind is known."""
+    if match := _STAMP.search(history):
+        return Stamp(*match.groups(""))
+    return Stamp("result" if RESTORED_PHRASE in history else "export" * (CONVERTED_PHRASE in history), "")
+
+
+def _mentions(history: str, evidence: Iterable[str]) -> bool:
+    found = [text in history for text in evidence]
+    return bool(found) and all(found)
+
+
+def unstamped_conversion(source: Path | str, output: Path) -> list[str]:
+    """Return the evidence that an earlier version, which recorded only a name, converted a source."""
+    return [] if _STAMP.search(history_in(output)) else [f"{CONVERTED_PHRASE}{Path(source).name}"]
+
+
+def names_its_input(path: Path) -> bool:
+    """Return whether a file says what it was made from; figures, and checks of earlier versions, do not."""
+    return bool(_stamp_in(history_in(path)).kind)
+
+
+def history_in(path: Path) -> str:
+    """Return the part of an output's metadata in which emdiffuse records how it was made; none of others."""
+    with suppress(OSError, ValueError):
+        if path.is_dir():
+            files = (path / name for name in ("zarr.json", ".zattrs", "info"))
+            return "".join(file.read_text(encoding="utf-8") for file in files if file.is_file())
+        if is_own_file(path):
+            return file_history(path)
+    return ""
+
+
+def file_history(path: Path) -> str:
+    """Return the text in which a file of emdiffuse says how it was made."""
+    if path.suffix.lower() in ENDINGS[VolumeFormat.tiff]:
+        from emdiffuse.writers.tiff_facts import history_of
+
+        return history_of(path)
+    if path.suffix.lower() in ENDINGS[VolumeFormat.hdf5]:
+        import h5py
+
+        with h5py.File(path) as file:
+            return " ".join(str(item.attrs.get("description", "")) for item in file.values())
+    if path.suffix.lower() in ENDINGS[VolumeFormat.png]:
+        from PIL import Image
+
+        with Image.open(path) as image:
+            return str(image.info.get("Description", ""))
+    with path.open("rb") as header:
+        text = header.read(4096).decode("latin-1")
+    return text if path.suffix.lower() == ".json" else text[MRC_LABELS].strip("\0 ")
