@@ -9,6 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.core.batch import Batch, Reach, plain_estimate
+from emdiffuse.core.devices import to_device
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.objectives import Denoiser, as_denoiser, masked_mse, training_target
 from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
@@ -79,17 +80,18 @@ class NativeProcess:
         Returns
         -------
         tuple
-            (x, gamma, *batch), and the flow (N, D, H, W).
+            The arguments of `NativeNetwork.forward`, and the flow (N, D, H, W).
         """
         x0 = (target - self.plain(batch)) / self.scale
-        means = draws.first(self.mean_share).to(x0.device)
+        pure_noise = draws.first(self.mean_share)
+        means = to_device(pure_noise, x0.device)
         time = torch.sigmoid(draws.normal()).to(x0.device)
         time[means] = 1.0
         eps = draws.normal(*x0.shape[1:]).to(x0.device)
         eps[means] = 0.0
         gamma = (1 - time) ** 2 / ((1 - time) ** 2 + time**2)
         x = q_sample(x0.nan_to_num(0.0), gamma, eps)
-        return (x, gamma, *batch), training_target("flow", x0, eps)
+        return (x, gamma, *batch, pure_noise), training_target("flow", x0, eps)
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
         """Return the squared error, averaged over the present slices of each gap, then over the batch.

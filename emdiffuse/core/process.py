@@ -21,6 +21,7 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.core.batch import Batch
+from emdiffuse.core.devices import to_device
 from emdiffuse.core.objectives import Denoiser
 from emdiffuse.core.samplers import SAMPLERS, ddpm
 from emdiffuse.core.schedules import Levels
@@ -90,7 +91,8 @@ class Draws:
         self, seed: int, count: int, rows: Tensor | None = None, device: torch.device | str = "cpu"
     ) -> None:
         self.count, self.device = count, device
-        self.rows = (torch.arange(count) if rows is None else rows).to(device)
+        self._rows_on_cpu = torch.arange(count) if rows is None else rows
+        self.rows = to_device(self._rows_on_cpu, torch.device(device))
         self._generator = torch.Generator(device).manual_seed(seed)
 
     def normal(self, *shape: int) -> Tensor:
@@ -108,8 +110,8 @@ class Draws:
         return torch.randint(low, high, size, generator=self._generator, device=self.device)[self.rows]
 
     def first(self, fraction: float) -> Tensor:
-        """Return which examples belong to the first fraction `fraction` of the whole batch, (N,) bool."""
-        return self.rows < round(fraction * self.count)
+        """Return which examples belong to the first `fraction` of the whole batch, (N,) bool, on the CPU."""
+        return self._rows_on_cpu < round(fraction * self.count)
 
 
 _THREAD_STATE = threading.local()

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.devices import widest_float
+from emdiffuse.core.devices import to_device, widest_float
 from emdiffuse.core.errors import DataError
 from emdiffuse.core.objectives import as_denoiser, difficulty_aware, split_difficulty
 from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
@@ -177,7 +177,7 @@ def _trained_levels(draws: Draws, device: torch.device) -> Tensor:
     """Draw levels (N,) between neighbouring ones of the published training schedule."""
     number = draws.integers(1, len(PUBLISHED_TRAIN))
     fraction = draws.uniform(dtype=torch.float64)
-    levels = torch.from_numpy(PUBLISHED_TRAIN).to(number.device)
+    levels = to_device(torch.from_numpy(PUBLISHED_TRAIN), number.device)
     gamma = levels[number - 1] + fraction * (levels[number] - levels[number - 1])
     return gamma.to(device, widest_float(device))
 
@@ -198,7 +198,7 @@ def _published_call(network: nn.Module, batch: Batch) -> Callable[[Tensor, Tenso
 
 def _published_condition(condition: Tensor) -> Tensor:
     """Return a published network's condition: the image, or the slice after a gap, then the one before."""
-    return condition if condition.shape[1] == 1 else condition[:, [2, 1]]
+    return condition if condition.shape[1] == 1 else condition[:, 1:3].flip(1)
 
 
 def _joint_call(network: nn.Module, batch: Batch) -> Callable[[Tensor, Tensor], Tensor]:

@@ -27,6 +27,7 @@ from torch import Tensor
 
 from emdiffuse.config import Augmentation
 from emdiffuse.config.augmentation import ScanNoise
+from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
@@ -82,7 +83,7 @@ def augment(
     if gap:
         condition, target, positions = _flip_z(condition, target, positions, choices)
     if condition.shape[1] == 3:  # a slice with its neighbours
-        flip = (choices[:, Choice.FLIP_Z] < 0.5).to(condition.device)[:, None, None, None]
+        flip = to_device(choices[:, Choice.FLIP_Z] < 0.5, condition.device)[:, None, None, None]
         condition = torch.where(flip, condition.flip(1), condition)
     condition, target = _flip_in_plane(condition, target, settings, choices)
     condition = _degrade(condition, gap, settings, choices, noise)
@@ -93,7 +94,7 @@ def _flip_z(
     condition: Tensor, target: Tensor, positions: Tensor, choices: Tensor
 ) -> tuple[Tensor, Tensor, Tensor]:
     """Flip gaps along z with probability 1/2; absent slices stay last."""
-    flip = (choices[:, Choice.FLIP_Z] < 0.5).to(condition.device)[:, None]
+    flip = to_device(choices[:, Choice.FLIP_Z] < 0.5, condition.device)[:, None]
     count = (~positions.isnan()).sum(1, keepdim=True)
     index = torch.arange(positions.shape[1], device=positions.device)[None]
     order = torch.where(flip & (index < count), count - 1 - index, index)
@@ -128,7 +129,7 @@ def _flip_in_plane(
         code += ((choices[:, choice] < 0.5) & enabled).long() << bit
     if not code.any():
         return condition, target
-    source = _symmetries(condition.shape[-1], condition.device)[code.to(condition.device)]
+    source = _symmetries(condition.shape[-1], condition.device)[to_device(code, condition.device)]
 
     def permute(images: Tensor) -> Tensor:
         flat = images.flatten(2)
@@ -143,9 +144,9 @@ def _degrade(
     """Blur, change contrast and add noise; in gaps also brighten one real slice and drop outer ones."""
 
     def column(choice: Choice) -> Tensor:
-        return choices[:, choice, None, None, None].to(condition.device)
+        return to_device(choices[:, choice, None, None, None], condition.device)
 
-    blurred = (choices[:, Choice.BLUR] < settings.blur).nonzero().flatten().to(condition.device)
+    blurred = to_device((choices[:, Choice.BLUR] < settings.blur).nonzero().flatten(), condition.device)
     out = condition
     if len(blurred):
         out = out.index_copy(0, blurred, gaussian_blur(out[blurred], BLUR))
@@ -175,7 +176,7 @@ def _adjust_tone(
     gain, shift, inverted = (choices[:, c] for c in (Choice.GAIN, Choice.SHIFT, Choice.INVERT))
     sign = torch.where(inverted < settings.inversion, -1.0, 1.0)
     slope, offset = sign * (1 + settings.gain * (2 * gain - 1)), settings.gain * (2 * shift - 1) / 2
-    slope, offset = (values.to(condition.device)[:, None, None, None] for values in (slope, offset))
+    slope, offset = (to_device(values, condition.device)[:, None, None, None] for values in (slope, offset))
     return slope * condition + offset, slope * target + offset
 
 

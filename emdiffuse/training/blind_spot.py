@@ -20,10 +20,12 @@ from math import ceil
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.config import Augmentation, Training
 from emdiffuse.core.batch import Reach, cross, surroundings
+from emdiffuse.core.devices import to_device
 from emdiffuse.patches.correlation import reach
 from emdiffuse.patches.cut import PatchStore
 
@@ -93,37 +95,41 @@ def hide(
     """
     count, channels, height, width = condition.shape
     device, middle = condition.device, channels // 2
-    arms = _offsets(cross(spot, max(spot))).to(device)
+    arms = to_device(_offsets(cross(spot, max(spot))), device)
     sides = (height, width)
     cells = [CELL_RATIO * (2 * r + 1) for r in spot]
     rows, columns = (ceil(side / cell) for side, cell in zip(sides, cells, strict=True))
-    corners = torch.meshgrid(torch.arange(rows), torch.arange(columns), indexing="ij")
+    corners = torch.meshgrid(*(torch.arange(n, device=device) for n in (rows, columns)), indexing="ij")
     jitter = uniform(2, rows, columns)
     centre = [
-        (corner.to(device) * cells[axis] + (jitter[:, axis] * (cells[axis] - 2 * spot[axis])).long()).flatten(
-            1
-        )
+        (corner * cells[axis] + (jitter[:, axis] * (cells[axis] - 2 * spot[axis])).long()).flatten(1)
         for axis, corner in enumerate(corners)
     ]
     inside = (centre[0] < height) & (centre[1] < width)
     # position of each pixel of a blind spot, and of the source of its new value
     radius = min(max(MIN_RADIUS, 2 * max(spot)), (min(sides) - 1) // 2)
-    donors = _offsets(~cross(spot, radius)).to(device)
+    donors = to_device(_offsets(~cross(spot, radius)), device)
     choice = donors[(uniform(rows * columns, len(arms)) * len(donors)).long()]
     old = [(c[:, :, None] + arms[:, axis]) for axis, c in enumerate(centre)]
     new = [(c[:, :, None] + choice[..., axis]) % sides[axis] for axis, c in enumerate(centre)]
     valid = inside[:, :, None] & (old[0] >= 0) & (old[0] < height) & (old[1] >= 0) & (old[1] < width)
     image = condition[:, middle].flatten(1)
     values = image.gather(1, (new[0] * width + new[1]).flatten(1))
-    masked, targets = image.clone(), torch.full_like(image, torch.nan)
-    for example in range(count):
-        keep = valid[example].flatten()
-        positions = (old[0][example] * width + old[1][example]).flatten()[keep]
-        masked[example, positions] = values[example][keep]
-        hidden = (centre[0][example] * width + centre[1][example])[inside[example]]
-        targets[example, hidden] = target[example, 0].flatten()[hidden]
+    masked = _put(image, (old[0] * width + old[1]).flatten(1), values, valid.flatten(1))
+    centres = torch.where(inside, centre[0] * width + centre[1], 0)
+    answers = target[:, 0].flatten(1).gather(1, centres)
+    targets = _put(torch.full_like(image, torch.nan), centres, answers, inside)
     parts = [condition[:, :middle], masked.view(count, 1, height, width), condition[:, middle + 1 :]]
     return torch.cat(parts, 1), targets.view(count, 1, height, width)
+
+
+def _put(pixels: Tensor, positions: Tensor, values: Tensor, valid: Tensor) -> Tensor:
+    """Return pixels (N, P) with values (N, M) at their positions, where these are valid.
+
+    The others go to a spare pixel, because selecting by a mask would wait for a GPU.
+    """
+    spare = pixels.shape[1]
+    return F.pad(pixels, (0, 1)).scatter(1, torch.where(valid, positions, spare), values)[:, :spare]
 
 
 def _offsets(mask: Tensor) -> Tensor:

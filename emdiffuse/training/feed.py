@@ -25,7 +25,7 @@ from torch import Tensor
 from emdiffuse.config import Augmentation, Model, Training
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.process import Draws
-from emdiffuse.models.devices import free_memory, pinned
+from emdiffuse.models.devices import free_memory, pinned, upload
 from emdiffuse.models.microscope import disturbed_gaps
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.progress import logger
@@ -73,7 +73,7 @@ class ResidentPatches:
 
     def read(self, rows: NDArray[np.int64]) -> tuple[Tensor, Tensor]:
         """Return the condition and target of rows, (N, C, H, W) and (N, D, H, W), float32, on the device."""
-        numbers = torch.from_numpy(rows).to(self.condition.device)
+        numbers = upload(rows, self.condition.device)
         return self.condition[numbers].float(), self.target[numbers].float()
 
 
@@ -107,7 +107,7 @@ def draw_batch(
     if (spot := blind_spot_of(patches, training)) is not None:
         hiding = Draws(seed_of(training.seed, step, MASKING), training.batch, indices, device)
         condition, target = hide(condition, target, spot, hiding.uniform)
-    positions = torch.from_numpy(patches.positions[rows]).to(device)
+    positions = upload(patches.positions[rows], device)
     settings, clean = preserve_scan_axes(model.augmentation, patches, training), _is_target(condition, target)
     condition, target, positions = augment(condition, target, positions, settings, choices, noise)
     draws = Draws(seed_of(training.seed, step, MICROSCOPE), training.batch, indices, device)
@@ -147,7 +147,7 @@ def read_batch(patches: PatchStore, row: int, settings: Augmentation | None = No
 def _batch(patches: PatchStore, rows: NDArray[np.int64], condition: Tensor, positions: Tensor) -> Batch:
     """Return the batch of rows, with their conditions and positions."""
     factor, thickness = (
-        torch.from_numpy(values[rows]).to(condition.device) for values in (patches.factor, patches.thickness)
+        upload(values[rows], condition.device) for values in (patches.factor, patches.thickness)
     )
     return Batch(condition, positions, factor, thickness)
 

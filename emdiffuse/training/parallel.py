@@ -22,9 +22,10 @@ import numpy as np
 import torch
 import torch.distributed as dist
 from numpy.typing import NDArray
-from torch import nn
+from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
+from emdiffuse.core.devices import to_device
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 
@@ -60,11 +61,9 @@ class Ranks:
         """Wrap a network so that its gradients are averaged over all processes."""
         if self.size == 1:
             return network
-        return DistributedDataParallel(
-            network,
-            [self.device.index] if self.device.type == "cuda" else None,
-            find_unused_parameters=getattr(network, "mean", None) is not None,  # see `NativeNetwork.forward`
-        )
+        # see `NativeNetwork.forward`; `device_ids` would move its argument `pure_noise` to the GPU
+        has_two_networks = getattr(network, "mean", None) is not None
+        return DistributedDataParallel(network, find_unused_parameters=has_two_networks)
 
     def exchanging(self, network: nn.Module, now: bool) -> AbstractContextManager[None]:
         """Return a context for a backward pass in which processes exchange gradients, now or later."""
@@ -72,14 +71,14 @@ class Ranks:
             return network.no_sync()
         return nullcontext()
 
-    def gather(self, *values: float) -> list[list[float]]:
-        """Return the values of each process, in order of rank."""
+    def gather(self, *values: float | Tensor) -> list[list[float]]:
+        """Return the values of each process, in order of rank; this waits once for a GPU."""
         if self.size == 1:
-            return [list(values)]
-        local = torch.tensor(values, dtype=torch.float64, device=self.device)
+            return [list(map(float, values))]
+        local = torch.stack([to_device(torch.as_tensor(v, dtype=torch.float64), self.device) for v in values])
         gathered = [torch.empty_like(local) for _ in range(self.size)]
         dist.all_gather(gathered, local)
-        return [part.tolist() for part in gathered]
+        return torch.stack(gathered).tolist()
 
     def wait(self) -> None:
         """Wait until every process has arrived."""

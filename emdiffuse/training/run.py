@@ -145,10 +145,10 @@ class Run:
                 self._save()
                 keep_round(self.folder, number)
 
-    def mean_over_processes(self, loss: float) -> float:
+    def mean_over_processes(self, own: Tensor) -> float:
         """Return the loss of the whole batch, which must be finite; signals and the time are shared too."""
         losses, signals, seconds = zip(
-            *self.ranks.gather(loss, self.stop.number, time.monotonic() - self._begin), strict=True
+            *self.ranks.gather(own, self.stop.number, time.monotonic() - self._begin), strict=True
         )
         loss, self._signal, self._seconds = sum(losses) / self.ranks.size, int(max(signals)), seconds[0]
         if not math.isfinite(loss):

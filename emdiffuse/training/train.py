@@ -7,6 +7,7 @@ Conventions
 * The diffusion process (`core.process`) defines the loss of a batch, and the sampling.
 * A batch is divided among processes (`training.parallel`), and each part into accumulated ones: their numbers
   only affect rounding.
+* A step waits for a GPU once, to read the loss, and in float16 once more, to look for overflows.
 * `feed` provides the examples of a step, `run` keeps the books, `state` holds the weights, and `validation`
   measures them.
 """
@@ -20,6 +21,7 @@ from torch import Tensor, nn
 
 from emdiffuse.config import Model, Training
 from emdiffuse.core.batch import Batch
+from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.runtime.interruption import Stop
 from emdiffuse.runtime.paths import local_path
@@ -71,8 +73,7 @@ def train(
     with open_run(local_path(store), model, name, local_path(experiment), device, stop or Stop()) as run:
         state, training = run.state, run.model.training
         for examples, fraction in run.steps():
-            loss = _backward(state, run.forward, training, examples, run.ranks)
-            loss = run.mean_over_processes(loss)
+            loss = run.mean_over_processes(_backward(state, run.forward, training, examples, run.ranks))
             rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
             update(state.network, state.optimizer, rate, state.scaler)
             update_average(state.average, state.network, training.ema, state.step)
@@ -89,22 +90,22 @@ def _backward(
     training: Training,
     examples: tuple[Batch, Tensor],
     ranks: Ranks,
-) -> float:
+) -> Tensor:
     """Compute the gradients of this process's part of a batch, averaged over processes; return its loss."""
-    inputs, target = examples[0].to(ranks.device), examples[1].to(ranks.device)
+    inputs, target = examples[0].to(ranks.device), to_device(examples[1], ranks.device)
     device = ranks.device if ranks.device.type == "cuda" else "cpu"
     rows = torch.from_numpy(ranks.part(training.batch))
     draws = Draws(seed_of(training.seed, state.step, DIFFUSION), training.batch, rows, device)
     arguments, objective = state.process.example(inputs, target, draws)
     state.optimizer.zero_grad(set_to_none=True)
     torch.manual_seed(seed_of(training.seed, state.step, DROPOUT))
-    total = 0.0
-    parts = torch.arange(len(objective), device=ranks.device).chunk(training.accumulate)
-    for part in parts:
-        with ranks.exchanging(forward, part is parts[-1]):
+    parts = list(zip(*(each.chunk(training.accumulate) for each in (*arguments, objective)), strict=True))
+    losses = []
+    for number, (*part, wanted) in enumerate(parts, 1):
+        with ranks.exchanging(forward, number == len(parts)):
             with state.autocast:
-                output = forward(*(argument[part] for argument in arguments))
-            loss = state.loss(output, objective[part]) * (len(part) / len(objective))
+                output = forward(*part)
+            loss = state.loss(output, wanted) * (len(wanted) / len(objective))
             state.scaler.scale(loss).backward()
-        total += float(loss.detach())
-    return total
+        losses.append(loss.detach())
+    return torch.stack(losses).sum()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -219,7 +220,13 @@ def installed(
         "synchronize": lambda device=None: usage.wait(),
     }
     torch._C._ensureCUDADeviceGuardSet()
-    with patch.multiple(torch.cuda, **answers), patch("torch.backends.cudnn.version", lambda: 90000):
+    plain_tensors = [Tensor, torch.nn.Parameter, CudaTensor]  # which are updated together, as real ones are
+    with (
+        patch.multiple(torch.cuda, **answers),
+        patch("torch.backends.cudnn.version", lambda: 90000),
+        patch.object(import_module("torch.optim.optimizer"), "_foreach_supported_types", plain_tensors),
+        patch("torch.utils._foreach_utils._foreach_supported_types", plain_tensors),
+    ):
         yield partial(_in_thread, card(), usage, dry)
 
 

@@ -22,7 +22,7 @@ Conventions
   of the condition alone, the posterior mean.
 * No convolution runs at full resolution: 2 x 2 pixels become channels at the input (space to depth).
 * Values that depend only on the condition and the positions are computed once for all evaluations of a
-  sampler (`NativeNetwork.bind`). Absent slices cost nothing.
+  sampler (`NativeNetwork.bind`). Absent slices cost nothing, except in training on a GPU.
 * The layout is channels last, which is fastest for convolutions and norms. Without autograd, activations are
   overwritten.
 * A denoiser may have a second network for the posterior mean (`networks.mean`), which is then used at pure
@@ -47,6 +47,7 @@ from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint
 
 from emdiffuse.core.batch import Reach
+from emdiffuse.core.devices import to_device
 from emdiffuse.core.networks.layers import Head, NativeBlock, depth_to_space, space_to_depth
 from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
@@ -167,20 +168,26 @@ class NativeNetwork(nn.Module):
         positions: Tensor,
         factor: Tensor,
         thickness: Tensor,
+        pure_noise: Tensor | None = None,
     ) -> Tensor:
         """Predict the flow eps - x0 of the noisy residual `x` (N, D, H, W) at levels `gamma` (N,).
 
-        The other arguments form a `Batch`. The output is zero for absent slices, and minus the
-        posterior mean at gamma = 0 (Liu et al. 2022, arXiv 2209.03003).
+        The next arguments form a `Batch`. The output is minus the posterior mean at gamma = 0 (Liu et al.
+        2022, arXiv 2209.03003), and has no meaning for absent slices. `pure_noise` is ``gamma == 0`` on the
+        CPU, which spares a training step the wait for a GPU.
         """
         batch = (condition, positions, factor, thickness)
         if self.mean is None or not self.training:
             return self.bind(*batch)(x, gamma)
+        # each example trains one of the two networks
+        pure_noise = gamma == 0 if pure_noise is None else pure_noise
+        means, samples = (to_device(rows.nonzero()[:, 0], x.device) for rows in (pure_noise, ~pure_noise))
         out = torch.zeros_like(x)
-        for rows in (gamma == 0, gamma > 0):  # each example trains one of the two networks
-            if rows.any():
-                flow = self.bind(*(part[rows] for part in batch))(x[rows], gamma[rows])
-                out = out.to(flow.dtype).index_put((rows.nonzero()[:, 0],), flow)
+        if len(means):
+            out[means] = self._flow_to_mean(condition[means]).to(x.dtype)
+        if len(samples):
+            flow = self._bind(*(part[samples] for part in batch))
+            out[samples] = flow(x[samples], gamma[samples]).to(x.dtype)
         return out
 
     def bind(
@@ -190,17 +197,20 @@ class NativeNetwork(nn.Module):
 
         With a separate mean network, either all images or none must be at pure noise.
         """
-        mean = self.mean
-        if mean is None:
+        if self.mean is None:
             return self._bind(condition, positions, factor, thickness)
         sampling = cache(lambda: self._bind(condition, positions, factor, thickness))
 
         def flow(x: Tensor, gamma: Tensor) -> Tensor:
-            if gamma.any():
-                return sampling()(x, gamma)
-            return (condition - mean(condition)) / self.residual_scale
+            return sampling()(x, gamma) if gamma.any() else self._flow_to_mean(condition)
 
         return flow
+
+    def _flow_to_mean(self, condition: Tensor) -> Tensor:
+        """Return the flow at pure noise according to the mean network."""
+        assert self.mean is not None
+        mean: Tensor = self.mean(condition)
+        return (condition - mean) / self.residual_scale
 
     def _bind(
         self, condition: Tensor, positions: Tensor, factor: Tensor, thickness: Tensor
@@ -217,7 +227,8 @@ class NativeNetwork(nn.Module):
         # the root keeps the noise variance independent of the number of slices
         weights = present / present.sum(1, keepdim=True).clamp(min=1).sqrt()
         mixing = self.mix(F.silu(position_embedding)) * weights[:, :, None]
-        if torch.compiler.is_compiling():  # shapes in a graph must not depend on values
+        # shapes in a graph must not depend on values, and counting slices would wait for a GPU
+        if torch.compiler.is_compiling() or (self.training and present.is_cuda):
             grid = torch.meshgrid(
                 *(torch.arange(n, device=present.device) for n in present.shape), indexing="ij"
             )
