@@ -9,6 +9,7 @@ kellerjordan.github.io/posts/muon). The size of an update is like that of AdamW 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -53,8 +54,7 @@ def update(
 def update_average(average: nn.Module, network: nn.Module, decay: float, step: int) -> None:
     """Update the moving average of a network's weights, which follows them closely in the first steps."""
     decay = min(decay, (1 + step) / (10 + step))
-    for averaged, weight in zip(average.parameters(), network.parameters(), strict=True):
-        averaged.lerp_(weight, 1 - decay)
+    torch._foreach_lerp_([*average.parameters()], [*network.parameters()], 1 - decay)
     for copy, buffer in zip(average.buffers(), network.buffers(), strict=True):
         copy.copy_(buffer)  # such as the running statistics of batch normalisation
 
@@ -91,37 +91,45 @@ class Muon(torch.optim.AdamW):
         """Take a step."""
         groups = self.param_groups
         for group in (group for group in groups if group["turned"]):
-            for weight in (weight for weight in group["params"] if weight.grad is not None):
-                state = self.state[weight]
-                if not state:
-                    state["average"] = torch.zeros_like(weight)
-                    state["step"] = torch.zeros(())  # AdamW looks for it in a saved state
-                average = state["average"].lerp_(weight.grad, 1 - MOMENTUM)
-                update = orthogonal(weight.grad.lerp(average, MOMENTUM))
-                longest = max(update.shape[0], update[0].numel())
-                weight.mul_(1 - group["lr"] * group["weight_decay"])
-                weight.add_(update, alpha=-group["lr"] * UPDATE_RMS * longest**0.5)
+            by_shape = defaultdict(list)  # which are updated together, to launch fewer kernels on a GPU
+            for weight in group["params"]:
+                if weight.grad is not None:
+                    by_shape[weight.shape].append(weight)
+            for weights in by_shape.values():
+                self._step_together(weights, group["lr"], group["weight_decay"])
         self.param_groups = [group for group in groups if not group["turned"]]
         try:
             return super().step(closure)
         finally:
             self.param_groups = groups
 
+    def _step_together(self, weights: list[Any], rate: float, decay: float) -> None:
+        """Update weights of one shape."""
+        for weight in weights:
+            if not self.state[weight]:  # AdamW looks for a step in a saved state
+                self.state[weight].update(average=torch.zeros_like(weight), step=torch.zeros(()))
+        averages, gradients = [self.state[w]["average"] for w in weights], [w.grad for w in weights]
+        torch._foreach_lerp_(averages, gradients, 1 - MOMENTUM)
+        updates = orthogonal(torch.stack(torch._foreach_lerp(gradients, averages, MOMENTUM)))
+        longest = max(len(weights[0]), weights[0][0].numel())
+        torch._foreach_mul_(weights, 1 - rate * decay)
+        torch._foreach_add_(weights, list(updates), alpha=-rate * UPDATE_RMS * longest**0.5)
 
-def orthogonal(gradient: Tensor) -> Tensor:
-    """Approximate the semi-orthogonal matrix nearest to a gradient (C, ...), in its shape.
+
+def orthogonal(gradients: Tensor) -> Tensor:
+    """Approximate the semi-orthogonal matrix nearest to each of N gradients (N, C, ...), in their shape.
 
     The Newton-Schulz iteration acts on the Gram matrix, which is small, but too ill-conditioned for TF32.
     """
-    matrix = gradient.flatten(1).float()
-    tall = matrix.shape[0] > matrix.shape[1]
-    matrix = matrix.T if tall else matrix
-    matrix = matrix / (matrix.norm() + 1e-12)
+    matrix = gradients.flatten(2).float()
+    tall = matrix.shape[1] > matrix.shape[2]
+    matrix = matrix.mT if tall else matrix
+    matrix = matrix / (torch.linalg.matrix_norm(matrix, keepdim=True) + 1e-12)
     with arithmetic(matrix.device):
-        gram, identity = matrix @ matrix.T, torch.eye(len(matrix), device=matrix.device)
+        gram, identity = matrix @ matrix.mT, torch.eye(matrix.shape[1], device=matrix.device)
         result = identity
         for a, b, c in NEWTON_SCHULZ:
-            factor = a * identity + b * gram + c * gram @ gram
+            factor = torch.baddbmm(gram, gram, gram, beta=b, alpha=c).add_(identity, alpha=a)
             result, gram = factor @ result, factor @ gram @ factor
         matrix = result @ matrix
-    return (matrix.T if tall else matrix).reshape(gradient.shape).to(gradient.dtype)
+    return (matrix.mT if tall else matrix).reshape(gradients.shape).to(gradients.dtype)

@@ -98,7 +98,7 @@ def test_model_warns_of_unfamiliar_pixel_sizes(size, said):
 
 def test_muon_orthogonalises_convolution_updates_and_resumes():
     gradient = torch.randn((8, 16, 3, 3), generator=torch.Generator().manual_seed(0))
-    lengths = torch.linalg.svdvals(orthogonal(gradient).flatten(1))
+    lengths = torch.linalg.svdvals(orthogonal(gradient[None])[0].flatten(1))
     assert 0.6 < lengths.min() < lengths.max() < 1.3
 
     def trained(steps, state=None, weights=None):

@@ -121,10 +121,10 @@ def test_muon_orthogonalises_without_tf32():
     generator = torch.Generator().manual_seed(0)
     gradient = torch.randn(64, 4, generator=generator) @ torch.randn(4, 288, generator=generator)
     gradient += 0.01 * torch.randn(64, 288, generator=generator)
-    expected = orthogonal(gradient)
+    expected = orthogonal(gradient[None])
     CALLERS["allow_tf32"]()
     with simulated(A100):
-        result = orthogonal(gradient.to("cuda")).cpu()
+        result = orthogonal(gradient[None].to("cuda")).cpu()
     assert (result - expected).norm() < 1e-3 * expected.norm()
 
 
