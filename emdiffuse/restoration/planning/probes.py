@@ -2,15 +2,15 @@
 
 Conventions
 -----------
-* Windows are (z, y, x): one slice, and a range of rows and columns. They follow from the shape alone, so that
+* Windows are (z, y, x): one slice, and a range of rows and columns. They follow from the input alone, so that
   two models are tested on the same voxels.
-* Windows that are mostly padding are skipped.
+* They lie in the tissue, not in padding or resin; see `imaging.sampling`.
 * With a tissue mask, windows lie within it, and are smaller if the tissue is narrow.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -20,13 +20,12 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import ceil_to
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.sampling import spread_positions, tissue_windows
 from emdiffuse.models.neighbours.bands import Floats
 from emdiffuse.restoration.running.conditions import read_stack
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 
-PLASTIC = 1.32471795724474602596
-"""Root of x^3 = x + 1: its powers spread points evenly over a plane (Roberts 2018, the R2 sequence)."""
 EMPTY = 0.5
 """Fraction of padding above which a window is skipped."""
 SMALLEST = 48
@@ -61,9 +60,11 @@ class Window(NamedTuple):
 
 
 def spread_windows(volume: Volume, slices: Sequence[int], side: int, count: int) -> list[Window]:
-    """Return up to `count` windows with content, at most `side` pixels wide, in the order of their slices."""
+    """Return up to `count` windows in the tissue, at most `side` pixels wide, ordered by slice."""
+    if not volume.tissue_mask:
+        return [Window(*each) for each in tissue_windows(volume.array, slices, side, count, volume.valid)]
     windows: list[Window] = []
-    for window in _candidates(volume, slices, side, count):
+    for window in _in_mask(volume, volume.tissue_mask, slices, side, count):
         if window not in windows and fill(window.read(volume)).mean() < EMPTY:
             windows.append(window)
         if len(windows) == count:
@@ -71,29 +72,12 @@ def spread_windows(volume: Volume, slices: Sequence[int], side: int, count: int)
     return sorted(windows, key=lambda window: (window.z, window.y.start, window.x.start))
 
 
-def _candidates(volume: Volume, slices: Sequence[int], side: int, count: int) -> Iterator[Window]:
-    """Yield windows in the valid part of a volume, or in its tissue mask."""
-    if volume.tissue_mask:
-        yield from _in_tissue(volume, volume.tissue_mask, slices, side, count)
-        return
-    for z, shares in _spread(slices, count):
-        yield Window(z, *(_part(v, side, share) for v, share in zip(volume.valid, shares, strict=True)))
-
-
-def _spread(slices: Sequence[int], count: int) -> Iterator[tuple[int, tuple[float, float]]]:
-    """Yield slices and relative positions (y, x): `count` through all slices, then twice as many between."""
-    positions = [(n + offset) / count for offset in (0.5, 0.0, 0.25) for n in range(count)] if slices else []
-    for number, position in enumerate(positions, 1):
-        shares = (0.5 + number / PLASTIC) % 1, (0.5 + number / PLASTIC**2) % 1
-        yield slices[int(position * len(slices))], shares
-
-
-def _in_tissue(
+def _in_mask(
     volume: Volume, tissue: TissueMask, slices: Sequence[int], side: int, count: int
 ) -> list[Window]:
     """Return windows within a mask, of the largest size that fits often enough."""
     marked, windows = tissue.profile(0), list[Window]()
-    spread = list(_spread([z for z in slices if marked[z]], count))
+    spread = spread_positions([z for z in slices if marked[z]], count)
     while len(windows) < count and side >= SMALLEST:
         placed = (_placed(tissue, z, volume.valid, side, share) for z, (share, _) in spread)
         windows, side = list(filter(None, placed)), side // 2
@@ -112,13 +96,6 @@ def _placed(tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, s
     return Window(
         z, *(slice(stop - length, stop) for stop, length in zip(stops.tolist(), shape, strict=True))
     )
-
-
-def _part(valid: slice, side: int, share: float) -> slice:
-    """Return a range of at most `side` pixels, at a share of the way from the first to the last possible."""
-    length = valid.stop - valid.start
-    start = valid.start + round(share * max(length - side, 0))
-    return slice(start, start + min(side, length))
 
 
 SIDE = 192
