@@ -76,6 +76,7 @@ def restore(
     source: Any,
     model: Any = DEFAULT_MODEL,
     *,
+    instrument: str | None = None,
     samples: int = 1,
     voxel_size: Any = None,
     factor: Any = None,
@@ -94,6 +95,9 @@ def restore(
         A shipped model ("emdiffuse-n" for noisy images, "emdiffuse-r" for coarse ones, "vemdiffuse" for the
         gaps between the slices of a volume), or the folder of another one. By default, stacks are denoised
         with their neighbouring slices. If you name a denoiser, pass `neighbours=True` for that.
+    instrument : {"fib-sem", "sbf-sem", "serial-sections"}, optional
+        How a volume was acquired. Its gaps are then filled, or it is denoised if its voxels are cubic, with
+        the right `thickness` and any alignment that it needs. `model`, `thickness` and `align` override this.
     samples : int
         Number of diffusion samples. With two or more, their standard deviation is the `uncertainty`.
     voxel_size : sequence of float, optional
@@ -128,8 +132,13 @@ def restore(
     (64, 64)
     """
     from emdiffuse.enhance.lazy import Restored
+    from emdiffuse.runtime.mentions import python_wording
 
-    return Restored.of(source, model, samples=samples, voxel_size=voxel_size, factor=factor, **settings)
+    settings |= {"instrument": instrument, "samples": samples, "voxel_size": voxel_size, "factor": factor}
+    restored = Restored.of(source, model, **settings)
+    with python_wording():
+        restored.log_hint(quick=True)
+    return restored
 
 
 def check(
@@ -149,7 +158,7 @@ def check(
     second_scan : path, URL or array, optional
         For a denoiser: a second scan of the same field, aligned to the first.
     **settings
-        As for `restore`: `voxel_size`, `factor`, `thickness`, ...
+        As for `restore`: `instrument`, `voxel_size`, `thickness`, ...
 
     Returns
     -------
@@ -176,7 +185,7 @@ def check(
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
 
-    restored = source if isinstance(source, Restored) else restore(source, model, **settings)
+    restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
     with python_wording():
         return check(restored, None if second_scan is None else Restored(second_scan, restored.settings))
 

@@ -13,8 +13,8 @@ PURPOSES = {
         "coarse.tif --model emdiffuse-r",
     ),
     "vemdiffuse": (
-        "Computes the slices missing from a volume whose slices are 2 to 12 pixels apart, such as SBF-SEM.",
-        "sbf.tif --model vemdiffuse --thickness 1",
+        "Computes the slices missing from a volume whose slices are up to 20 pixels apart, such as SBF-SEM.",
+        "sbf.tif --instrument sbf-sem",
     ),
     "linear": ("Interpolates the missing slices linearly: the baseline.", "sbf.tif --model linear"),
 }

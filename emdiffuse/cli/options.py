@@ -9,6 +9,7 @@ from emdiffuse.cli.app import DEVICES, model_named
 from emdiffuse.cli.groups import Key, parse_options, section_options, warn_if_given, was_given, with_options
 from emdiffuse.cli.values import parse_crop, parse_factor, parse_raw
 from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.sources import source_text
@@ -77,8 +78,8 @@ Model = Annotated[
         "--model",
         parser=model_named,
         metavar="MODEL",
-        help="A shipped model (see `emdiffuse models`), or the folder of a trained one. Without it, images "
-        "and stacks are denoised by emdiffuse-n.",
+        help="A shipped model (see `emdiffuse models`), or the folder of a trained one. Without it or "
+        "--instrument, images and stacks are denoised by emdiffuse-n.",
         show_default=False,
     ),
 ]
@@ -113,20 +114,34 @@ VoxelSize = Annotated[
         metavar="Z,Y,X",
     ),
 ]
+InstrumentName = Annotated[
+    Instrument | None,
+    typer.Option(
+        metavar="NAME",
+        help=f"How a volume was acquired: {', '.join(Instrument)}. This fills its gaps, or denoises it if "
+        "its voxels are cubic, with the right thickness and any alignment that it needs.",
+    ),
+]
 Thickness = Annotated[
-    float,
+    float | None,
     typer.Option(
         min=0,
         max=1,
         metavar="T",
-        help="Slice thickness as a fraction of the spacing; 1 for SBF-SEM and serial sections.",
+        help="Slice thickness as a fraction of the spacing; by default 0, or that of --instrument.",
     ),
 ]
 Even = Annotated[
     bool,
     typer.Option(help="Give measured slices the texture of the new ones, which avoids rows of dots along z."),
 ]
-Align = Annotated[bool, typer.Option("--align", help="First align the slices of a volume, if they need it.")]
+ViewedEven = Annotated[
+    bool | None,
+    typer.Option(help="Give measured slices the texture of the new ones. On for thin slices with --model."),
+]
+Align = Annotated[
+    bool | None, typer.Option(help="First align the slices of a volume; by default --instrument decides.")
+]
 Frames = Annotated[bool, typer.Option("--frames", help=Reading.model_fields["frames"].description)]
 Override = Annotated[
     bool,
@@ -175,9 +190,10 @@ NetworkPrecision = Annotated[
 @with_options(reading=reading_options)
 def input_options(
     *,
+    instrument: InstrumentName = None,
     factor: Factor = None,
     voxel_size: VoxelSize = None,
-    thickness: Thickness = 0.0,
+    thickness: Thickness = None,
     reading: Reading,
     repair: Repair = False,
     override: Override = False,
@@ -188,6 +204,7 @@ def input_options(
     return {
         "factor": None if factor is None else parse_factor(factor),
         "voxel_size": None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size"),
+        "instrument": instrument,
         "thickness": thickness,
         "reading": reading,
         "repair": repair,
@@ -205,7 +222,7 @@ def enhancement_options(
     sampler: Sampler,
     fields: dict[str, Any],
     even: Even = False,
-    align: Align = False,
+    align: Align = None,
     frames: Frames = False,
     tile: Tile = 256,
     precision: NetworkPrecision = Precision.auto,
@@ -227,14 +244,14 @@ def viewing_options(
     model: ViewedModel = None,
     sampler: Sampler,
     fields: dict[str, Any],
-    even: Even = True,
-    align: Align = False,
+    even: ViewedEven = None,
+    align: Align = None,
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
     from emdiffuse.enhance.ignored import fills_gaps, warn_of_ignored
 
-    if model is None:
+    if model is None and not fields["instrument"]:
         restoring = [
             *(key.name for key in SAMPLER_KEYS),
             "even",
@@ -243,10 +260,11 @@ def viewing_options(
             "tissue_mask",
             "device",
         ]
-        warn_if_given(context, restoring, "nothing is restored without `--model`")
-        return _enhancement(Path(), sampler, even, frames, align=align, **fields)
-    even = even and (was_given(context, "even") or fills_gaps(model))
-    settings = _enhancement(model, sampler, even, frames, align=align, **fields)
+        warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
+    elif even is None and model is not None and not fields["instrument"]:
+        even = fills_gaps(model) and fields["thickness"] != 1
+    fields |= {"align": align, "model_named": model is not None}
+    settings = _enhancement(model or Path(), sampler, bool(even), frames, **fields)
     warn_of_ignored(settings)
     return settings
 
@@ -256,15 +274,15 @@ def volume_options(
     context: typer.Context, *, model: StartingModel = Path("vemdiffuse"), fields: dict[str, Any]
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
-    from emdiffuse.enhance.settings import Enhancement
-
-    return Enhancement(model, model_named=was_given(context, "model"), **fields)
+    return _enhancement(model, Sampler(), False, False, model_named=was_given(context, "model"), **fields)
 
 
 def _enhancement(
     model: Path, sampler: Sampler, even: bool, frames: bool, reading: Reading, **fields: Any
 ) -> "Enhancement":
-    from emdiffuse.enhance.settings import Enhancement
+    from emdiffuse.enhance.settings import Enhancement, with_settings
 
+    acquisition = {key: fields.pop(key, None) for key in ("instrument", "thickness", "align")}
     reading = reading.model_copy(update={"frames": frames})
-    return Enhancement(model, sampler.model_copy(update={"even": even}), reading=reading, **fields)
+    settings = Enhancement(model, sampler.model_copy(update={"even": even}), reading=reading, **fields)
+    return with_settings(settings, acquisition)

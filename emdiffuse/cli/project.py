@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from emdiffuse.cli.app import START, Device, app
+from emdiffuse.cli.groups import typed_words
+from emdiffuse.cli.options import InstrumentName
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
@@ -27,6 +29,7 @@ WATCH_SECONDS, DISK_UPDATES = 5, 60
 
 @app.command(rich_help_panel=START)
 def init(
+    context: typer.Context,
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="Folder to create for the workflow.")],
     raw: Annotated[
         list[str],
@@ -36,6 +39,7 @@ def init(
             parser=source_text,
         ),
     ],
+    instrument: InstrumentName = None,
     voxel_size: Annotated[
         list[str] | None,
         typer.Option(
@@ -51,7 +55,7 @@ def init(
         typer.Option(
             min=0,
             max=1,
-            help="For volumes: 1 if each slice is as thick as the slice spacing (SBF-SEM, serial sections).",
+            help="Slice thickness as a fraction of the spacing; by default 0, or that of --instrument.",
         ),
     ] = None,
     model: Annotated[
@@ -87,6 +91,8 @@ def init(
         sheet=sheet,
         cluster=Cluster(partition, gpu_partition, account),
         thickness=thickness,
+        instrument=instrument,
+        command=("emdiffuse", "init", *typed_words(context)),
     )
     initialise(folder, request, _ask if not yes and sys.stdin and sys.stdin.isatty() else None)
     print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")

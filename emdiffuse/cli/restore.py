@@ -20,8 +20,7 @@ emdiffuse enhance scan.png                       writes scan_restored.png
 emdiffuse enhance *.tif --out cleaned            restores several files
 emdiffuse enhance scan.tif --model emdiffuse-r   doubles the resolution
 emdiffuse enhance a.tif b.tif --frames           combines repeated scans
-emdiffuse enhance sbf.tif --model vemdiffuse --thickness 1
-                                                 makes the voxels cubic
+emdiffuse enhance sbf.tif --instrument sbf-sem   makes the voxels cubic
 """
 
 
@@ -108,5 +107,9 @@ def watch(
     from emdiffuse.enhance.watch import watch as run
     from emdiffuse.runtime.allocator import keep_freed_memory
 
+    if not settings.model.name:
+        raise ConfigError(
+            "--instrument: a watch restores all files with one model; also name it with --model"
+        )
     keep_freed_memory()
     run(folder, out, settings, once, settle, patience)

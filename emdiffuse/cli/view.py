@@ -30,7 +30,7 @@ def view(
     port: Annotated[int, typer.Option(help="Port; 0 for a free one.")] = 0,
     napari: Annotated[bool, typer.Option("--napari", help="Use napari instead of the browser.")] = False,
 ) -> None:
-    """Show a volume in the browser or in napari; with --model, restore it as you browse."""
+    """Show a volume in the browser or in napari; with --instrument or --model, restore it too."""
     from emdiffuse import viewing
     from emdiffuse.runtime.allocator import keep_freed_memory
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from emdiffuse.config.augmentation import Augmentation
 from emdiffuse.config.datasets import (
+    LARGEST_FACTOR,
     MAXIMUM_FACTOR,
     MINIMUM_FACTOR,
     Alignment,
@@ -29,6 +30,7 @@ from emdiffuse.config.restorations import Calibration, Restoration, Sampler, Til
 from emdiffuse.config.whole import Config, json_schema, read_config, validate
 
 __all__ = [
+    "LARGEST_FACTOR",
     "MAXIMUM_FACTOR",
     "MINIMUM_FACTOR",
     "Alignment",

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from fractions import Fraction
-from typing import Annotated, Literal
+from math import ceil, floor
+from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator, model_validator
 
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import Name
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.settings import PathText, Section, added_field
@@ -15,6 +18,9 @@ from emdiffuse.config.units import NANOMETERS
 from emdiffuse.runtime.errors import ConfigError
 
 MINIMUM_FACTOR, MAXIMUM_FACTOR = 2, 12
+"""Range of the anisotropy factors that models are trained on."""
+LARGEST_FACTOR = 20
+"""Largest anisotropy factor of a volume whose gaps are filled."""
 Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
 Repair = Literal["slices", "stripes", "brightness"]
@@ -87,7 +93,7 @@ class KeepEvery(Section):
     """An anisotropic volume made from an isotropic one, which is its ground truth."""
 
     dataset: Name = Field(description="The dataset to thin.")
-    factor: int = Field(ge=2, le=12, description="Every factor-th slice is kept, from the first.")
+    factor: int = Field(ge=2, le=LARGEST_FACTOR, description="Every factor-th slice is kept, from the first.")
     thickness: Thickness = Field(
         0.0,
         description="Fraction of the new slice spacing that each kept slice averages over: 0 keeps single "
@@ -161,12 +167,13 @@ class Degrade(Section):
 class Alignment(Section):
     """How pairs are registered, and how the alignment of a volume's slices is checked."""
 
-    method: Literal["auto", "check", "shift", "rigid", "affine", "elastic", "warp"] = Field(
+    method: Literal["auto", "check", "shift", "rigid", "affine", "elastic", "warp", "if-needed"] = Field(
         "auto",
         description="`check` only measures the alignment, and `auto` warps pairs and checks volumes. "
         "`shift`, `rigid`, `affine` and `elastic` align the slices of a volume, and name the most flexible "
         "transform that a slice may get. `warp` follows the optical flow if the anisotropy factor is at "
-        "most 2, and otherwise equals `elastic`.",
+        "most 2, and otherwise equals `elastic`. `if-needed` equals `elastic`, unless a check of a sample "
+        "of the slices finds them aligned.",
     )
     tolerance: float = Field(
         1.0,
@@ -258,6 +265,12 @@ class Dataset(Reading):
         description="The voxel size; for pairs, that of the clean images. It is required unless the "
         "`source` states one, in which case the two must agree.",
     )
+    instrument: Instrument | None = added_field(
+        None,
+        description="How the volume was acquired. This sets the defaults of `slice_thickness` (0 for "
+        "`fib-sem`, otherwise 1) and of `alignment.method` (`elastic` for `serial-sections`, otherwise "
+        "`if-needed`).",
+    )
     invert: bool = Field(
         False,
         description="Invert the contrast shown to networks, to match a model's training data; the result "
@@ -294,6 +307,16 @@ class Dataset(Reading):
         default_factory=Alignment, description="Registration of pairs, and alignment check of slices."
     )
 
+    @model_validator(mode="before")
+    @classmethod
+    def _instrument_defaults(cls, values: Any) -> Any:
+        if not isinstance(values, dict) or values.get("instrument") not in list(Instrument):
+            return values
+        instrument, alignment = Instrument(values["instrument"]), values.get("alignment", {})
+        if isinstance(alignment, dict):
+            alignment = {"method": instrument.alignment, **alignment}
+        return {"slice_thickness": instrument.thickness, **values, "alignment": alignment}
+
     @model_validator(mode="after")
     def _one_origin(self) -> Dataset:
         origins = (self.source, self.pairs, self.keep_every, self.degrade)
@@ -306,8 +329,9 @@ class Dataset(Reading):
             raise ValueError(f"`{keys[0]}` applies only to a `source`; remove it")
         if self.images and self.source is None and self.degrade is None:
             raise ValueError("`images` applies only to a `source`; remove it")
-        if self.slice_thickness and (self.source is None or self.images):
-            raise ValueError("`slice_thickness` applies only to a `source` that is a volume; remove it")
+        for key in ("instrument", "slice_thickness"):
+            if getattr(self, key) and (self.source is None or self.images):
+                raise ValueError(f"`{key}` applies only to a `source` that is a volume; remove it")
         if self.tissue_mask and self.holds_pairs:
             raise ValueError("`tissue_mask` does not apply to image pairs; remove it")
         if self.frames and not self.images:
@@ -368,19 +392,25 @@ class Dataset(Reading):
         return self.holds_pairs and not (self.pairs is not None and self.pairs.scans)
 
 
+def training_factors(factors: Iterable[float | Fraction]) -> tuple[int, ...]:
+    """Return the nearest whole factors on which a model for some anisotropy factors can be trained."""
+    nearest = {whole for factor in factors for whole in (floor(factor), ceil(factor))}
+    return tuple(sorted({min(max(whole, MINIMUM_FACTOR), MAXIMUM_FACTOR) for whole in nearest}))
+
+
 def anisotropy_factor(
     voxel_size: tuple[float, float, float], key: str = "voxel_size", isotropic: bool = False
 ) -> Fraction:
-    """Return the exact ratio z/y of a voxel size; it must be 2 to 12, or 1 if `isotropic` allows it."""
+    """Return the exact ratio z/y of a voxel size; it is at most 20, and above 1 unless `isotropic`."""
     z, y, x = (Fraction(v).limit_denominator(10**6) for v in voxel_size)
     if not y:
         raise ConfigError(f"{key}: a pixel height of {voxel_size[1]:g} is invalid; correct the voxel size")
     if abs(y - x) > y / 1000:
         raise ConfigError(f"{key}: pixels must be square, but y is {float(y):g} and x is {float(x):g}")
     factor = (z / y).limit_denominator(1000)
-    if not MINIMUM_FACTOR <= factor <= MAXIMUM_FACTOR and not (isotropic and factor == 1):
+    if not 1 < factor <= LARGEST_FACTOR and not (isotropic and factor == 1):
         raise ConfigError(
-            f"{key}: the anisotropy factor z/y is {float(factor):g}; it must be between "
-            f"{MINIMUM_FACTOR} and {MAXIMUM_FACTOR}"
+            f"{key}: the anisotropy factor z/y is {float(factor):g}, but gaps are filled only if it is above "
+            f"1 and at most {LARGEST_FACTOR}; correct the voxel size, or denoise the slices with emdiffuse-n"
         )
     return factor

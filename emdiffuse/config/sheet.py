@@ -27,8 +27,9 @@ from emdiffuse.runtime.errors import ConfigError
 EVERY = "*"
 SIZE = ("z", "y", "x", "unit")
 REQUIRED = ("name", "source")
-COLUMNS = (*REQUIRED, *SIZE, "images", "invert", "repair", "square_pixels", "slice_thickness", "truth")
-"""Allowed column names; `truth` becomes a key of the restoration of this dataset."""
+KEYS = ("images", "instrument", "invert", "repair", "square_pixels", "slice_thickness")
+COLUMNS = (*REQUIRED, *SIZE, *KEYS, "alignment", "truth")
+"""Allowed column names; `alignment` is its method, and `truth` a key of the dataset's restoration."""
 NOTES = ("notes", "remarks", "comments")
 """Free-text columns, which are ignored."""
 
@@ -124,6 +125,8 @@ def _dataset(row: dict[str, str], where: str, decimal_commas: bool) -> dict[str,
     dataset: dict[str, Any] = {key: value for key, value in row.items() if key not in ("name", *SIZE, *NOTES)}
     if parts := re.findall(r"[^][\s,;]+", row.get("repair", "")):
         dataset["repair"] = parts if len(parts) > 1 else parts[0]
+    if "alignment" in row:
+        dataset["alignment"] = {"method": row["alignment"]}
     if "slice_thickness" in row:
         dataset["slice_thickness"] = with_decimal_point(row["slice_thickness"])
     size = {key: _side(row[key], f"{where}, column {key}", decimal_commas) for key in "zyx" if key in row}

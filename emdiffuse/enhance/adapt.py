@@ -21,13 +21,12 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 from fractions import Fraction
-from math import ceil, floor
+from math import ceil
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import (
-    MAXIMUM_FACTOR,
     MINIMUM_FACTOR,
     Augmentation,
     Model,
@@ -37,14 +36,16 @@ from emdiffuse.config import (
     Training,
     anisotropy_factor,
 )
+from emdiffuse.config.datasets import training_factors
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance import DEFAULT_MODEL
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
+from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.ignored import warn_of_ignored
-from emdiffuse.enhance.inputs import OpenedInput, source_of
+from emdiffuse.enhance.inputs import OpenedInput, source_of, with_model
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement, plain_name
 from emdiffuse.imaging.slabs import window
@@ -100,7 +101,7 @@ def adapt(
 
     `minutes` is the wall time of the training, without reading and cutting. An interrupted call resumes.
     """
-    requested = _with_default_model(source, settings)
+    requested = with_model(source, settings) if settings.instrument else _with_default_model(source, settings)
     settings = resumed_adaptation(requested, out)
     record = ResolvedSettings.of(requested, settings)
     description = read_description(settings.model)
@@ -110,6 +111,7 @@ def adapt(
     if not TASKS[description.task].volumetric:
         settings = replace(settings, thickness=0.0)
     data = OpenedInput(source, settings)
+    log_hint(data, displaced=data.is_displaced())
     _require_free(out, data.inputs, overwrite)
     if _distils(description) and data.source.shape[0] < FEWEST_SLICES:
         raise DataError(
@@ -282,9 +284,9 @@ def _gap_settings(
     spec: NetworkSpec, factor: Fraction, shape: tuple[int, int, int], thickness: float
 ) -> dict[str, Any]:
     """Return the settings that a volume of some anisotropy factor needs."""
-    factors = sorted({f for f in (floor(factor), ceil(factor)) if MINIMUM_FACTOR <= f <= MAXIMUM_FACTOR})
+    factors = training_factors([factor])
     if not isinstance(spec, NativeSpec):
-        factors = [round(factor)]
+        factors = training_factors([round(factor)])
     length = 3 * max(factors) + ceil(window(max(factors), thickness))
     twice = left_out_factor(float(factor))
     in_range = isinstance(spec, NativeSpec) and twice is not None and twice <= spec.factors[1]

@@ -15,14 +15,14 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR
+from emdiffuse.config import LARGEST_FACTOR
 from emdiffuse.config.datasets import anisotropy_factor
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
-from emdiffuse.enhance.inputs import align_or_warn
+from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
@@ -63,8 +63,7 @@ Result = TypeVar("Result")
 def check(restored: Restored, second: Restored | None = None) -> GapCheck | NoiseCheck:
     """Test a restoration on the data that it restores; see `check_volume`."""
     volume = replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
-    if not (restored.volume.plan.images or restored.settings.align):  # the model would be blamed instead
-        align_or_warn(restored.scan.source, volume.voxel_size[0] / volume.voxel_size[2], align=False)
+    restored.log_hint(partial(command_line, "check", [restored.given]))
     again = None if second is None else _measured(second)
     sampler = restored.settings.sampler.model_copy(
         update={"neighbours": bool(restored.volume.plan.sampler.neighbours)}
@@ -90,7 +89,8 @@ def check_volume(
     """Test a model on the data that it is to restore; a denoiser may be given a `second` scan of them."""
     description = read_description(settings.model)
     task = TASKS[description.task]
-    settings = replace(settings, tissue_mask=None)  # the regions lie within the mask of the volume
+    # the regions lie within the mask of the volume, and are aligned already
+    settings = replace(settings, tissue_mask=None, align=False)
     if task.volumetric and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
     if task.volumetric:
@@ -212,7 +212,7 @@ def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
         compared = on_all_cores(partial(compare_with_interpolation, volume, factor, restore), windows)
         results = tuple(progress(compared, len(windows), "check", "region"))
         result = GapCheck(name, settings.model_name, factor, results, pixel_size=volume.voxel_size[2])
-        if not MINIMUM_FACTOR <= factor <= MAXIMUM_FACTOR:
+        if not 1 < factor <= LARGEST_FACTOR:
             return result
         exact = anisotropy_factor(volume.voxel_size)
         return replace(

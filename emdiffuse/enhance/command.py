@@ -1,8 +1,8 @@
-"""The `emdiffuse enhance` command that writes a restoration, for the viewers to show beside it."""
+"""The commands that stand for some settings, for viewers and hints to show."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +12,7 @@ from emdiffuse.config import Tiling
 from emdiffuse.config.reading import ArrayName, Crop, Raw
 from emdiffuse.config.settings import Section
 from emdiffuse.config.shipped import SHIPPED_FOLDER
-from emdiffuse.enhance.many_files import beside
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.runtime.system import shell_command
 
 WITH_OPTION = (
@@ -37,21 +36,31 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
 
     There is none for an array, or for settings that the command line lacks.
     """
+    from emdiffuse.enhance.many_files import beside  # which needs this module for its hints
+
+    if not isinstance(source, str | Path):
+        return None
+    output = beside(str(source))
+    rounded = output.suffix.lower() == ".png" and dtype.kind == "f"
+    return command_line("enhance", [source, *([output.with_suffix(".tif")] if rounded else [])], settings)
+
+
+def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: str) -> str | None:
+    """Return a command with paths, the options for some settings, and `more` words, if there is one."""
     changes = _changes(settings)
-    if not isinstance(source, str | Path) or WITHOUT_OPTION & changes.keys():
+    if not all(isinstance(path, str | Path) for path in paths) or WITHOUT_OPTION & changes.keys():
         return None
     if any(isinstance(value, ArrayName) for value in changes.values()):
         return None
-    paths = [f"./{source}" if str(source).startswith("-") else str(source)]
-    if (output := beside(paths[0])).suffix.lower() == ".png" and dtype.kind == "f":
-        paths.append(str(output.with_suffix(".tif")))  # a PNG would be rounded
+    arguments = [f"./{path}" if str(path).startswith("-") else str(path) for path in paths]
     options = [word for key, value in changes.items() for word in _option(key, value)]
-    return shell_command(["emdiffuse", "enhance", *paths, *options])
+    return shell_command(["emdiffuse", name, *arguments, *options, *more])
 
 
 def _changes(settings: Enhancement) -> dict[str, Any]:
     """Return the settings that can change a voxel and differ from the defaults of `enhance`."""
-    default, changes = Enhancement(Path()), {}
+    default = defaults_of(settings.instrument)
+    changes: dict[str, Any] = {"instrument": settings.instrument} if settings.instrument else {}
     if settings.model_named:
         folder = settings.model.resolve()
         changes["model"] = folder.name if folder.parent == SHIPPED_FOLDER.resolve() else folder

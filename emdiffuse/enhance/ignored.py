@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.mentions import warn_no_effect
@@ -17,7 +17,9 @@ def fills_gaps(model: Path) -> bool:
 
 
 def warn_of_ignored(settings: Enhancement) -> None:
-    """Warn of each setting that was changed, but does not apply."""
+    """Warn of each setting that was changed, but does not apply; wait until the model is chosen."""
+    if settings.model == Path():
+        return
     for reason, changed in _inapplicable(settings, read_description(settings.model)).items():
         warn_no_effect([key for key, value in changed.items() if value], reason)
 
@@ -27,12 +29,16 @@ def _inapplicable(settings: Enhancement, model: Description) -> dict[str, dict[s
     sampler, reading, task, name = settings.sampler, settings.reading, TASKS[model.task], settings.model_name
     groups: dict[str, dict[str, object]] = {}
     if not task.volumetric:
-        of_gaps = {"thickness": settings.thickness, "positions": reading.positions, "even": sampler.even}
+        thickness = settings.thickness != defaults_of(settings.instrument).thickness
+        of_gaps = {"thickness": thickness, "positions": reading.positions, "even": sampler.even}
         of_volumes = {"repair": settings.repair, "odd_slices": reading.odd_slices == "correct"}
         groups[f"{name} fills no gaps between slices; vemdiffuse does"] = of_gaps | (
             {} if model.context else of_volumes
         )
-        groups["only volumes with gaps are aligned; run `emdiffuse align` first"] = {"align": settings.align}
+        if settings.instrument is None:
+            groups["only volumes with gaps are aligned, unless `--instrument` is set"] = {
+                "align": settings.align
+            }
     if task.volumetric:
         groups[f"{name} keeps the measured slices"] = {"particles": reading.particles == "restore"}
     if isinstance(model.network, LinearSpec):

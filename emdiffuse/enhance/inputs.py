@@ -5,7 +5,9 @@ Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be know
 
 from __future__ import annotations
 
+from dataclasses import replace
 from fractions import Fraction
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -14,11 +16,14 @@ from emdiffuse.acquisition.checksums import checksums
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.sizes import agreed_voxel_size
-from emdiffuse.config import Restoration
+from emdiffuse.config import Restoration, anisotropy_factor
+from emdiffuse.config.instruments import IF_NEEDED, model_for
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.boxes import central_box
+from emdiffuse.enhance.ignored import warn_of_ignored
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement, plain_name
 from emdiffuse.imaging.segmentations import is_segmentation
@@ -27,9 +32,8 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import SIDE
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import open_tissue_mask
-from emdiffuse.restoration.planning.planner import ASSUMED_THIN
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
 from emdiffuse.writers.stamps import Stamp, require_replaceable, stamp
 
@@ -37,16 +41,18 @@ from emdiffuse.writers.stamps import Stamp, require_replaceable, stamp
 class OpenedInput:
     """A path, URL or array (`given`), opened for the model of an `Enhancement`.
 
-    * source: the slices, aligned if requested. Unless `lazy`, they are checked for misalignment, in seconds.
-      Data with few counts are read as float32, unless the output can hold only `integers`.
+    * settings: those given, with the model that the voxel size calls for if they have none.
+    * source: the slices, aligned if requested. Data with few counts are read as float32, unless the output
+      can hold only `integers`.
     * size, known: voxel size, and whether spacing and pixel size are known; if not, only their ratio is.
     * images: whether the slices are independent images.
     * inputs: paths that outputs must not replace.
     """
 
     def __init__(self, given: Any, settings: Enhancement, lazy: bool = False, integers: bool = False) -> None:
+        settings = with_model(given, settings)
         self.given, self.settings, description = given, settings, read_description(settings.model)
-        volumetric = TASKS[description.task].volumetric
+        self.fills_gaps = volumetric = TASKS[description.task].volumetric
         self.images = not (volumetric or description.context)  # a volume denoiser needs neighbours
         self.source = source = source_of(given, settings, self.images)
         if not integers:
@@ -59,12 +65,13 @@ class OpenedInput:
         if description.context:
             require_several(source.shape[0], source.name)
         self.size, self.known = _voxel_size(source, settings, volumetric)
-        if volumetric and not settings.thickness:
-            logger.info("%s: %s", source.name, ASSUMED_THIN)
+        if volumetric and not settings.reading.positions:  # refuse it before the slices are aligned
+            pixel = min(self.size[1:])
+            anisotropy_factor((self.size[0], pixel, pixel), source.name, isotropic=True)
         if volumetric and source.files and not lazy:
             _warn_of_labels(source)
-        if volumetric and (settings.align or not lazy):
-            self.source = align_or_warn(source, self.size[0] / self.size[2], settings.align)
+        if settings.align and (volumetric or (settings.instrument and self.is_stack)):
+            self.source = _aligned(source, self.spacing, settings)
         self.name = plain_name(Path(source.name).stem, "image" if self.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
         self.inputs = [*paths, *source.files, settings.model]
@@ -79,6 +86,20 @@ class OpenedInput:
     def is_stack(self) -> bool:
         """Whether there are several slices; the frames of a movie are no stack, and stay distinct."""
         return self.source.shape[0] > 1 and not self.source.frames
+
+    @property
+    def spacing(self) -> float:
+        """Distance between the slices, in pixels."""
+        return self.size[0] / self.size[2]
+
+    def is_displaced(self) -> bool:
+        """Check, in seconds, whether gaps are filled between misaligned slices without the user's consent."""
+        if not self.fills_gaps or self.settings.align or self.settings.instrument:
+            return False
+        from emdiffuse.registration.stacks.quick_check import check_stack
+
+        # remote or lazily computed pixels are too expensive to check
+        return bool(self.source.files) and check_stack(self.source, self.spacing).needs_alignment
 
     @property
     def restoration(self) -> Restoration:
@@ -112,6 +133,20 @@ class OpenedInput:
             override=True,  # `size` already includes the file's
             thickness=self.settings.thickness,
         )
+
+
+def with_model(given: Any, settings: Enhancement) -> Enhancement:
+    """Return settings that have a model: their own, or the one that the voxel size of the data calls for."""
+    if settings.model != Path():
+        return settings
+    source, factor = source_of(given, settings, images=False), 1.0
+    if source.shape[0] > 1 and not source.frames:
+        (z, y, x), _ = _voxel_size(source, settings, volumetric=True)
+        factor = z / min(y, x)
+    model = model_for(inf if settings.reading.positions or source.missing else factor)
+    settings = replace(settings, model=model_folder(model))
+    warn_of_ignored(settings)
+    return settings
 
 
 def _warn_of_labels(source: Source) -> None:
@@ -170,26 +205,19 @@ def _voxel_size(
     return (z if stated else spacing or z, y, x), (bool(stated or spacing), measured)
 
 
-def align_or_warn(source: Source, spacing: float, align: bool) -> Source:
-    """Return a volume, aligned if requested; otherwise warn if its slices are misaligned."""
+def _aligned(source: Source, spacing: float, settings: Enhancement) -> Source:
+    """Return a volume with its slices aligned, and say how they were moved."""
     from emdiffuse.registration.align_stack import aligned
-    from emdiffuse.registration.stacks.quick_check import check_stack
 
-    if align:
-        source, alignment = aligned(source, spacing)
-        logger.info("%s: %s", source.name, alignment.sentence)
-    elif source.files:  # remote or lazily computed pixels are too expensive to check
-        sentence, needed = check_stack(source, spacing)
-        if needed:
-            advice = "new slices between them will show everything twice; align them first with `--align`"
-            logger.warning("%s: %s; %s", source.name, sentence.rstrip("."), advice)
-    return source
+    stack, alignment = aligned(source, spacing, IF_NEEDED if settings.align == IF_NEEDED else "elastic")
+    announce("%s: %s", source.name, alignment.sentence)
+    return stack
 
 
 def source_of(given: Any, settings: Enhancement, images: bool) -> Source:
     """Open a path, a URL or an array as a stack of slices."""
     source = open_combined(
-        given, settings.reading, settings.repair and not images, images, canvas=settings.align
+        given, settings.reading, settings.repair and not images, images, canvas=bool(settings.align)
     )
     if not isinstance(given, str | Path):
         source.start = settings.place or source.start

@@ -29,11 +29,12 @@ from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import source_text
-from emdiffuse.enhance import DefaultModel
+from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
 from emdiffuse.enhance.command import enhance_command
+from emdiffuse.enhance.hints import Command, log_hint
 from emdiffuse.enhance.ignored import warn_of_ignored
-from emdiffuse.enhance.inputs import OpenedInput, source_of
+from emdiffuse.enhance.inputs import OpenedInput, source_of, with_model
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_settings
@@ -103,14 +104,14 @@ class Restored(LazyArray):
     """A restoration that is computed lazily, region by region; see `emdiffuse.restore`."""
 
     def __init__(self, given: Any, settings: Enhancement, output: str = "restored") -> None:
-        self.given, self.settings, self.output = given, settings, output
+        self.given, self.settings, self.output = given, with_model(given, settings), output
         plan, header = self.volume.plan, self.volume.source.header
         self.dtype = np.dtype(np.float32) if output == "uncertainty" else header.array.dtype
         self.shape = plan.shape[1:] if _is_flat(self._data.source) else plan.shape
 
     @classmethod
-    def of(cls, source: Any, model: str | Path, **overrides: Any) -> Restored:
-        """See `emdiffuse.restore`."""
+    def of(cls, source: Any, model: str | Path = DEFAULT_MODEL, **overrides: Any) -> Restored:
+        """Return what `emdiffuse.restore` does, without a hint."""
         with python_wording():
             if isinstance(source, Scan):
                 given, settings = source.given, source.settings
@@ -122,6 +123,10 @@ class Restored(LazyArray):
             settings = with_settings(settings, overrides)
             warn_of_ignored(settings)
             return cls(given, settings)
+
+    def log_hint(self, command: Command | None = None, quick: bool = False) -> None:
+        """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment."""
+        log_hint(self._data, command, not quick and self._data.is_displaced())
 
     def for_viewing(self) -> Restored:
         """Return this restoration, with small tiles if a screen shows only a small part of a slice."""

@@ -12,11 +12,10 @@ from typing import NamedTuple
 
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
-from emdiffuse.config.tasks import TASKS
+from emdiffuse.enhance.ignored import fills_gaps
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import read_description
 from emdiffuse.readers import READABLE, open_source
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.disks import as_user_error
@@ -114,7 +113,7 @@ def enhance_several(
             raise ConfigError(f"{file}: {output} would also be the result of {other}; rename one of them")
         outputs[output] = file
     out.mkdir(parents=True, exist_ok=True)
-    model = settings.load_model()
+    model = settings.load_model() if settings.model.name else None  # or each file gets its own
 
     def restore(file: str) -> None:
         enhance(file, out / output_name(file), settings, model=model, overwrite=overwrite)
@@ -159,7 +158,7 @@ def _expand_folder(source: str, settings: Enhancement) -> Iterator[str]:
         yield source
         return
     if (
-        settings.reading.frames or TASKS[read_description(settings.model).task].volumetric
+        settings.instrument or settings.reading.frames or fills_gaps(settings.model)
     ):  # the folder is one stack
         yield source
         return

@@ -17,8 +17,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.config.sources import source_text
+from emdiffuse.enhance.command import command_line
+from emdiffuse.enhance.hints import log_hint, shortcomings
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.results import stamp_store
 from emdiffuse.enhance.resuming import resumed_restoration
@@ -91,11 +92,14 @@ def enhance(
         if not overwrite:
             data.require_earlier_result(path)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
+    paths, more = [source, _beside_isotropic(output)], ("--format", format) if format else ()
+    log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), data.is_displaced())
+    requested = data.settings.model
     with resumed(output, "restoring", _has_results) as work:
         names: dict[Path, Path | str] = {work / "input.ome.zarr": data.source.name, work: output}
         with with_user_paths(names, quiet=True):
             plan = _plan(data, work, outputs, overwrite)
-            if plan.model != how.model:
+            if plan.model != requested:
                 model = computed = None
             model = model or (computed.model if computed else data.settings.load_model())
         for sentence in explain(plan, data, model):
@@ -109,6 +113,13 @@ def enhance(
     logger.info("%s, %s, restored by %s in %s", outcomes["restored"], size, data.settings.model_name, elapsed)
     if "uncertainty" in outcomes:
         logger.info("%s, the uncertainty", outcomes["uncertainty"])
+
+
+def _beside_isotropic(output: Path) -> Path:
+    """Return the output of the command in a hint, which must not replace this one."""
+    suffix = ".ome.zarr" if output.name.endswith(".ome.zarr") else output.suffix
+    stem = output.name.removesuffix(suffix).removesuffix("_restored")
+    return output.with_name(f"{stem}_isotropic{suffix}")
 
 
 def _outputs(
@@ -266,17 +277,6 @@ def explain(plan: Plan, data: OpenedInput, model: RestorationModel) -> Iterator[
             "neighbouring slices differ by much more than their noise, so each is denoised alone, except "
             "where they agree; `--no-neighbours` never combines them"
         )
-    spacing = data.size[0] / data.size[2]
-    if (
-        plan.images
-        and plan.slices > 1
-        and spacing >= MINIMUM_FACTOR
-        and (all(data.known) or data.settings.factor)
-    ):
-        yield (
-            f"its slices are {spacing:.3g} pixels apart; `--model vemdiffuse`, with another output, computes "
-            "those in between"
-        )
     if not plan.images and plan.sampler.empty == "plain" and has_empty_regions(plan, open_input(plan)):
         yield "empty regions, such as resin, are only interpolated; `--empty restore` switches this off"
     if plan.corrects_slices and plan.sampler.consistent is None:
@@ -287,7 +287,7 @@ def explain(plan: Plan, data: OpenedInput, model: RestorationModel) -> Iterator[
     if plan.denoiser:
         yield "its slices are noisy, so gaps are filled from denoised ones; `--no-denoise-first` skips this"
     keeps_noise = not plan.grid.z.thick or (plan.denoiser and plan.sampler.consistent)
-    if not plan.images and not plan.sampler.even and keeps_noise:
+    if not plan.images and not plan.sampler.even and keeps_noise and not shortcomings(data):
         yield "the measured slices keep their noise, which shows as rows of dots along z; `--even` removes it"
 
 

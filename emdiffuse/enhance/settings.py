@@ -12,9 +12,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from fractions import Fraction
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from emdiffuse.config import Restoration, Sampler, Tiling
+from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import LONGEST_NAME
 from emdiffuse.config.reading import ArrayName, Reading
 from emdiffuse.config.restorations import Precision
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 class Enhancement:
     """How a file is restored.
 
-    * model: folder of the model.
+    * model: folder of the model; `Path()` for none, or if the voxel size is to decide (`inputs.with_model`).
     * sampler: how the network is run.
     * factor: anisotropy factor, slice spacing over pixel size.
     * voxel_size: voxel size (z, y, x) in nanometers; None to take it from the file.
@@ -48,11 +49,12 @@ class Enhancement:
     * repair: whether doubtful slices of a volume are restored like gaps, rather than refused.
     * tiling: tiles and blocks; by default of the size that suits the image (`planning.tile_size`).
     * memory: memory for tiles that are computed on demand, in bytes.
-    * align: whether the slices of a volume are aligned first, if they need it.
+    * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed".
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
     * tissue_mask: path of a mask outside which nothing is restored, or an `ArrayName`.
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
     * default_switches: switches of the sampler that are on where they apply, unless the user sets them.
+    * instrument: the kind of acquisition; `with_settings` applies its defaults.
     """
 
     model: Path
@@ -66,7 +68,7 @@ class Enhancement:
     repair: bool = False
     tiling: Tiling = field(default_factory=lambda: Tiling(fit=True))
     memory: int = 2**30
-    align: bool = False
+    align: bool | Literal["if-needed"] = False
     place: tuple[float, float, float] | None = None
     model_named: bool = True
     precision: str = "auto"
@@ -77,10 +79,16 @@ class Enhancement:
         "smooth_uncertainty",
     )
     tissue_mask: str | None = None
+    instrument: Instrument | None = None
 
     def __post_init__(self) -> None:
         if self.model != Path():  # which stands for no model
             object.__setattr__(self, "model", keeping_version(self.model))
+
+    @property
+    def restores(self) -> bool:
+        """Whether there is a model, or an instrument that chooses one."""
+        return bool(self.model.name or self.instrument)
 
     @property
     def model_name(self) -> str:
@@ -140,6 +148,20 @@ def _precision(value: Any) -> str:
     return str(value)
 
 
+def _instrument(value: Any) -> Instrument:
+    if value not in list(Instrument):
+        raise ConfigError(f"`instrument` is {value!r}, but must be one of {', '.join(Instrument)}")
+    return Instrument(value)
+
+
+def defaults_of(instrument: Instrument | None) -> Enhancement:
+    """Return the settings that follow from an instrument alone."""
+    if instrument is None:
+        return Enhancement(Path())
+    align: Any = IF_NEEDED if instrument.alignment == IF_NEEDED else True
+    return Enhancement(Path(), thickness=instrument.thickness, align=align, instrument=instrument)
+
+
 def _mask(value: Any) -> str:
     if isinstance(value, str | os.PathLike) and not isinstance(value, ArrayName):
         return source_text(os.fspath(value))
@@ -154,6 +176,7 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "memory": lambda value: int(*_numbers("memory", value)),
     "place": lambda value: (0.0, *_numbers("place", value, 2, 3))[-3:],
     "precision": _precision,
+    "instrument": _instrument,
     "tissue_mask": _mask,
     "tile": lambda value: parse(Tiling, {"tile": value}, "settings"),
     **dict.fromkeys(("thickness", "override", "repair", "device", "align"), lambda value: value),
@@ -173,6 +196,11 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
     }
     if {"factor", "voxel_size"} & updates.keys():
         settings = replace(settings, factor=None, voxel_size=None)
+    if "instrument" in updates:
+        defaults = defaults_of(updates["instrument"])
+        updates = {"thickness": defaults.thickness, "align": defaults.align} | updates
+    if updates.get("instrument", settings.instrument) and not settings.model_named:
+        updates["model"] = Path()
     if "tile" in updates:
         updates["tiling"] = updates.pop("tile")
     if "damage_mask" in overrides:

@@ -16,7 +16,6 @@ import napari
 import numpy as np
 from napari.layers import Image
 
-import emdiffuse
 from emdiffuse.config import Sampler
 from emdiffuse.config.units import NANOMETERS
 from emdiffuse.enhance.lazy import Restored, Scan
@@ -38,17 +37,22 @@ def restore_layer(layer: Image, spacing: float, **settings: Any) -> Restored:
         sizes = {"factor": spacing if spacing > 1 else None}
     scan = _file_of(layer)
     if scan is None or not _equals(layer, scan):
-        return emdiffuse.restore(_voxels(layer), place=origin and origin[-3:], **sizes, **settings)
+        return Restored.of(_voxels(layer), place=origin and origin[-3:], **sizes, **settings)
     stated = geometry_of(scan)
     if np.allclose(size or layer.scale, stated["scale"]) and np.isclose(spacing, spacing_of(layer)):
-        return emdiffuse.restore(scan, **settings)
-    return emdiffuse.restore(scan, **sizes | {"override": any(scan.source.voxel_size or ())}, **settings)
+        return Restored.of(scan, **settings)
+    return Restored.of(scan, **sizes | {"override": any(scan.source.voxel_size or ())}, **settings)
 
 
 def spacing_of(layer: Image) -> float:
     """Return the distance between the slices of a layer in pixels; 1 for an image."""
     size = (_in_nanometers(layer) or (layer.scale,))[0]
     return float(size[-3] / size[-2]) if layer.ndim > 2 else 1.0
+
+
+def is_calibrated(layer: Image) -> bool:
+    """Return whether the scale of a layer is in a unit of length."""
+    return _in_nanometers(layer) is not None
 
 
 def calibrate(viewer: napari.Viewer, layer: Image) -> None:

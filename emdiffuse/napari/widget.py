@@ -1,11 +1,13 @@
 """The dock widget: choose a layer and a model, view the restoration, compare, and save.
 
-The restored layer appears at once and is computed as it is viewed. Saving runs in a napari worker; Qt is used
-only in the main thread.
+The restored layer appears at once and is computed as it is viewed. Aligning and saving run in a napari
+worker; Qt is used only in the main thread.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,17 +18,18 @@ from qtpy import QtWidgets as qt
 from qtpy.QtCore import Qt
 from superqt.utils import ensure_main_thread
 
-from emdiffuse.config import MAXIMUM_FACTOR
+from emdiffuse.config import LARGEST_FACTOR
+from emdiffuse.config.instruments import Instrument, model_for
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.napari.inputs import calibrate, restore_layer, spacing_of
+from emdiffuse.napari.inputs import calibrate, is_calibrated, restore_layer, spacing_of
 from emdiffuse.napari.layers import add_restored, live_of
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.mentions import forwarded, python_wording
 from emdiffuse.runtime.progress import Stopped, clock, followed
-from emdiffuse.viewing.layers import gap_advice, has_gaps, thickness_advice
 
 DENOISER, GAP_FILLER = "emdiffuse-n", "vemdiffuse"
 OTHER = "Another model …"
@@ -40,17 +43,15 @@ PURPOSES = {
     GAP_FILLER: "isotropic volumes",
     "linear": "plain interpolation, for comparison",
 }
+INSTRUMENTS = {
+    "Not stated": None,
+    "FIB-SEM": Instrument.fib_sem,
+    "Block-face SEM (SBF-SEM)": Instrument.sbf_sem,
+    "Serial sections": Instrument.serial_sections,
+}
 
 CLOSEST, SHARPER, UNCERTAIN = "Closest to the truth", "Sharper", "With uncertainty"
 SAMPLES = 8
-
-
-def _status_of(layer: Image) -> str:
-    """Return the progress of a restored layer, with a hint if other settings may suit the data better."""
-    array = live_of(layer)
-    advice = gap_advice(array.restored, f"choose {GAP_FILLER}")
-    advice = advice or thickness_advice(array.restored, "set the thickness to 1")
-    return f"{array.live.status()}\n{advice}".strip()
 
 
 class RestoreWidget(qt.QWidget):
@@ -66,6 +67,7 @@ class RestoreWidget(qt.QWidget):
         self._preselected: str | None = str(model_folder(DENOISER))  # None once the user has chosen a model
         self.layers, self.models, self.options = qt.QComboBox(), qt.QComboBox(), Options()
         self.state, self.bar, self.command = qt.QLabel(), qt.QProgressBar(), qt.QPlainTextEdit()
+        self.messages = qt.QLabel()
         self.start, self.compare = qt.QPushButton("Restore"), qt.QPushButton(f"Before / after ({KEY})")
         self.save, self.cancel = qt.QPushButton("Save …"), qt.QPushButton("Cancel")
         self._build_layout()
@@ -76,7 +78,9 @@ class RestoreWidget(qt.QWidget):
             (self.layers.currentIndexChanged, self._on_layer_changed),
             (self.models.activated, self._on_model_activated),
             (self.models.currentIndexChanged, self._on_model_changed),
+            (self.options.factor.valueChanged, self._preselect_model),
             (self.options.factor.valueChanged, self.update_controls),
+            (self.options.instruments.currentIndexChanged, self.update_controls),
             (self.start.clicked, self.restore),
             (self.compare.clicked, self.switch),
             (self.save.clicked, self._choose_file),
@@ -91,18 +95,20 @@ class RestoreWidget(qt.QWidget):
 
     def _build_layout(self) -> None:
         self.setMaximumWidth(WIDTH)
-        self.state.setWordWrap(True)
-        self.state.setTextFormat(Qt.TextFormat.PlainText)
+        for label in (self.state, self.messages):
+            label.setWordWrap(True)
+            label.setTextFormat(Qt.TextFormat.PlainText)
         self.command.setReadOnly(True)
         self.command.setMaximumHeight(5 * self.fontMetrics().lineSpacing())
         self.command.setToolTip("This command writes what you see.")
         self.command.setPlaceholderText("No command writes this result, as its input is no file. Use Save.")
         self.models.setSizeAdjustPolicy(qt.QComboBox.SizeAdjustPolicy.AdjustToMinimumContentsLengthWithIcon)
         self.options.insertRow(0, "Layer", self.layers)
-        self.options.insertRow(1, "Model", self.models)
+        self.options.insertRow(2, "Model", self.models)
         layout = qt.QVBoxLayout(self)
         layout.addLayout(self.options)
-        for control in (self.start, self.compare, self.save, self.cancel, self.bar, self.state, self.command):
+        buttons = (self.start, self.compare, self.save, self.cancel)
+        for control in (*buttons, self.bar, self.state, self.messages, self.command):
             layout.addWidget(control)
         layout.addStretch()
 
@@ -176,14 +182,14 @@ class RestoreWidget(qt.QWidget):
         self._preselect_model()
         self.update_controls()
 
-    def _preselect_model(self) -> None:
+    def _preselect_model(self, event: Any = None) -> None:
         """Select the shipped model that suits the layer, unless the user has chosen a model."""
         layer = self.layer
         if layer is None or self.models.currentData() != self._preselected:
             return
         stack = layer.ndim > 2 and layer.data.shape[-3] > 1
-        name = GAP_FILLER if stack and has_gaps(spacing_of(layer)) else DENOISER
-        self._preselected = str(model_folder(name))
+        spacing = self.options.spacing(spacing_of(layer)) if stack else 1
+        self._preselected = str(model_folder(model_for(spacing)))
         self.models.setCurrentIndex(self.models.findData(self._preselected))
 
     @property
@@ -194,8 +200,13 @@ class RestoreWidget(qt.QWidget):
 
     @property
     def running(self) -> bool:
-        """Whether a restoration is being saved."""
+        """Whether a restoration is being aligned or saved."""
         return self._worker is not None
+
+    def _lacks_spacing(self, layer: Image) -> bool:
+        """Return whether the instrument is to choose the model for a stack of unknown voxel size."""
+        chooses = self.options.instrument and self._preselected
+        return bool(chooses) and layer.ndim > 2 and not is_calibrated(layer)
 
     def update_controls(self, event: Any = None) -> None:
         """Enable the applicable controls, and show a hint or the progress."""
@@ -206,37 +217,49 @@ class RestoreWidget(qt.QWidget):
             hint = "Open an image or a volume; there are some in File → Open Sample → emdiffuse."
         elif gaps and layer.ndim < 3:
             hint = "This model fills the gaps between slices: choose a volume, or another model."
-        elif gaps and self.options.factor.value() == 1:
+        elif self.options.factor.value() == 1 and (gaps or self._lacks_spacing(layer)):
             hint = "How far apart are the slices? Set it in pixels."
-        self.start.setEnabled(not hint and model is not None)
+        self.start.setEnabled(not hint and model is not None and not self.running)
         self.compare.setEnabled(self._pair is not None)
         self.save.setEnabled(self._pair is not None and not self.running)
         self.cancel.setVisible(self.running)
         self.bar.setVisible(self.running)
         self.command.setVisible(self._pair is not None)
         if not self.running:
-            self.state.setText(hint if self._pair is None else _status_of(self._pair[1]))
+            self.state.setText(hint if self._pair is None else live_of(self._pair[1]).live.status())
 
     def restore(self) -> None:
         """Add a live restoration of the selected layer."""
         layer, model = self.layer, self.models.currentData()
         if layer is None or not model:
             return
-        settings = self.options.settings()
-        if model != str(model_folder(DENOISER)):  # the default may also use neighbouring slices
+        settings, spacing = self.options.settings(), self.options.spacing(spacing_of(layer))
+        chosen_by_instrument = self.options.instrument and model == self._preselected
+        # an unnamed denoiser may also use neighbouring slices
+        if not chosen_by_instrument and (model != str(model_folder(DENOISER)) or self.options.instrument):
             settings["model"] = model
+
+        def prepare() -> tuple[Restored, list[str]]:
+            messages: list[str] = []
+            with forwarded(messages.append), python_wording():
+                restored = restore_layer(layer, spacing, **settings)
+                restored.log_hint()
+            return restored, messages
+
+        if settings["align"]:  # which reads many slices
+            self._run(prepare, lambda result: self.show_restored(layer, *result), "Cancelled.")
+            return
         try:
-            restored = restore_layer(layer, self.options.spacing(spacing_of(layer)), **settings)
+            self.show_restored(layer, *prepare())
         except EmdiffuseError as error:
             self.state.setText(str(error))
-            return
-        self.show_restored(layer, restored)
 
-    def show_restored(self, layer: Image, restored: Restored) -> None:
-        """Show the restoration of a layer."""
+    def show_restored(self, layer: Image, restored: Restored, messages: Sequence[str] = ()) -> None:
+        """Show the restoration of a layer, and the warnings about it."""
         self._pair = layer, add_restored(self.viewer, layer, restored)
         self._pair[1].events.set_data.connect(self.update_controls)
         self.command.setPlainText(restored.command or "")
+        self.messages.setText("\n\n".join(dict.fromkeys(messages)))
         self.update_controls()
 
     def switch(self, event: Any = None) -> None:
@@ -257,29 +280,37 @@ class RestoreWidget(qt.QWidget):
         """Finish the restoration and save it in the background; saving to the same path again resumes."""
         if self._pair is None or self.running:
             return
-        restored, show = live_of(self._pair[1]).restored, ensure_main_thread(self._show_progress)
+        restored = live_of(self._pair[1]).restored
+        self._run(
+            lambda: restored.save(path, overwrite=path.is_file()),  # confirmed in the dialog
+            lambda _: self.state.setText(f"Saved: {path}"),
+            "Cancelled. Save to the same path to resume.",
+        )
+
+    def _run(self, work: Callable[[], Any], finish: Callable[[Any], None], cancelled: str) -> None:
+        """Do some work in the background, with a progress bar, and pass its result to `finish`."""
+        show = ensure_main_thread(self._show_progress)
 
         def on_progress(stage: str, fraction: float, seconds_left: float) -> None:
             if self._cancelled:
                 raise Stopped
             show(stage, fraction, seconds_left)
 
-        def save() -> str:
+        def run() -> Callable[[], None]:
             try:
                 with followed(on_progress):
-                    restored.save(path, overwrite=path.is_file())  # confirmed in the dialog
+                    return partial(finish, work())
             except Stopped:
-                return "Cancelled. Save to the same path to resume."
+                return partial(self.state.setText, cancelled)
             except EmdiffuseError as error:
-                return str(error)
-            return f"Saved: {path}"
+                return partial(self.state.setText, str(error))
 
         self._cancelled = False
         callbacks = {
-            "returned": self._on_save_finished,
-            "errored": lambda error: self._on_save_finished(f"Not saved: {error}"),
+            "returned": self._on_work_finished,
+            "errored": lambda error: self._on_work_finished(partial(self.state.setText, f"Failed: {error}")),
         }
-        self._worker = create_worker(save, _connect=callbacks)
+        self._worker = create_worker(run, _connect=callbacks)
         self.update_controls()
         self._show_progress("Preparing", 0, 0)
 
@@ -289,15 +320,15 @@ class RestoreWidget(qt.QWidget):
             self.state.setText(f"{stage.capitalize()}{f': {clock(seconds_left)} left' if fraction else ' …'}")
 
     def stop(self) -> None:
-        """Cancel saving."""
+        """Cancel aligning or saving."""
         self._cancelled = True
         self.state.setText("Cancelling …")
 
-    def _on_save_finished(self, message: str) -> None:
+    def _on_work_finished(self, report: Callable[[], None]) -> None:
         self._worker = None
         self.bar.reset()
         self.update_controls()
-        self.state.setText(message)
+        report()
 
 
 def choices_of(model: Description) -> dict[str, dict[str, float]]:
@@ -315,11 +346,17 @@ class Options(qt.QFormLayout):
     def __init__(self) -> None:
         super().__init__()
         self._fills_gaps = False
+        self.instruments, self.align = qt.QComboBox(), qt.QCheckBox("Align the slices if they need it")
+        self.instruments.addItems(list(INSTRUMENTS))
+        self.instruments.currentIndexChanged.connect(self._on_instrument_changed)
         self.choices = qt.QComboBox()
         self.strength = qt.QDoubleSpinBox(maximum=1, singleStep=0.1, value=1)
-        self.factor = qt.QDoubleSpinBox(minimum=1, maximum=MAXIMUM_FACTOR, specialValueText="?")
+        self.factor = qt.QDoubleSpinBox(minimum=1, maximum=LARGEST_FACTOR, specialValueText="?")
         self.thickness = qt.QDoubleSpinBox(maximum=1, singleStep=0.5)
-        self.even, self.repair = qt.QCheckBox("Even along z"), qt.QCheckBox("Fill in folds and debris")
+        self.even, self.repair = (
+            qt.QCheckBox("Give all slices the same texture"),
+            qt.QCheckBox("Fill in folds and debris"),
+        )
         self.strength.setToolTip("0 leaves the image unchanged, and 1 gives the full restoration.")
         self.thickness.setToolTip("The fraction of the distance between slices that one slice fills.")
         self.even.setToolTip(
@@ -328,10 +365,12 @@ class Options(qt.QFormLayout):
         )
         self.repair.setToolTip("Replace damaged regions by an estimate from the neighbouring slices.")
         self.setRowWrapPolicy(qt.QFormLayout.RowWrapPolicy.WrapAllRows)
+        self.addRow("Instrument", self.instruments)
         self.addRow("Result", self.choices)
         self.addRow("Strength", self.strength)
         self.addRow("Distance between slices, in pixels", self.factor)
-        self.addRow("Thickness (FIB-SEM: 0; SBF-SEM, sections: 1)", self.thickness)
+        self.addRow("Thickness, as a fraction of that distance", self.thickness)
+        self.addRow(self.align)
         self.addRow(self.even)
         self.addRow(self.repair)
 
@@ -341,12 +380,34 @@ class Options(qt.QFormLayout):
         self.choices.clear()
         for name, settings in choices_of(model).items():
             self.choices.addItem(name, settings)
+        self._show_rows()
+
+    @property
+    def instrument(self) -> Instrument | None:
+        """The chosen kind of acquisition."""
+        return INSTRUMENTS[self.instruments.currentText()]
+
+    @property
+    def _is_volume(self) -> bool:
+        return self._fills_gaps or self.instrument is not None
+
+    def _on_instrument_changed(self, index: int = 0) -> None:
+        defaults = defaults_of(self.instrument)
+        self.thickness.setValue(defaults.thickness)
+        self.align.setChecked(bool(defaults.align))
+        self._show_rows()
+
+    def _show_rows(self) -> None:
         self.setRowVisible(self.strength, not self._fills_gaps)
-        for row in (self.factor, self.thickness, self.even, self.repair):
+        for row in (self.thickness, self.even, self.repair):
             self.setRowVisible(row, self._fills_gaps)
+        for row in (self.factor, self.align):
+            self.setRowVisible(row, self._is_volume)
 
     def choose(self, settings: Enhancement) -> None:
         """Set the controls to the settings of a restoration."""
+        self.instruments.setCurrentIndex(list(INSTRUMENTS.values()).index(settings.instrument))
+        self.align.setChecked(bool(settings.align))
         self.strength.setValue(settings.sampler.strength)
         self.thickness.setValue(settings.thickness)
         self.even.setChecked(settings.sampler.even)
@@ -355,15 +416,17 @@ class Options(qt.QFormLayout):
     def spacing(self, stated: float) -> float:
         """Return the distance between slices: the `stated` one, unless the user has typed another."""
         shown = min(max(stated, self.factor.minimum()), self.factor.maximum())
-        typed = self._fills_gaps and abs(self.factor.value() - shown) >= 0.01  # the box has two decimals
+        typed = self._is_volume and abs(self.factor.value() - shown) >= 0.01  # the box has two decimals
         return self.factor.value() if typed else stated
 
     def settings(self) -> dict[str, Any]:
         """Return the other settings as keywords of `emdiffuse.restore`."""
-        gaps = self._fills_gaps
+        gaps, defaults = self._fills_gaps, defaults_of(self.instrument)
         return self.choices.currentData() | {
             "strength": 1.0 if gaps else self.strength.value(),
-            "thickness": self.thickness.value() if gaps else 0.0,
+            "instrument": self.instrument,
+            "thickness": self.thickness.value() if gaps else defaults.thickness,
+            "align": self._is_volume and self.align.isChecked() and (defaults.align or True),
             "even": gaps and self.even.isChecked(),
             "repair": gaps and self.repair.isChecked(),
         }

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from emdiffuse.acquisition.screening import screened
+from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.readers import open_source
@@ -19,9 +20,10 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
+from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
-from emdiffuse.registration.stacks.transforms import from_entries
+from emdiffuse.registration.stacks.transforms import Transforms, from_entries
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -109,7 +111,8 @@ def aligned(
     spacing : float
         Slice spacing, in pixels.
     method : str
-        The most flexible model that a slice may use: "shift", "rigid", "affine" or "elastic".
+        The most flexible model that a slice may use: "shift", "rigid", "affine" or "elastic". "if-needed"
+        equals "elastic", unless a check of a sample of the slices finds them aligned.
     tolerance : float
         Displacement that needs no correction, in pixels; see `Alignment.tolerance`.
     transforms : Path, optional
@@ -129,6 +132,11 @@ def aligned(
     DataError
         If the transforms cannot be read or belong to another stack.
     """
+    if method == IF_NEEDED and transforms is None:
+        verdict, method = check_stack(source, spacing, tolerance), "elastic"
+        if verdict.conclusive and not verdict.needs_alignment:
+            still = Transforms.still(source.shape[0], source.shape[1:])
+            return Aligned(source, still), StackAlignment(still, [], [])
     source = screened(source, aligning=transforms is None)
     alignment = (
         read_transforms(transforms, source)

@@ -85,6 +85,23 @@ def filtered(keep: Callable[[logging.LogRecord], bool]) -> AbstractContextManage
     return rewritten(str, keep)
 
 
+@contextlib.contextmanager
+def forwarded(show: Callable[[str], object]) -> Iterator[None]:
+    """Also pass the warnings and announcements of a block to a function, so that a viewer can show them."""
+
+    class Forwarder(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            if record.levelno > logging.INFO or hasattr(record, "announcement"):
+                show(record.getMessage())
+
+    logger, handler = logging.getLogger("emdiffuse"), Forwarder()
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+
+
 def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> AbstractContextManager[None]:
     """Replace the paths of temporary files in messages by the names that the user gave.
 

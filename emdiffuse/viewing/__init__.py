@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import install_advice
+from emdiffuse.runtime.mentions import forwarded
 from emdiffuse.runtime.progress import logger
 from emdiffuse.viewing.layers import napari_layers
 
@@ -39,7 +41,7 @@ def view(store: Path | str, host: str = LOOPBACK, port: int = 0, how: Enhancemen
     DataError
         If the volume cannot be read, or the address or port is not available.
     """
-    from emdiffuse.enhance.inputs import align_or_warn
+    from emdiffuse.enhance.command import command_line
 
     store = source_text(store)
     if find_spec("neuroglancer") is None:
@@ -47,19 +49,18 @@ def view(store: Path | str, host: str = LOOPBACK, port: int = 0, how: Enhancemen
             "neuroglancer is not installed; it has no build for Linux on ARM. Use `--napari`, or compile it: "
             "pip install neuroglancer"
         )
-    from emdiffuse.viewing.browser import browser, show, wait
+    from emdiffuse.viewing.browser import browser, show, show_message, wait
 
     if host not in (LOOPBACK, "localhost", "::1"):
         logger.warning("anyone who can reach %s and knows the address can look at %s", host, store)
-    with browser(host, port) as (viewer, address):
+    with browser(host, port) as (viewer, address), forwarded(partial(show_message, viewer)):
         restored = show(viewer, store, how)
         try:
             print(f"Open this address to look at {store} (stop with Ctrl-C):\n{address}", flush=True)
             if restored is not None and restored.command:
                 print(f"To write what you see:\n{restored.command}", flush=True)
-            if restored is not None and not (restored.volume.plan.images or restored.settings.align):
-                spacing, _, pixel = restored.volume.source.header.voxel_size
-                align_or_warn(restored.scan.source, spacing / pixel, align=False)  # slow, so it runs last
+            if restored is not None:
+                restored.log_hint(partial(command_line, "view", [store]))  # slow, so it runs last
             wait()
         except KeyboardInterrupt:
             print()
@@ -89,14 +90,19 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
         raise DataError(
             f"napari is not installed; {install_advice('napari')}, or omit --napari to use a browser"
         ) from None
+    from emdiffuse.enhance.command import command_line
     from emdiffuse.enhance.lazy import Restored
 
-    restored = Restored(str(store), how) if how is not None and how.model.name else None
+    messages: list[str] = []
+    with forwarded(messages.append):
+        restored = Restored(str(store), how) if how is not None and how.restores else None
+        if restored is not None:
+            restored.log_hint(lambda settings: command_line("view", [store], settings, "--napari"))
     layers = napari_layers(store if restored is None else restored.scan, how)
     viewer = napari.Viewer(title=str(store))
     added = [viewer.add_image(**layer) for layer in layers]
     if restored is not None:
         _, widget = viewer.window.add_plugin_dock_widget("emdiffuse", "Restore")
         widget.choose(restored.settings)
-        widget.show_restored(added[0], restored)
+        widget.show_restored(added[0], restored, messages)
     napari.run()

@@ -24,14 +24,14 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.viewing.layers import gap_advice, layers_of, thickness_advice
+from emdiffuse.viewing.layers import layers_of
 from emdiffuse.viewing.levels import Levels, LiveLevels, refresh
 from emdiffuse.viewing.live import REMOVED_CONTRAST, LiveView, close_all
 
 WINDOW = (700, 1360)
 """Height and width available to the panels in a typical browser window, in pixels."""
-STATUS_HEIGHT = 66
-"""Height of three status lines, above which the scale bars are drawn, in pixels."""
+LINE_HEIGHT, LINE_LENGTH = 22, 160
+"""Height of a status line in pixels, and its typical number of characters; scale bars lie above them."""
 
 
 @contextmanager
@@ -76,7 +76,7 @@ def show(
     viewer: neuroglancer.Viewer, source: Path | str, settings: Enhancement | None = None
 ) -> Restored | None:
     """Show a store or a scan; if `settings` name a model, also show its restoration, and return that."""
-    if settings is not None and settings.model.name:
+    if settings is not None and settings.restores:
         restored = Restored(str(source), settings).for_viewing()
         show_restored(viewer, restored)
         return restored
@@ -113,11 +113,9 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
         position=scan.translation,
         on_error=partial(_set_status, viewer, "reading"),
     )
-    advice = gap_advice(restored, "use --model vemdiffuse") or thickness_advice(restored, "add --thickness 1")
     if restored.command:
         _set_status(viewer, "command", f"To write what you see: {restored.command}")
-    _set_status(viewer, "restoring", advice)
-    copies = _live_levels(viewer, LiveView(volume), size, units, origin, advice)
+    copies = _live_levels(viewer, LiveView(volume), size, units, origin)
     names = ["raw", "restored", *([REMOVED] if is_denoising(volume.plan) else [])]
     contrast = (scan.intensity.low, scan.intensity.high)
     planes = ["xy"] if restored.ndim == 2 or volume.plan.images else ["xy", "xz"]
@@ -159,14 +157,13 @@ def _live_levels(
     voxel_size: Sequence[float],
     units: Sequence[str],
     origin: Sequence[float],
-    advice: str = "",
 ) -> list[LiveLevels]:
     """Connect a live view to the viewer, and return its two buffers; see `levels.refresh`."""
     copies = [LiveLevels(live, voxel_size, units, origin) for _ in range(2)]
 
     def update() -> None:
         if live.output == "restored":
-            _set_status(viewer, "restoring", f"{live.status()} {advice}".strip())
+            _set_status(viewer, "restoring", live.status())
         refresh(copies)
 
     live.centre = lambda: np.subtract(viewer.state.position[::-1], np.divide(origin, voxel_size)).tolist()
@@ -187,11 +184,17 @@ def _fit_zoom(shape: Sequence[int], rows: int, columns: int) -> float:
     return min(1.0, max(width * columns / WINDOW[1], max(heights) * rows / WINDOW[0]))
 
 
+def show_message(viewer: neuroglancer.Viewer, text: str) -> None:
+    """Show a message of the terminal below the panels, once."""
+    _set_status(viewer, text, text)
+
+
 def _set_status(viewer: neuroglancer.Viewer, subject: str, text: str) -> None:
     """Show a text below the panels, in place of an earlier one on the same subject."""
     with viewer.config_state.txn() as config:
         config.status_messages[subject] = text
-        config.scale_bar_options.bottom_pixel_offset = STATUS_HEIGHT
+        lines = sum(1 + len(message) // LINE_LENGTH for message in config.status_messages.values())
+        config.scale_bar_options.bottom_pixel_offset = LINE_HEIGHT * max(lines, 3)
 
 
 def _add_layer(

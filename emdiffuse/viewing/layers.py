@@ -14,11 +14,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.enhance.arrays import portions
-from emdiffuse.enhance.lazy import Restored, Scan
+from emdiffuse.enhance.lazy import Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers.formats.zarr import node_at, open_array
 from emdiffuse.readers.ome_images import StoredImage, find_images
@@ -120,28 +119,6 @@ def _image_layer(store: Path, image: StoredImage) -> dict[str, Any]:
         "units": image.units,
         "contrast_limits": image.contrast,
     }
-
-
-def has_gaps(factor: float) -> bool:
-    """Return whether slices that are `factor` pixels apart call for a model that fills gaps."""
-    return MINIMUM_FACTOR <= factor <= MAXIMUM_FACTOR
-
-
-def gap_advice(restored: Restored, remedy: str) -> str:
-    """Return a hint if widely spaced slices are restored only one by one; otherwise an empty string."""
-    plan = restored.volume.plan
-    spacing, pixel, _ = restored.volume.source.header.voxel_size
-    stated = restored.voxel_size is not None or restored.settings.factor is not None
-    if not (plan.images and plan.slices > 1 and stated and has_gaps(spacing / pixel)):
-        return ""
-    return f"The slices are still {spacing / pixel:.3g} pixels apart. To fill the gaps, {remedy}."
-
-
-def thickness_advice(restored: Restored, remedy: str) -> str:
-    """Return which kind of slices was assumed, if gaps are filled without a thickness."""
-    if restored.volume.plan.images or restored.settings.thickness:
-        return ""
-    return f"The slices count as thin, as in FIB-SEM. For SBF-SEM or sections, {remedy}."
 
 
 def napari_layers(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:

@@ -103,6 +103,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "voxel_size.override": (GAPS, True),
     "invert": (GAPS, True),
     "repair": (GAPS, True),
+    "instrument": (GAPS, "sbf-sem"),
     "slice_thickness": (GAPS, 0.5),
     "square_pixels": (GAPS, True),
     "keep_every.dataset": (THINNED, "test2"),

@@ -16,6 +16,8 @@ from pathlib import Path
 
 from emdiffuse.acquisition.sizes import SQUARE
 from emdiffuse.config import Config, validate
+from emdiffuse.config.instruments import IF_NEEDED, Instrument, likely_instrument
+from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
@@ -30,16 +32,20 @@ from emdiffuse.project.creation.write import (
     slurm_profile,
     write_folder,
 )
+from emdiffuse.readers import open_source
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.system import shell_command
 
 Ask = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
 UNSTATED: Size = (1.0, 1.0, 1.0)
 """Size of the pixels of images that do not state it; `restoration.planning.planner.UNKNOWN`."""
+MAX_CHECKED = 4
+"""Number of volumes up to which the alignment is checked at once, rather than by the workflow."""
 
 
 @dataclass(frozen=True)
@@ -47,7 +53,8 @@ class InitOptions:
     """The options of `emdiffuse init`.
 
     `sizes` are voxel sizes (z, y, x) in nanometers: one for all of `raw`, or one each. `thickness` is the
-    fraction of the slice spacing that each slice averages over.
+    fraction of the slice spacing that each slice averages over. `command` holds the words that the user
+    typed, for a hint to repeat.
     """
 
     raw: tuple[str, ...]
@@ -58,6 +65,8 @@ class InitOptions:
     sheet: bool = False
     cluster: Cluster = field(default_factory=Cluster)
     thickness: float | None = None
+    instrument: Instrument | None = None
+    command: tuple[str, ...] = ()
 
 
 def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
@@ -67,6 +76,8 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         logger.info("%s", data)
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
     _warn_of_ignored(options, datasets)
+    few = sum(data.kind == "volume" for data in datasets) <= MAX_CHECKED
+    datasets = [_with_alignment(data, few) if data.kind == "volume" else data for data in datasets]
     proposal = propose(datasets, options.model or (None if options.train else shipped_for(datasets)))
     logger.info("%s", proposal.reason)
     for data in datasets:
@@ -92,12 +103,44 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         for name in files:
             (folder / name).unlink()
         raise
+    _log_hint(folder, options, proposal)
     return proposal
+
+
+def _with_alignment(data: RawData, check: bool) -> RawData:
+    """Return a volume with the alignment that keeps the workflow from stopping at displaced slices."""
+    if not check or data.stretched or parse_source(data.typed_path).remote:
+        return data if data.instrument else replace(data, alignment=IF_NEEDED)
+    from emdiffuse.registration.stacks.quick_check import check_stack  # loads SciPy
+
+    source = open_source(data.typed_path)
+    source.look_for_data_bar()
+    if not check_stack(source, data.ratio).needs_alignment:
+        return data
+    logger.info("%s: the slices are not aligned, so the workflow will align them", data.typed_path)
+    return replace(data, alignment="elastic")
+
+
+def _log_hint(folder: Path, options: InitOptions, proposal: Proposal) -> None:
+    """Say if gaps will be filled between slices that were merely assumed to be thin."""
+    assumed = [data for data in proposal.restored if data.thickness is None and not data.instrument]
+    if not (assumed and TASKS[proposal.model.task].volumetric):
+        return
+    likely = likely_instrument(assumed[0].size[0], displaced=assumed[0].alignment == "elastic")
+    command = shell_command([*options.command, "--instrument", likely])
+    logger.info(
+        "%s: the slices count as thin, as in FIB-SEM. Name your instrument: for %s (otherwise %s), set "
+        "'instrument: %s' in the dataset%s",
+        assumed[0].typed_path, likely, likely.others, likely,
+        f", or delete {folder} and run: {command}" if options.command else "",
+    )  # fmt: skip
 
 
 def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
     if options.train and options.model:
         warn_no_effect(["train"], "a model is given")
+    if options.instrument and not any(data.instrument for data in datasets):
+        warn_no_effect(["instrument"], "there is no volume in these data")
     if options.thickness and not any(data.thickness for data in datasets):
         warn_no_effect(["thickness"], "no gaps between slices are filled in these data")
 
@@ -122,14 +165,15 @@ def _may_be_separate(options: InitOptions, size: Size | None) -> bool | None:
     if options.images:
         return options.sheet
     fills_gaps = options.model is not None and TASKS[options.model.task].volumetric
-    return False if fills_gaps or options.thickness is not None or (size and size[0] != size[1]) else None
+    one_volume = fills_gaps or options.instrument or options.thickness is not None
+    return False if one_volume or (size and size[0] != size[1]) else None
 
 
 def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
     """Determine what the files do not state: whether it is a volume, the voxel size, and the thickness."""
     if data.kind == "volume" and options.images:
         data = replace(data, kind="images")
-    elif data.kind == "volume" and ask is not None and data.size[0] is None:
+    elif data.kind == "volume" and ask is not None and data.size[0] is None and not options.instrument:
         question = f"{data.typed_path}: are these slices of one volume (v), or separate images (i)?"
         kinds: dict[str, Kind] = {"v": "volume", "volume": "volume", "i": "images", "images": "images"}
         data = replace(data, kind=kinds[_ask_choice(ask, question, "v", kinds)])
@@ -146,19 +190,16 @@ def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
                 "images"
             )
         data = replace(data, size=_ask_size(data, ask))
+    data = replace(data, instrument=options.instrument)
     if data.isotropic or (options.model and not TASKS[options.model.task].volumetric):
         return data
-    thickness = _ask_thickness(data, ask) if options.thickness is None else options.thickness
-    return replace(data, thickness=thickness)
+    if ask is not None and options.thickness is None and not options.instrument:
+        return replace(data, thickness=_ask_thickness(data, ask))
+    return replace(data, thickness=options.thickness)
 
 
-def _ask_thickness(data: RawData, ask: Ask | None) -> float | None:
-    """Ask for the slice thickness as a fraction of the spacing; without a terminal, log the assumption."""
-    if ask is None:
-        logger.info(
-            "%s: assuming thin slices; for SBF-SEM and serial sections add --thickness 1", data.typed_path
-        )
-        return None
+def _ask_thickness(data: RawData, ask: Ask) -> float:
+    """Ask for the slice thickness as a fraction of the spacing."""
     question = (
         f"{data.typed_path}: is each slice about as thick as the slice spacing, as in SBF-SEM and serial "
         "sections (y), or much thinner, as in FIB-SEM with skipped slices (n)?"

@@ -16,9 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import ceil, floor, prod
+from math import ceil, prod
 
-from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR
+from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
+from emdiffuse.config.instruments import model_for
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.survey import RawData
@@ -131,11 +132,11 @@ def propose(datasets: Sequence[RawData], given: GivenModel | None = None, factor
 
 def _require_supported_ratios(datasets: Sequence[RawData]) -> None:
     for volume in (data for data in datasets if data.kind == "volume"):
-        if not volume.isotropic and not MINIMUM_FACTOR <= volume.ratio <= MAXIMUM_FACTOR:
+        if not volume.isotropic and not 1 < volume.ratio <= LARGEST_FACTOR:
             raise ConfigError(
                 f"{volume.typed_path}: voxels are {volume.ratio:g} times as long as wide, but gaps can only "
-                f"be filled at {MINIMUM_FACTOR} to {MAXIMUM_FACTOR} times; correct --voxel-size, or denoise "
-                "the volume with --model emdiffuse-n"
+                f"be filled at 1 to {LARGEST_FACTOR} times; correct --voxel-size, or denoise the "
+                "volume with --model emdiffuse-n"
             )
 
 
@@ -143,9 +144,11 @@ def shipped_for(datasets: Sequence[RawData]) -> GivenModel | None:
     """Return the shipped model that suits the data, or None if they include training data."""
     volumes = [data for data in datasets if data.kind == "volume"]
     isotropic = any(volume.isotropic for volume in volumes)
-    if any(data.kind == "pairs" for data in datasets) or (isotropic and len(volumes) > 1):
+    only_denoised = all(volume.isotropic and volume.instrument for volume in volumes)
+    has_examples = isotropic and len(volumes) > 1 and not only_denoised
+    if has_examples or any(data.kind == "pairs" for data in datasets):
         return None
-    name = "vemdiffuse" if volumes and not isotropic else "emdiffuse-n"
+    name = model_for(volumes[0].ratio if volumes else 1)
     return GivenModel(name, SHIPPED[name])
 
 
@@ -210,8 +213,7 @@ def _from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> Pr
 
 def _for_gaps(anisotropic: tuple[RawData, ...], isotropic: tuple[RawData, ...]) -> Proposal:
     """Propose to fill the gaps of anisotropic volumes, learned from isotropic ones or their own planes."""
-    nearest = {rounding(data.ratio) for data in anisotropic for rounding in (floor, ceil)}
-    factors = tuple(sorted(value for value in nearest if MINIMUM_FACTOR <= value <= MAXIMUM_FACTOR))
+    factors = training_factors(data.ratio for data in anisotropic)
     if isotropic:
         model = _supervised("gaps", "vemdiffuse-i", isotropic, factors)
         return Proposal(

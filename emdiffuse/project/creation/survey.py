@@ -20,6 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.layouts import PATTERNS, Pair, find_pairs
+from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.sources import is_slice, parse_source
 from emdiffuse.core.boxes import central_box
@@ -37,8 +38,6 @@ Kind = Literal["volume", "images", "pairs"]
 UNKNOWN: Size = (None, None, None)
 MIN_SPECIMENS = 3
 """Number of specimens from which whole ones can be spared for testing."""
-ISOTROPIC = 1.05
-"""Largest ratio of the sides of a voxel that still counts as isotropic."""
 PAIRS, WINDOW = 5, 512
 """Number of pairs of consecutive slices that are compared, and the side of their central window."""
 RELATED = 1.5
@@ -53,6 +52,7 @@ class RawData:
     number followed by the shape of a clean image, and `scale` the ratio of the two pixel sizes. `stretched`
     pixels will be resampled to `size`, which is a placeholder unless `sized`. `thickness` is a fraction of
     the slice spacing. `groups` lists, for each specimen or field, the names that select its pairs.
+    `alignment` is the method for the configuration, if the default would not do.
     """
 
     name: str
@@ -67,6 +67,8 @@ class RawData:
     thickness: float | None = None
     sized: bool = True
     groups: tuple[tuple[str, ...], ...] = ()
+    instrument: Instrument | None = None
+    alignment: str | None = None
 
     @property
     def ratio(self) -> float:

@@ -86,6 +86,7 @@ def config_text(proposal: Proposal, sheet: bool) -> str:
         title=TASKS[model.task].title,
         names=[*restored, *(f"{data.name}_thin" for data in proposal.thinned)],
         pretrained=isinstance(model, GivenModel),
+        thin=bool(proposal.thinned) or any(map(_is_thin, proposal.restored)),
         neighbours=proposal.uses_neighbours,
         noisy=isinstance(model, ModelToTrain) and model.noisy,
         title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
@@ -137,8 +138,16 @@ def _sheet_row(data: RawData) -> dict[str, str]:
         **{axis: f"{side:g}" for axis, side in zip("zyx", data.size, strict=True)},
         "images": "true" if data.kind == "images" else "",
         "square_pixels": "true" if data.stretched else "",
-        "slice_thickness": f"{data.thickness:g}" if data.thickness else "",
+        "instrument": data.instrument or "",
+        "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
+        "alignment": data.alignment or "",
     }
+
+
+def _is_thin(data: RawData) -> bool:
+    """Return whether the measured slices of a volume may remain in its restoration."""
+    default = data.instrument.thickness if data.instrument else 0
+    return (default if data.thickness is None else data.thickness) < 1
 
 
 def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:

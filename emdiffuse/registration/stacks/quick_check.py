@@ -18,6 +18,7 @@ class Verdict(NamedTuple):
 
     sentence: str
     needs_alignment: bool
+    conclusive: bool = False
 
 
 def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdict:
@@ -41,4 +42,4 @@ def _judged(source: Source, spacing: float, tolerance: float) -> Verdict:
     except DataError:
         return Verdict("No two neighbouring slices show anything: alignment cannot be judged.", False)
     report = judge(measured, (spacing, 1.0, 1.0), tolerance, 0.0 if source.evenly_spaced else spacing)
-    return Verdict(str(report["conclusion"]), not report["aligned"])
+    return Verdict(str(report["conclusion"]), not report["aligned"], report["conclusive"])

@@ -7,14 +7,14 @@ from fractions import Fraction
 
 import numpy as np
 
-from emdiffuse.config import MAXIMUM_FACTOR, Tiling, anisotropy_factor
+from emdiffuse.config import LARGEST_FACTOR, Tiling, anisotropy_factor
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import TileAxis
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.volume import Volume
 
-GAP_LIMITS = (0.01, 10 * MAXIMUM_FACTOR)
+GAP_LIMITS = (0.01, 10 * LARGEST_FACTOR)
 """Distances between stated slice positions, in pixels, outside which they are taken for a mistake."""
 
 
@@ -34,10 +34,10 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
     positions, pixel = np.array(volume.facts.positions), volume.voxel_size[1]
     offsets = np.abs(positions - positions[0]) / pixel
     gaps = np.diff(offsets)
-    if not 1 <= round(gaps.mean(), 6) <= MAXIMUM_FACTOR:
+    if not 1 <= round(gaps.mean(), 6) <= LARGEST_FACTOR:
         raise ConfigError(
             f"{volume.path}: the positions are {gaps.mean() * pixel:g} nm apart on average, but must be 1 to "
-            f"{MAXIMUM_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
+            f"{LARGEST_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
         )
     for z, gap in enumerate(gaps):
         if not GAP_LIMITS[0] <= gap <= GAP_LIMITS[1]:

@@ -66,9 +66,6 @@ from emdiffuse.version import __version__
 UNKNOWN = 1.0
 """Pixel size, in nanometers, that stands for an unknown one; see `enhance.one_file`."""
 
-ASSUMED_THIN = "its slices count as thin, as in FIB-SEM; for SBF-SEM or sections, set `slice_thickness: 1`"
-"""What is said whenever gaps are filled without a slice thickness."""
-
 
 def make_plan(
     dataset: Path,

@@ -68,7 +68,7 @@ MISTAKES = {
     "rectangular pixels": ((*VOXEL, "x"), 12, "datasets.specimen_test.voxel_size: pixels must be square"),
     "isotropic input": (("restorations", 0, "dataset"), "specimen_test", "restorations.0.dataset: the anisotropy factor z/y is 1;"),
     "hardly anisotropic input": ((*VOXEL, "z"), 2.5, "restorations.0.dataset: the anisotropy factor z/y is 1.5;"),
-    "huge factor": ((*VOXEL, "z"), 100, "the anisotropy factor z/y is 60; it must be between 2 and 12"),
+    "huge factor": ((*VOXEL, "z"), 100, "factor z/y is 60, but gaps are filled only if it is above 1"),
     "impossible model factor": (("models", "gap6", "factor"), 1, "models.gap6.factor: .*greater than or equal to 2"),
     "fractional keep": (("datasets", "specimen_test_60nm", "keep_every", "factor"), 2.5, "keep_every.factor: .*2.5"),
     "unknown dataset": (("restorations", 0, "dataset"), "other", "restorations.0.dataset: there is no 'other'; known: "),

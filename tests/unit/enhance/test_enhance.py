@@ -120,7 +120,7 @@ MISTAKES = {
     "one sample": ({"uncertainty": "u.tif"}, {}, "`--samples` to 2 or more"),
     "one call": ({"uncertainty": "u.tif"}, {"sampler": Sampler(steps=1, samples=4)}, "do not differ"),
     "two sizes": ({}, {"voxel_size": (60, 10, 10)}, "not both"),
-    "factor": ({}, {"factor": 14}, "must be between 2 and 12"),
+    "factor": ({}, {"factor": 24}, "above 1 and at most 20"),
 }
 
 

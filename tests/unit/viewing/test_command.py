@@ -15,7 +15,7 @@ from emdiffuse.cli import app
 from emdiffuse.enhance.command import enhance_command
 
 EVERY_OPTION = (
-    "--tissue-mask tissue.tif "
+    "--tissue-mask tissue.tif --instrument sbf-sem "
     "--model vemdiffuse@1 --thickness 0.5 --repair --override --device cpu --align --frames --strength 0.7 "
     "--no-neighbours --no-denoise-first --hide-annotations --empty restore --samples 3 --smooth-uncertainty "
     "--consistent --steps 4 --ensemble 8 --seed 5 --channel 1 --series 'first one' --timepoint 2 --level 1 "
@@ -82,8 +82,8 @@ def test_printed_command_writes_the_voxels_in_the_browser(options, screen, speci
     (command,) = (line for line in output.splitlines() if line.startswith("emdiffuse enhance"))
     assert command in shown["command"] and ("--tile 256" in command) == (screen == 1)
     thin = options.endswith("--factor 6")
-    assert output.count("count as thin") == thin and ("--thickness 1" in shown["restoring"]) == thin
-    assert run(*shlex.split(command)[1:]).count("set `--thickness 1`") == thin
+    assert output.count("count as thin") == thin
+    assert run(*shlex.split(command)[1:]).count("count as thin") == thin
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "my scan_restored.tif"), shown["voxels"])
 
 

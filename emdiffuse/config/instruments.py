@@ -1,0 +1,54 @@
+"""The kinds of acquisition that users can name, and all that follows from naming one.
+
+An instrument only supplies defaults: a model, thickness or alignment that the user sets takes precedence.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, Literal
+
+ISOTROPIC = 1.05
+"""Largest ratio of the sides of a voxel that still counts as isotropic."""
+IF_NEEDED: Final = "if-needed"
+"""The method of alignment that leaves a stack alone if a sample of its slices is aligned."""
+
+
+class Instrument(StrEnum):
+    """How the slices of a volume were acquired."""
+
+    fib_sem = "fib-sem"
+    sbf_sem = "sbf-sem"
+    serial_sections = "serial-sections"
+
+    @property
+    def thickness(self) -> float:
+        """Fraction of the slice spacing that a slice averages over."""
+        return 0.0 if self is Instrument.fib_sem else 1.0
+
+    @property
+    def alignment(self) -> Literal["elastic", "if-needed"]:
+        """Method of alignment: each section is deformed in its own way, but a block face rarely moves."""
+        return "elastic" if self is Instrument.serial_sections else IF_NEEDED
+
+    @property
+    def others(self) -> str:
+        """The names of the other instruments, for a message."""
+        return " or ".join(instrument for instrument in Instrument if instrument is not self)
+
+
+def has_gaps(factor: float) -> bool:
+    """Return whether slices that are `factor` pixels apart call for a model that fills gaps."""
+    return factor > ISOTROPIC
+
+
+def model_for(factor: float) -> str:
+    """Return the shipped model for a volume whose slices are `factor` pixels apart."""
+    return "vemdiffuse" if has_gaps(factor) else "emdiffuse-n"
+
+
+def likely_instrument(spacing: float | None, thick: bool = False, displaced: bool = False) -> Instrument:
+    """Guess the instrument for an example in a hint; the slice `spacing` is in nanometers."""
+    if spacing is not None and spacing < 20 and not thick:  # a knife cuts no thinner
+        return Instrument.fib_sem
+    return Instrument.serial_sections if displaced else Instrument.sbf_sem

@@ -1,0 +1,169 @@
+"""Naming the instrument chooses the task, the thickness and the alignment, in every interface."""
+
+import shlex
+
+import numpy as np
+import pytest
+import tifffile
+from typer.testing import CliRunner
+
+import emdiffuse
+from emdiffuse.cli import app
+from emdiffuse.config import Dataset, read_config
+from emdiffuse.config.settings import parse
+from emdiffuse.runtime.errors import ConfigError, DataError
+
+
+def run(*words):
+    result = CliRunner().invoke(app, list(map(str, words)))
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def save(path, values, spacing, pixel=10):
+    metadata = {"spacing": spacing, "unit": "nm", "axes": "ZYX"}
+    tifffile.imwrite(path, values, imagej=True, resolution=(1 / pixel, 1 / pixel), metadata=metadata)
+    return path
+
+
+def hinted_command(output):
+    """Return the words of the one command that some output recommends."""
+    (line,) = (line for line in output.splitlines() if "--instrument" in line)
+    return shlex.split(line.partition("run: emdiffuse ")[2])
+
+
+@pytest.fixture
+def displaced(specimen, tmp_path):
+    """A file of slices 4 pixels apart, each of which is shifted by up to 8 pixels."""
+    jumps = np.random.default_rng(0).integers(-8, 9, (6, 2)).tolist()
+    slices = [np.roll(one, jump, (0, 1)) for one, jump in zip(specimen[:24:4], jumps, strict=True)]
+    return save(tmp_path / "my stack.tif", np.stack(slices), 40)
+
+
+@pytest.mark.parametrize(
+    ("instrument", "spacing", "explicit"),
+    [
+        ("fib-sem", 10, {}),
+        ("sbf-sem", 10.2, {}),
+        ("fib-sem", 16, {"model": "vemdiffuse"}),
+        ("sbf-sem", 40, {"model": "vemdiffuse", "thickness": 1}),
+        ("serial-sections", 125, {"model": "vemdiffuse", "thickness": 1}),
+    ],
+)
+def test_instrument_equals_the_explicit_settings(instrument, spacing, explicit, specimen, caplog):
+    stack, size = specimen[:9:3, :48, :48], (spacing, 10, 10)
+    restored = emdiffuse.restore(stack, instrument=instrument, voxel_size=size)
+    assert "no effect" not in caplog.text and "Name your instrument" not in caplog.text
+    np.testing.assert_array_equal(restored, emdiffuse.restore(stack, voxel_size=size, **explicit))
+
+
+def test_explicit_settings_override_the_instrument(displaced):
+    explicit = {"model": "linear", "thickness": 0, "align": False}
+    restored = emdiffuse.restore(displaced, instrument="serial-sections", **explicit)
+    np.testing.assert_array_equal(restored[::4], tifffile.imread(displaced))
+    assert restored.command.endswith("--instrument serial-sections --model linear --thickness 0 --no-align")
+    run(*shlex.split(restored.command)[1:])
+    np.testing.assert_array_equal(tifffile.imread(displaced.with_stem("my stack_restored")), restored)
+
+
+def test_instrument_needs_the_voxel_size_of_a_stack_but_not_of_an_image(specimen):
+    assert emdiffuse.restore(specimen[0, :48, :48], instrument="sbf-sem").shape == (48, 48)
+    with pytest.raises(DataError, match="does not state its slice spacing; add `factor`"):
+        emdiffuse.restore(specimen[:3], instrument="sbf-sem")
+    with pytest.raises(ConfigError, match="must be one of fib-sem, sbf-sem, serial-sections"):
+        emdiffuse.restore(specimen[:3], instrument="tem")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("instrument", ["fib-sem", "sbf-sem", "serial-sections"])
+def test_displaced_slices_are_aligned_and_the_result_says_so(instrument, displaced, tmp_path):
+    output = run("enhance", displaced, tmp_path / "out.tif", "--instrument", instrument, "--model", "linear")
+    assert "slices were moved" in output and "--instrument" not in output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("instrument", ["sbf-sem", "serial-sections"])
+def test_aligned_slices_are_left_as_they_are(instrument, specimen, tmp_path):
+    thick = specimen[:24].reshape(6, 4, *specimen.shape[1:]).mean(1).astype(np.uint8)
+    path = save(tmp_path / "a.tif", thick, 40)
+    run("enhance", path, tmp_path / "out.tif", "--instrument", instrument, "--model", "linear")
+    np.testing.assert_array_equal(
+        tifffile.imread(tmp_path / "out.tif"), emdiffuse.restore(path, "linear", thickness=1)
+    )
+    assert b"were aligned" not in (tmp_path / "out.tif").read_bytes()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "--model linear", "--model linear --thickness 1"])
+def test_the_one_hint_is_a_command_that_needs_no_further_hint(options, displaced):
+    output = run("enhance", displaced, *options.split())
+    first = displaced.with_stem("my stack_restored").read_bytes()
+    assert "--align" not in output and "--even" not in output
+    again = run(*hinted_command(output))
+    assert "slices were moved" in again and "--instrument" not in again
+    assert tifffile.imread(displaced.with_stem("my stack_isotropic")).shape[0] == 24
+    assert displaced.with_stem("my stack_restored").read_bytes() == first
+
+
+@pytest.mark.slow
+def test_check_repeats_its_own_command_in_the_hint(displaced):
+    command = hinted_command(run("check", displaced, "--model", "linear"))
+    assert command == ["check", str(displaced), "--instrument", "serial-sections", "--model", "linear"]
+    assert "slices were moved" in run(*command)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "message"), [("--model linear", "are not aligned"), ("--instrument sbf-sem", "were moved")]
+)
+def test_browser_shows_what_the_terminal_does(options, message, displaced, monkeypatch):
+    import neuroglancer
+
+    def look():
+        shown.extend(viewers[0].config_state.state.status_messages.values())
+        raise KeyboardInterrupt
+
+    shown, viewers, viewer = [], [], neuroglancer.Viewer
+    monkeypatch.setattr(neuroglancer, "Viewer", lambda **keys: viewers.append(viewer(**keys)) or viewers[0])
+    monkeypatch.setattr("emdiffuse.viewing.browser.wait", look)
+    output = run("view", displaced, *options.split())
+    (text,) = (text for text in shown if message in text)
+    assert text in output
+
+
+def test_key_of_a_dataset_supplies_defaults():
+    def settings(**keys):
+        dataset = parse(Dataset, {"source": "a.tif", **keys})
+        assert parse(Dataset, dataset.canonical()) == dataset
+        return dataset.slice_thickness, dataset.alignment.method
+
+    assert settings(instrument="fib-sem") == (0, "if-needed")
+    assert settings(instrument="serial-sections", alignment={"tolerance": 2}) == (1, "elastic")
+    assert settings(instrument="sbf-sem", slice_thickness=0, alignment={"method": "check"}) == (0, "check")
+    with pytest.raises(ConfigError, match="`instrument` applies only to a `source` that is a volume"):
+        settings(instrument="sbf-sem", images=True)
+
+
+@pytest.mark.parametrize("options", ["", "--sheet", "--instrument sbf-sem", "--instrument sbf-sem --sheet"])
+def test_init_writes_the_remedy_for_displaced_slices(options, displaced, tmp_path, monkeypatch):
+    output = run("init", tmp_path / "run", "--raw", displaced, *options.split())
+    monkeypatch.chdir(tmp_path / "run")
+    (dataset,) = read_config(tmp_path / "run" / "config.yaml").datasets.values()
+    assert "not aligned" in output and dataset.alignment.method == "elastic"
+    assert dataset.slice_thickness == ("--instrument" in options)
+    if "--instrument" not in options:
+        typed = ["init", str(tmp_path / "run"), "--raw", str(displaced), *options.split()]
+        assert hinted_command(output) == [*typed, "--instrument", "serial-sections"]
+
+
+@pytest.mark.parametrize("thickness", [0, 1])
+@pytest.mark.parametrize("factor", [1.01, 1.14, 1.6, 12.5, 16, 20])
+def test_any_factor_gives_cubic_voxels_at_the_right_depth(factor, thickness):
+    """A volume whose brightness rises steadily along z is restored to the same ramp."""
+    centres = np.arange(9) * factor + (max(thickness * factor, 1) - 1) / 2
+    texture = np.random.default_rng(0).normal(0, 20, (32, 32))
+    stack = (centres[:, None, None] + texture).astype(np.float32)
+    restored = emdiffuse.restore(stack, "linear", voxel_size=(4 * factor, 4, 4), thickness=thickness)
+    inner = np.arange(np.ceil(centres[2]), np.floor(centres[-3]), dtype=int)
+    assert restored.voxel_size == (4, 4, 4)
+    np.testing.assert_allclose((restored - texture).mean((1, 2))[inner], inner, atol=0.1 + 0.05 * factor)
