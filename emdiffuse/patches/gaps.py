@@ -38,6 +38,7 @@ from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
 from emdiffuse.imaging.slabs import slab_weights, window
 from emdiffuse.patches.origins import (
     BLANK,
+    MAX_POSITIONS,
     TRAINING,
     VALIDATION,
     Cut,
@@ -56,9 +57,6 @@ from emdiffuse.stores.volume import open_volume
 
 ISOTROPIC = 1.05
 """Largest ratio of the sides of a voxel that counts as isotropic."""
-MAX_POSITIONS = 200_000
-"""Maximum number of candidate positions per axis, factor and split: a terabyte has a billion, most of which
-would never be seen."""
 END_FRACTION = 0.15
 """Fraction of the gaps of thick slices that represent the first of a volume."""
 

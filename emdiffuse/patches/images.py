@@ -19,11 +19,10 @@ Conventions
 
 from __future__ import annotations
 
-import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,7 +31,16 @@ from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.boxes import ceil_to, central_slice
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.patches.origins import BLANK, TRAINING, VALIDATION, Cut, Origin, tissue_range, training_length
+from emdiffuse.patches.origins import (
+    BLANK,
+    MAX_POSITIONS,
+    TRAINING,
+    VALIDATION,
+    Cut,
+    Origin,
+    tissue_range,
+    training_length,
+)
 from emdiffuse.readers.tissue import masked
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.context import context_slices, require_neighbours
@@ -48,6 +56,30 @@ SAMPLE = 1024
 """Maximum side in pixels of the image part in which the noise correlation is measured."""
 MASKED = 0.1
 """Edge rows and columns of a field with a larger masked fraction are excluded from the grid."""
+FEWEST_POSITIONS = 2000
+"""Number of candidate positions that a split keeps, however small its share of a large dataset is."""
+
+
+class Grid(NamedTuple):
+    """The positions of the patches of one split in one field."""
+
+    field: int
+    split: int
+    rows: range
+    columns: range
+    directions: tuple[int, ...]
+
+    @property
+    def size(self) -> int:
+        """The number of positions."""
+        return len(self.rows) * len(self.columns) * len(self.directions)
+
+    def origin(self, dataset: int, number: int) -> Origin:
+        """Return the position with this number, counted row by row."""
+        place, direction = divmod(number, len(self.directions))
+        row, column = divmod(place, len(self.columns))
+        y, x, end = self.rows[row], self.columns[column], self.directions[direction]
+        return Origin(dataset, self.field, 0, y, x, 1, self.split, end=end)
 
 
 class FieldSource(ABC):
@@ -96,7 +128,17 @@ class FieldSource(ABC):
         """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
 
     def origins(self, number: int) -> Iterator[Origin]:
-        """Yield the positions of all patches: regular grids in the fields, or the region, of each split."""
+        """Yield the positions of all patches, or a random sample of them if the dataset is large."""
+        grids, random = list(self._grids()), np.random.default_rng([0, number])
+        totals = {split: sum(g.size for g in grids if g.split == split) for split in (TRAINING, VALIDATION)}
+        share = max(MAX_POSITIONS, 2 * self.model.patches.limit) / max(sum(totals.values()), 1)
+        for grid in grids:
+            fraction = max(share, FEWEST_POSITIONS / max(totals[grid.split], 1))
+            drawn = random.choice(grid.size, random.binomial(grid.size, min(fraction, 1)), replace=False)
+            yield from (grid.origin(number, position) for position in np.sort(drawn).tolist())
+
+    def _grids(self) -> Iterator[Grid]:
+        """Yield regular grids in the fields, or the region, of each split."""
         settings = self.model.patches
         size, fraction, margin = settings.size, settings.validation, 2 * settings.context
         training_end, validation_start = training_length(self.count, fraction, 1, margin)
@@ -117,8 +159,7 @@ class FieldSource(ABC):
                 step = ceil_to(step, self.scale)
                 rows = range(ceil_to(low, self.scale), high - size + 1, step)
                 columns = range(ceil_to(left, self.scale), right - size + 1, step)
-                for y, x, end in itertools.product(rows, columns, self.directions):
-                    yield Origin(number, field, 0, y, x, 1, split, end=end)
+                yield Grid(field, split, rows, columns, self.directions)
 
     def box(self, origin: Origin, scale: int = 1) -> tuple[slice, slice]:
         """Return the box (y, x) of a patch, in pixels `scale` times as large as those of the target."""

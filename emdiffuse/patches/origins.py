@@ -24,6 +24,9 @@ from emdiffuse.stores.volume import Volume
 TRAINING, VALIDATION = 0, 1
 BLANK = 0.02
 """Minimum standard deviation of a patch (range [-1, 1]); blank patches are discarded."""
+MAX_POSITIONS = 200_000
+"""Number of candidate positions that are drawn from a larger grid: a terabyte has a billion, most of which
+would never be seen."""
 ORIGIN_COLUMNS = ("dataset", "axis", "z", "y", "x", "factor", "split", "permille", "end")
 
 

@@ -1,0 +1,37 @@
+"""The positions of image patches in a large dataset are sampled."""
+
+import itertools
+
+import numpy as np
+from helpers import write_volume
+
+from emdiffuse.config import Model
+from emdiffuse.patches.images import FEWEST_POSITIONS, NoisySource
+from emdiffuse.patches.origins import MAX_POSITIONS, VALIDATION
+
+
+def origins(folder, side, slices):
+    """Return the origins (N, 9) in a volume that claims to have this size."""
+
+    class Large(NoisySource):
+        def area(self, field):
+            return (0, side), (0, side)
+
+    values = np.random.default_rng(0).integers(256, size=(2, 16, 16), dtype=np.uint8)
+    model = Model(task="emdiffuse-n", datasets=("a",), patches={"validation": 0.01})
+    source = Large(write_volume(folder / "a.ome.zarr", values, (10, 10, 10)), model)
+    source.count = slices
+    return np.array(list(source.origins(0)))
+
+
+def test_small_dataset_has_every_position_in_order(tmp_path):
+    training = itertools.product([0, 1], [0, 32, 64], [0, 32, 64])
+    expected = [*training, *itertools.product([2], [0, 64], [0, 64])]
+    np.testing.assert_array_equal(origins(tmp_path, 128, 3)[:, [1, 3, 4]], expected)
+
+
+def test_terabyte_has_a_bounded_and_even_sample(tmp_path):
+    drawn = origins(tmp_path, 50_000, 400)
+    assert 0.98 * MAX_POSITIONS < len(np.unique(drawn, axis=0)) == len(drawn) < 1.02 * MAX_POSITIONS
+    np.testing.assert_allclose(drawn[:, [1, 3, 4]].mean(0), [200, 25_000, 25_000], rtol=0.02)
+    assert (drawn[:, 6] == VALIDATION).sum() > 0.9 * FEWEST_POSITIONS
