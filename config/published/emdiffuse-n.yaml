@@ -1,7 +1,19 @@
-# EMDiffuse-n as published (Lu et al. 2024, doi 10.1038/s41467-024-49125-z): denoising, from registered pairs of a fast and a slow scan.
-# The U-Net, with its process of 2000 training and 1000 test steps, patches of 256 px, overlapping by 1/8,
-# batch 16, learning rate 5e-5 and an average of 0.9999. Unlike there, the learning rate follows a cosine.
-# Insert your own data and voxel sizes. sampler: {steps: 8} needs 125 times fewer network evaluations.
+# EMDiffuse-n as published (Lu et al. 2024, doi 10.1038/s41467-024-49125-z): denoising, from registered pairs of a fast
+# and a slow scan. Insert your own data and voxel sizes; `sampler: {steps: 8}` restores much faster.
+# The network, the noise schedule, the patch size, the dropout, the blur, the learning rate and the batch (16 per GPU on
+# four GPUs) are those of the authors' code (github.com/Luchixiang/EMDiffuse). With less memory, raise
+# `training.accumulate`.
+#
+# These things differ:
+# * The authors train until they stop the run, and never lower the learning rate. Here it follows a cosine over
+#   a fixed number of steps, and gradients are clipped to a norm of 1.
+# * The result is the moving average of the weights with the best validation score; their code samples from the weights
+#   themselves.
+# * Validation uses a separate region, not random patches.
+# * Intensities are scaled by their measured range, not by 255, and examples take all eight flips and rotations, not
+#   four.
+# * PyTorch's initial weights are used instead of Kaiming's, and a GPU trains in mixed precision.
+# * At most 20,000 patches are cut (`patches.limit`), and pairs are aligned by our own registration.
 datasets:
   pairs:
     pairs: {folder: raw/pairs}
@@ -16,8 +28,16 @@ models:
     task: emdiffuse-n
     datasets: [pairs]
     patches: {size: 256, overlap: 0.125}
-    network: {architecture: unet}
-    training: {steps: 1000000, batch: 16, learning_rate: 5.0e-5, ema: 0.9999, weight_decay: 0, validate_every: 5000}
+    augmentation: {blur: 0.5}
+    network: {architecture: unet, dropout: 0.2}
+    training:
+      steps: 1000000
+      batch: 64
+      learning_rate: 5.0e-5
+      ema: 0.9999
+      weight_decay: 0
+      validate_every: 5000
+      patience: null
 
 restorations:
   - dataset: scans

@@ -1,7 +1,22 @@
-# vEMDiffuse-a as published (Lu et al. 2024, doi 10.1038/s41467-024-49125-z): missing slices, trained on
-# the lateral planes of the anisotropic volume itself. The U-Net conditioned on the slice index, with its process of 2000 training and
-# 200 test steps, patches of 256 px, batch 16, learning rate 5e-5 and an average of 0.9999. Unlike there, the learning rate
-# follows a cosine. Insert your own data and voxel sizes.
+# vEMDiffuse-a as published (Lu et al. 2024, doi 10.1038/s41467-024-49125-z): missing slices, trained on the lateral
+# planes of the anisotropic volume itself. Insert your own data and voxel sizes; `sampler: {steps: 8}` restores much
+# faster.
+# The network, the noise schedule, the patch size, the dropout, the blur, the learning rate and the batch (16 per GPU on
+# four GPUs) are those of the authors' code (github.com/Luchixiang/EMDiffuse). With less memory, raise
+# `training.accumulate`.
+#
+# These things differ:
+# * The authors train until they stop the run, and never lower the learning rate. Here it follows a cosine over
+#   a fixed number of steps, and gradients are clipped to a norm of 1.
+# * The result is the moving average of the weights with the best validation score; their code samples from the weights
+#   themselves.
+# * Validation uses a separate region, not random patches.
+# * Intensities are scaled by their measured range, not by 255, and examples take all eight flips and rotations, not
+#   four.
+# * PyTorch's initial weights are used instead of Kaiming's, and a GPU trains in mixed precision.
+# * The slices on both sides of a gap are blurred together, not independently, and gaps are also flipped along z.
+# * Gaps are cut once on a grid, not at random positions in every step.
+# * Sampling takes 200 steps; the authors' configuration files have 1000.
 datasets:
   anisotropic:
     source: raw/anisotropic.tif
@@ -13,8 +28,16 @@ models:
     datasets: [anisotropic]
     factor: 6
     patches: {size: 256, overlap: 0.125}
-    network: {architecture: unet}
-    training: {steps: 1000000, batch: 16, learning_rate: 5.0e-5, ema: 0.9999, weight_decay: 0, validate_every: 5000}
+    augmentation: {blur: 0.5}
+    network: {architecture: unet, dropout: 0.2}
+    training:
+      steps: 1000000
+      batch: 64
+      learning_rate: 5.0e-5
+      ema: 0.9999
+      weight_decay: 0
+      validate_every: 5000
+      patience: null
 
 restorations:
   - dataset: anisotropic

@@ -63,7 +63,8 @@ def test_published_training_takes_a_step(path, tmp_path, specimen, monkeypatch):
     monkeypatch.setattr(validation, "PATCHES", 8)  # network calls at a validation: of one patch
     model = Config.model_validate(yaml.safe_load(path.read_text())).models["published"]
     known = model.training
-    assert (known.batch, known.learning_rate, known.ema, model.patches.size) == (16, 5e-5, 0.9999, 256)
+    assert (known.batch, known.learning_rate, known.ema, model.patches.size) == (64, 5e-5, 0.9999, 256)
+    assert (model.network.dropout, model.augmentation.blur, known.patience) == (0.2, 0.5, None)
     model = model.model_copy(
         update={
             "patches": model.patches.model_copy(update=SMALL),
