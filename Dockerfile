@@ -12,13 +12,14 @@ SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 WORKDIR /opt/emdiffuse
 
 # Torch first, since it changes least: its own index has CPU builds, PyPI those with CUDA.
+# That index may lack the pinned versions of other packages, so they come from PyPI in the next step.
 COPY requirements.lock ./
 RUN case "${VARIANT}" in \
-      cpu) index=https://download.pytorch.org/whl/cpu ;; \
-      cuda) index=https://pypi.org/simple ;; \
+      cpu) origin=(--no-deps --index-url https://download.pytorch.org/whl/cpu) ;; \
+      cuda) origin=() ;; \
       *) echo "VARIANT is cpu or cuda, not ${VARIANT}" >&2; exit 1 ;; \
     esac; \
-    pip install --no-cache-dir --constraint requirements.lock --index-url "${index}" torch torchvision
+    pip install --no-cache-dir --constraint requirements.lock "${origin[@]}" torch torchvision
 
 COPY pyproject.toml setup.py README.md LICENSE MANIFEST.in ./
 COPY emdiffuse emdiffuse

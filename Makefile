@@ -1,10 +1,12 @@
 # The commands of the README and of development.
 PYTHON ?= python3
 VENV   ?= .venv
-# A build of PyTorch other than that of PyPI, for a new environment: `make demo TORCH=cpu`.
-TORCH  ?=
+# A build of PyTorch other than that of PyPI, which the environment then keeps: `make demo TORCH=cpu`.
+TORCH  ?= $(patsubst $(VENV)/lock-%,%,$(wildcard $(VENV)/lock-*))
+TORCH_INDEX ?= https://download.pytorch.org/whl
+LOCK    = $(if $(TORCH),$(VENV)/lock-$(TORCH),requirements.lock)
 BIN     = $(VENV)/bin
-INSTALL = $(BIN)/python -m pip install --constraint requirements.lock --no-warn-conflicts
+INSTALL = $(BIN)/python -m pip install --no-warn-conflicts
 export PATH := $(abspath $(BIN)):$(PATH)
 
 .PHONY: demo demo-real demo-train test test-slow test-all test-lowest test-windows lint
@@ -16,16 +18,23 @@ export PATH := $(abspath $(BIN)):$(PATH)
 $(VENV)/created:
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --upgrade pip
-	$(INSTALL) --quiet --no-deps napari-quantem==0.1.0
-	$(if $(TORCH),$(INSTALL) --no-deps --index-url https://download.pytorch.org/whl/$(TORCH) torch torchvision)
+	$(INSTALL) --constraint requirements.lock --quiet --no-deps napari-quantem==0.1.0
 	touch $@
 
-$(VENV)/installed-for-demo: pyproject.toml requirements.lock | $(VENV)/created
-	$(INSTALL) --editable ".[workflow,pairs]"
+# Installs a build, and writes its lock file. That names the build, so that pip cannot replace it, and leaves
+# out the CUDA libraries, whose versions differ between builds.
+$(VENV)/lock-%: requirements.lock | $(VENV)/created
+	$(INSTALL) --constraint $< --no-deps --force-reinstall --index-url $(TORCH_INDEX)/$* torch torchvision
+	rm -f $(VENV)/lock-*
+	grep -Ev '^(torch==|torchvision==|cuda-|nvidia-)' $< > $@
+	$(BIN)/python -m pip list --format freeze | grep -E '^torch(vision)?==' >> $@
+
+$(VENV)/installed-for-demo: pyproject.toml $(LOCK) | $(VENV)/created
+	$(INSTALL) --constraint $(LOCK) --editable ".[workflow,pairs]"
 	touch $@
 
-$(VENV)/installed: pyproject.toml requirements.lock | $(VENV)/created
-	$(INSTALL) --editable ".[test]"
+$(VENV)/installed: pyproject.toml $(LOCK) | $(VENV)/created
+	$(INSTALL) --constraint $(LOCK) --editable ".[test]"
 	touch $@ $(VENV)/installed-for-demo
 
 demo-env: $(VENV)/installed-for-demo

@@ -38,6 +38,11 @@ def test_container_recipes_install_from_the_lock_file():
         assert len(installs) == 2 and all("--constraint requirements.lock" in line for line in installs)
 
 
+def test_container_recipes_take_only_pytorch_from_its_index():
+    for text in (DOCKER, APPTAINER):
+        assert text.count("--index-url") == text.count("--no-deps --index-url") == 1
+
+
 def test_copied_files_suffice_to_build_the_package(tmp_path):
     """The package builds from these files without git, as in an image."""
     for line in COPIED:

@@ -130,7 +130,8 @@ def test_lock_file_matches_the_installed_packages():
     different = {
         name: (version, entries.get(name))
         for name, version in installed.items()
-        if entries.get(name, version if other_python else "missing") not in (version, None)
+        if not name.startswith(("cuda-", "nvidia-"))  # which depend on the build of PyTorch
+        and entries.get(name, version if other_python else "missing") not in (version, None)
     }
     assert not different, "run `make lock` where the tests pass, or `pip install -c requirements.lock`"
 

@@ -112,7 +112,8 @@ def test_conda_environment_has_the_dependencies_of_the_package():
     environment = yaml.safe_load((ROOT / "workflow/envs/emdiffuse.yaml").read_text())
     conda = [entry for entry in environment["dependencies"] if isinstance(entry, str)]
     pip = next(entry["pip"] for entry in environment["dependencies"] if isinstance(entry, dict))
-    assert f"python{project['requires-python']}" in [re.sub(r"\s", "", entry) for entry in conda]
+    tested = re.search(r"Python (3\.\d+)", (ROOT / "requirements.lock").read_text())
+    assert tested and f"python ={tested[1]}" in conda
     extras = project["optional-dependencies"]
     chain = [*project["dependencies"], *extras["workflow"], *extras["cluster"], *extras["pairs"]]
     assert sorted(pip) == sorted(set(chain) - {"emdiffuse[workflow]"})

@@ -4,7 +4,7 @@ name: emdiffuse
 channels:
   - conda-forge
 dependencies:
-  - python >=3.11
+  - python =3.11  # as in requirements.lock; for the newest Python, some packages have no wheels
   - pip
   - pip:
       - "dask[array]>=2025.2"
