@@ -153,8 +153,8 @@ def restore(
 
     Batch size and compilation change the volume only by rounding.
     """
+    from emdiffuse.models.gpus import claimed_device
     from emdiffuse.restoration.planning.plan import read_plan
-    from emdiffuse.restoration.running.gpus import claimed_device
     from emdiffuse.restoration.running.worker import restore as run
     from emdiffuse.runtime.allocator import keep_freed_memory
 

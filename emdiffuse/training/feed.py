@@ -11,7 +11,6 @@ Conventions
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -29,14 +28,13 @@ from emdiffuse.models.devices import free_memory, pinned, upload
 from emdiffuse.models.microscope import disturbed_gaps
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array
 from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment
 from emdiffuse.training.blind_spot import blind_spot_of, hide, preserve_scan_axes
 
-WORKERS = 2
-"""Threads that read and augment examples while the network works."""
-PREFETCH = 4
-"""Maximum number of batches prepared ahead."""
+MAX_WORKERS = 16
+"""Largest number of threads that each read and augment a batch while the network works."""
 DIFFUSION, AUGMENTATION, DROPOUT, VALIDATION, ADDED_NOISE, MASKING, MICROSCOPE = 1, 5, 3, 2, 4, 6, 7
 """Streams of random numbers: levels and noise, augmentation, dropout, validation samples,
 augmentation noise, hidden pixels, and what a microscope adds."""
@@ -170,11 +168,9 @@ def batches(
         batch, target = draw_batch(patches, model, number, slots)
         return Batch(*(pinned(part, target_device) for part in batch)), pinned(target, target_device)
 
-    with ThreadPoolExecutor(WORKERS) as pool:
-        pending = deque(pool.submit(read, step + i) for i in range(PREFETCH))
-        for number in count(step + PREFETCH):
-            yield pending.popleft().result()
-            pending.append(pool.submit(read, number))
+    workers = thread_count(MAX_WORKERS)
+    with ThreadPoolExecutor(workers, "feed") as pool:
+        yield from in_order(pool, read, count(step), ahead=workers)
 
 
 def _keep_on_device(patches: PatchStore, training: Training, device: torch.device) -> bool:

@@ -6,26 +6,31 @@ Conventions
 * SIGTERM comes from scancel, from scontrol requeue, and from a preemption with a grace time. After the first
   two it saves and exits: SLURM knows whether it runs again. In a grace time it requeues itself, because SLURM
   takes a job that ends by itself as failed.
+* A process that fails reports why, and exits at once with an error. Then srun, or its parent, ends the
+  others, which would otherwise wait for it in NCCL.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import pickle
 import re
 import signal
 import socket
 import subprocess
 import sys
-from dataclasses import dataclass
+import traceback
+from dataclasses import dataclass, replace
 from multiprocessing.queues import SimpleQueue
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from emdiffuse.config import Model
 from emdiffuse.models.backups import keep_previous, restore_backup
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
+from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import Interrupted, caught
 from emdiffuse.runtime.machine import is_preempted
@@ -34,10 +39,13 @@ from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 from emdiffuse.stores.facts import PatchFacts, parse_facts, require_made
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.volume import read_facts
-from emdiffuse.training.provenance import pin_starting_model, training_link
+from emdiffuse.training.provenance import pin_starting_model, round_links
 
 if TYPE_CHECKING:  # submitit is only installed for clusters
     import submitit
+
+GRACE_SECONDS = 3
+"""Time in which the other processes may end by themselves after one has ended, and again after SIGTERM."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +75,7 @@ class TrainingJob:
         facts = parse_facts(PatchFacts, read_facts(self.store), self.store)
         patches = require_made(facts, self.store)
         model = pin_starting_model(self.model, self.name, patches, self.experiment)
-        return training_link(model, self.name, patches).hash
+        return round_links(model, self.name, patches, self.experiment)[-1].hash
 
     def is_finished(self) -> bool:
         """Return whether ``best`` holds the complete model of this training, and not the previous one."""
@@ -117,10 +125,13 @@ class TrainingJob:
                 # while requeueing, SLURM ended scontrol, which belongs to the job, before this process
             while True:  # wait for SLURM to end this process; exiting would end the job
                 signal.pause()
-        except EmdiffuseError as failure:
-            if environment.global_rank:  # only the result of rank 0 is read
+        except Exception as error:
+            if environment.num_tasks > 1:
+                _report_for_job(error, environment)
+                _exit_at_once()
+            if not isinstance(error, EmdiffuseError):
                 raise
-            return failure
+            return error
         return None
 
     def checkpoint(self) -> Any:
@@ -151,48 +162,67 @@ def train_locally(work: TrainingJob, processes: int = 1) -> None:
     """
     if work.restore_from_copy():
         return
-    if processes == 1:
-        train(work, signal.SIGINT, signal.SIGTERM)
-        return
+    from emdiffuse.models.gpus import claimed_devices
+
+    with claimed_devices(work.device, processes) as devices:
+        jobs = [replace(work, device=device) for device in devices]
+        if processes == 1:
+            train(jobs[0], signal.SIGINT, signal.SIGTERM)
+        else:
+            _train_in_processes(jobs)
+
+
+def _train_in_processes(jobs: list[TrainingJob]) -> None:
+    """Start a process for each job, forward signals to them, and raise what ended the first of them."""
     from torch.multiprocessing import ProcessExitedException, get_context, start_processes
 
+    processes = len(jobs)
     cores = int(os.environ.get("OMP_NUM_THREADS", os.cpu_count() or 1))
     os.environ["OMP_NUM_THREADS"] = str(max(cores // processes, 1))
     log = next((Path(h.baseFilename) for h in logger.handlers if isinstance(h, logging.FileHandler)), None)
     failures = get_context("spawn").SimpleQueue()
     with caught(signal.SIGINT, signal.SIGTERM) as stop:
-        arguments = (work, processes, free_port(), log, failures)
+        arguments = (jobs, free_port(), log, failures)
         workers = start_processes(_train_rank, arguments, processes, join=False, start_method="spawn")
         forwarded = False
         try:
-            while not workers.join(0.5, grace_period=30):
+            while not workers.join(0.5, grace_period=GRACE_SECONDS):
                 if stop.number and not forwarded:
                     forwarded = True
                     for process in workers.processes:
                         os.kill(process.pid, stop.number)
         except ProcessExitedException as error:
             failure = None if failures.empty() else failures.get()
-            codes = [process.exitcode or 0 for process in workers.processes]
-            # the others end by SIGTERM, or report that they lost the dead one, which is not the cause
-            killed = next((n for n, code in enumerate(codes) if code < 0 and code != -signal.SIGTERM), None)
-            if failure is not None and not (isinstance(failure, LaunchError) and killed is not None):
-                raise failure from None
-            if error.exit_code == 128 + stop.number:
-                message = f"{work.run}: the state is saved; start again to resume"
-                raise Interrupted(stop.number, message) from None
-            number = error.error_index if killed is None else killed
-            code = codes[number]
-            cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
-            raise LaunchError(
-                f"{work.run}: process {number + 1} of {processes} ended with {cause}; start again "
-                "to resume from the last saved state"
-            ) from None
+            codes = {error.error_index: error.exit_code}  # the first to end comes first
+            codes |= {number: process.exitcode or 0 for number, process in enumerate(workers.processes)}
+            raise _cause(failure, codes, stop.number, jobs[0].run) from None
+
+
+def _cause(failure: Exception | None, codes: dict[int, int], received: int, run: Path) -> Exception:
+    """Return what ended the processes, given the first reported failure, their exit codes and any signal."""
+    from emdiffuse.training.parallel import LostProcess
+
+    if failure is not None and not isinstance(failure, LostProcess):
+        return failure
+    number = next(iter(codes))
+    if failure is not None:  # it is only a consequence if a process was killed
+        killed = [number for number, code in codes.items() if code < 0 and code != -signal.SIGTERM]
+        if not killed:
+            return failure
+        number = killed[0]
+    code = codes[number]
+    if code == 128 + received:
+        return Interrupted(received, f"{run}: the state is saved; start again to resume")
+    cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
+    return LaunchError(
+        f"{run}: process {number + 1} of {len(codes)} ended with {cause}; start again to resume from the "
+        "last saved state"
+    )
 
 
 def _train_rank(
     rank: int,
-    work: TrainingJob,
-    processes: int,
+    jobs: list[TrainingJob],
     port: int,
     log: Path | None,
     failures: SimpleQueue[Exception],
@@ -200,20 +230,43 @@ def _train_rank(
     """Train as one of several processes on this machine, and report an error to the parent process."""
     setup(log if rank == 0 else None)
     os.environ.update(
-        WORLD_SIZE=str(processes),
+        WORLD_SIZE=str(len(jobs)),
         RANK=str(rank),
         LOCAL_RANK=str(rank),
         MASTER_ADDR="127.0.0.1",
         MASTER_PORT=str(port),
     )
     try:
-        train(work, signal.SIGINT, signal.SIGTERM)
+        train(jobs[rank], signal.SIGINT, signal.SIGTERM)
     except Interrupted as interrupted:
         logger.info("%s", interrupted)
         sys.exit(interrupted.exit_code)
-    except EmdiffuseError as failure:  # anything else is a defect, and keeps its traceback
-        failures.put(failure)
-        sys.exit(1)
+    except Exception as error:  # anything but our own errors is a defect, and keeps its traceback
+        defect = RuntimeError(f"process {rank + 1} of {len(jobs)} failed:\n{traceback.format_exc()}")
+        failures.put(error if isinstance(error, EmdiffuseError) else defect)
+        _exit_at_once()
+
+
+def _report_for_job(error: Exception, environment: submitit.JobEnvironment) -> None:
+    """Log the error of a task, and make the first one the result of task 0, because only that is read."""
+    from submitit.core.utils import JobPaths
+
+    from emdiffuse.training.parallel import LostProcess
+
+    outcome = ("success", error) if isinstance(error, EmdiffuseError) else ("error", traceback.format_exc())
+    logger.error("%s", outcome[1])
+    result = JobPaths(environment.paths.folder, environment.job_id, 0).result_pickle
+    slurm_knows_better = isinstance(error, LostProcess) and environment.global_rank  # a lost node, perhaps
+    if not result.exists() and not slurm_knows_better:
+        with replaced_file(result) as partial:
+            partial.write_bytes(pickle.dumps(outcome))
+
+
+def _exit_at_once() -> NoReturn:
+    """Exit with an error, without the clean-up of Python, in which NCCL may wait for the other processes."""
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(1)
 
 
 def free_port() -> int:

@@ -151,22 +151,23 @@ def slope(history: History) -> tuple[float, float] | None:
 class Timing:
     """Estimate of a training's duration, reported once, when its first steps have been timed.
 
-    `limit` is the total number of steps; `step` and `seconds` are the progress before this run.
+    `limit` is the total number of steps, and `seconds` the time that was spent before this run. The first
+    step is not timed, because it loads libraries and connects the processes.
     """
 
-    def __init__(self, training: Training, limit: int, step: int, seconds: float) -> None:
-        self.training, self.limit, self.first, self.before = training, limit, step, seconds
-        self.begin = time.monotonic()
+    def __init__(self, training: Training, limit: int, seconds: float) -> None:
+        self.training, self.limit, self.before = training, limit, seconds
+        self.first: tuple[int, float] | None = None
         self.reported = False
 
     def after(self, step: int) -> str | None:
         """Return the sentence once, when enough steps have been timed; otherwise None."""
-        elapsed = time.monotonic() - self.begin
-        taken = step - self.first
+        first, begin = self.first = self.first or (step, time.monotonic())
+        elapsed, taken = time.monotonic() - begin, step - first
         if self.reported or taken < 2 or elapsed < TIMED_SECONDS:
             return None
         self.reported = True
-        return expected(self.training, self.limit, self.first, self.before, taken / elapsed)
+        return expected(self.training, self.limit, first, self.before, taken / elapsed)
 
 
 def expected(training: Training, limit: int, step: int, seconds: float, rate: float) -> str:

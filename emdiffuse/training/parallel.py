@@ -8,11 +8,13 @@ Conventions
 * A process reads only its part of a batch, whose random numbers do not depend on the number of processes: N
   processes give the same result as one, up to rounding.
 * Only the first process validates, saves and reports progress; its clock counts for all.
+* A process that fails leaves without waiting for the others, and whatever started them ends them.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -28,9 +30,16 @@ from torch.nn.parallel import DistributedDataParallel
 from emdiffuse.core.devices import to_device
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.runtime.errors import ConfigError, LaunchError
+from emdiffuse.runtime.interruption import Interrupted
 
 TIMEOUT = timedelta(hours=1)
-"""Time that the others wait for the first process, which may be validating; a dead one is noticed at once."""
+"""Time that the others wait for the first process, which may be validating."""
+_BACKEND = re.compile("nccl|gloo", re.IGNORECASE)
+_PEER_ENDED = re.compile(r"Connection (closed|reset) by|Broken pipe|remote process exited|ncclRemoteError")
+
+
+class LostProcess(LaunchError):
+    """The consequence of another process's end, or of a broken connection to it."""
 
 
 @dataclass(frozen=True)
@@ -90,21 +99,40 @@ def process_group(device: str) -> Iterator[Ranks]:
     """Join the process group; with "auto" or "cuda", each process uses its own GPU."""
     kind = resolve_device(device)
     size, rank = int(os.environ.get("WORLD_SIZE", 1)), int(os.environ.get("RANK", 0))
-    if size == 1:
-        yield Ranks(torch.device(kind))
-        return
-    local = int(os.environ.get("LOCAL_RANK", rank))
-    rank_device = torch.device(f"cuda:{local}" if kind == "cuda" else kind)
-    if rank_device.type == "cuda":
+    if size > 1 and kind == "cuda":
+        local = int(os.environ.get("LOCAL_RANK", rank))
         if local >= torch.cuda.device_count():
             raise ConfigError(f"{local + 1} processes on a machine with {torch.cuda.device_count()} GPUs")
-        torch.cuda.set_device(rank_device)
-    dist.init_process_group("nccl" if rank_device.type == "cuda" else "gloo", timeout=TIMEOUT)
-    try:
-        yield Ranks(rank_device, rank, size)
-    except RuntimeError as error:
-        if not isinstance(error, dist.DistError) and "gloo" not in str(error):
+        kind = f"cuda:{local}"
+    ranks = Ranks(torch.device(kind), rank if size > 1 else 0, size)
+    if kind.startswith("cuda:"):  # otherwise pinned memory and NCCL also occupy GPU 0
+        torch.cuda.set_device(ranks.device)
+    if size == 1:
+        yield ranks
+        return
+    # With NCCL, `destroy_process_group` waits for all processes, so it is called only where all of them stop.
+    with _exchange_errors(ranks):
+        dist.init_process_group("nccl" if ranks.device.type == "cuda" else "gloo", timeout=TIMEOUT)
+        try:
+            yield ranks
+        except Interrupted:
+            dist.destroy_process_group()
             raise
-        raise LaunchError(f"process {rank + 1} of {size} lost the others: one of them has ended") from error
-    finally:
         dist.destroy_process_group()
+
+
+@contextmanager
+def _exchange_errors(ranks: Ranks) -> Iterator[None]:
+    """Turn a failure of NCCL, of gloo or of the rendezvous into a `LaunchError` that quotes it."""
+    try:
+        yield
+    except RuntimeError as error:
+        text, process = " ".join(str(error).split()), f"process {ranks.rank + 1} of {ranks.size}"
+        if not isinstance(error, dist.DistError) and not _BACKEND.search(text):
+            raise
+        if _PEER_ENDED.search(text):
+            raise LostProcess(f'{process} lost its connection to another one: "{text}"') from error
+        details = "set NCCL_DEBUG=INFO for details" if "nccl" in text.lower() else "check the network"
+        raise LaunchError(
+            f'{process} cannot exchange data with the others: "{text}"; {details}, or train in one process'
+        ) from error

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from emdiffuse.compat.model_versions import announce, version_used
 from emdiffuse.compat.unrecorded import start_of_checkpoint
-from emdiffuse.config import Model
+from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import model_folder, versions
 from emdiffuse.models.backups import kept_model
@@ -22,16 +23,19 @@ from emdiffuse.training import checkpoints
 SETTINGS_FILE = "settings.json"
 """The file beside the state of a training that records the provenance of its first round."""
 NEWER_START = "set `init_from: {}`"
+ROUNDING = {"training": ("accumulate", "feed", "precision"), "network": ("checkpointing",)}
+"""Keys that affect only rounding, memory or speed, and may therefore change while a training is under way."""
 
 
-def training_link(model: Model, name: str, patches: Link) -> Link:
+def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str, Any] | None = None) -> Link:
     """Return the provenance of a model.
 
-    The checkpoint interval is excluded, since it changes no weight. Datasets, plug-ins and the starting
-    model are identified by their content.
+    The checkpoint interval is left out, and the keys of `ROUNDING` count as if they had their defaults, or
+    the values in the sections of `rounding`. Datasets, plug-ins and the starting model are identified by
+    their content.
     """
     initial = model.training.init_from
-    settings = {
+    settings: dict[str, Any] = {
         "task": model.task,
         "factors": list(model.factors),
         "network": model.network.model_dump(mode="json"),
@@ -42,6 +46,9 @@ def training_link(model: Model, name: str, patches: Link) -> Link:
         # a key of its own, so that `emdiffuse provenance` shows it
         **model.training.model_dump(mode="json", include={"extra_steps"}),
     }
+    rounding = rounding or {"training": Training().model_dump(), "network": Network().model_dump()}
+    for section, keys in ROUNDING.items():
+        settings[section] |= {key: rounding.get(section, {}).get(key) for key in keys}
     start = [] if initial is None else [model_link(model_folder(initial))]
     installed = [
         NETWORKS.installed_file(model.network.architecture),
@@ -51,12 +58,30 @@ def training_link(model: Model, name: str, patches: Link) -> Link:
     return made_by("train", name, settings, patches, *start, *code)
 
 
-def round_links(model: Model, name: str, patches: Link) -> list[Link]:
-    """Return the provenance of the training after each of its rounds; see `training.rounds`."""
+def round_links(model: Model, name: str, patches: Link, experiment: Path) -> list[Link]:
+    """Return the provenance of the training in a folder after each of its rounds; see `training.rounds`.
+
+    Earlier versions hashed the keys of `ROUNDING`. What they began keeps the values that it recorded.
+    """
     extra = model.training.rounds[1:]
-    sections = (model.training.model_copy(update={"extra_steps": extra[:n]}) for n in range(len(extra) + 1))
-    models = (model.model_copy(update={"training": training}) for training in sections)
-    return [training_link(shorter, name, patches) for shorter in models]
+    sections = [model.training.model_copy(update={"extra_steps": extra[:n]}) for n in range(len(extra) + 1)]
+
+    def links(rounding: Mapping[str, Any] | None = None) -> list[Link]:
+        models = (model.model_copy(update={"training": training}) for training in sections)
+        return [training_link(shorter, name, patches, rounding) for shorter in models]
+
+    for recorded in _recorded_links(experiment):
+        if recorded.hash in _hashes(earlier := links(recorded.settings)):
+            return earlier
+    current, earlier, run = links(), links(model.model_dump(mode="json")), experiment / "run"
+    unrecorded = earlier != current and not (run / SETTINGS_FILE).exists()  # as the first versions left it
+    return (
+        earlier if unrecorded and checkpoints.identity_of(run / "state.pt") in _hashes(earlier) else current
+    )
+
+
+def _hashes(links: list[Link]) -> list[str]:
+    return [link.hash for link in links]
 
 
 def record_settings(run: Path, first_round: Link) -> None:
@@ -71,7 +96,7 @@ def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> 
         return None
 
     def identities(version: str) -> list[str]:
-        return [link.hash for link in round_links(starting_from(model, version), name, patches)]
+        return _hashes(round_links(starting_from(model, version), name, patches, experiment))
 
     for recorded in _recorded_links(experiment):
         version = version_used(initial, partial(_is_input, recorded))

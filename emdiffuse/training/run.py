@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -71,7 +72,8 @@ def open_run(
     ):
         ranks.require_divides(model.training.batch)
         state = new_state(model, patches, ranks.device)
-        run = Run(state, model, patches, folder, round_links(model, name, patches_link), ranks, stop)
+        rounds = round_links(model, name, patches_link, experiment)
+        run = Run(state, model, patches, folder, rounds, ranks, stop)
         run.resume()
         with _open_board(folder, state, ranks) as run.board:
             yield run
@@ -208,12 +210,14 @@ class Run:
         """Yield the steps of the current round until they are used up, or another limit is reached."""
         state, ranks, training, limit = self.state, self.ranks, self.model.training, self._last_step
         (first_step, first_second), allowed = state.round_starts[-1], 60 * (training.minutes or math.inf)
-        self._begin, self._saved = time.monotonic() - state.seconds, time.monotonic()
         examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
+        if state.step < limit:  # the first examples may need an upload, which is not training time
+            examples = chain([next(examples)], examples)
+        self._begin, self._saved = time.monotonic() - state.seconds, time.monotonic()
         steps, seconds = range(state.step, limit), state.seconds - first_second
         status = self.folder / TRAINING_STATUS
         bar = progress(steps, limit, "training", "step", state.step, allowed - seconds, status)
-        timing = Timing(training, limit, state.step, seconds)
+        timing = Timing(training, limit, seconds)
         self._stop_reason = f"all {limit} steps were completed"
         for step in bar if ranks.first else steps:
             fraction = max((step - first_step) / self._round_length, (state.seconds - first_second) / allowed)

@@ -208,6 +208,7 @@ def installed(
         "is_available": lambda: True,
         "device_count": lambda: len(cards),
         "current_device": lambda: 0,
+        "set_device": lambda device: None,
         "get_device_name": lambda device=None: card(device).name,
         "get_device_capability": lambda device=None: card(device).capability,
         "get_device_properties": properties,

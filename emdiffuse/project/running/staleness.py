@@ -40,7 +40,7 @@ from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link
-from emdiffuse.training.provenance import NEWER_START, recorded_start, starting_from, training_link
+from emdiffuse.training.provenance import NEWER_START, recorded_start, round_links, starting_from
 
 KEYS = {"kind": "images", "thickness": "slice_thickness", "within": "source"}
 """Configuration keys of the conversion settings that are recorded under other names."""
@@ -158,7 +158,7 @@ class Staleness:
         if version := recorded_start(settings, model, patches, folder.parent):
             settings = starting_from(settings, version)
             self._offer_upgrade(model, version, NEWER_START)
-        return difference(recorded, training_link(settings, model, patches))
+        return difference(recorded, round_links(settings, model, patches, folder.parent)[-1])
 
     def import_weights(self, model: str) -> str | None:
         """Judge an imported model."""

@@ -49,8 +49,8 @@ OTHER = {
     },
 }  # fmt: skip
 """Another value of every key of a training."""
-NO_WEIGHT = {"checkpoint_minutes", "init_from"}
-"""The interval of saving changes no weight; a starting model is identified by its content."""
+NO_WEIGHT = {"checkpoint_minutes", "accumulate", "feed", "precision", "checkpointing", "init_from"}
+"""These change weights only by rounding, if at all; a starting model is identified by its content."""
 PATCHES = made_by("patches", "", {})
 KEYS = [(section, key) for section in OTHER for key in section.model_fields]
 

@@ -1,0 +1,59 @@
+"""Give the restorations and training runs on a workstation different GPUs."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import torch
+
+from emdiffuse.models.devices import unusable
+from emdiffuse.runtime.files.locks import lock_file
+
+SHARES = 16
+"""Number of processes that are counted on one GPU; any further ones take the GPU that they prefer."""
+
+
+@contextmanager
+def claimed_device(device: str, worker: int = 1) -> Iterator[str]:
+    """Yield the device of a worker, counted from 1; "auto" becomes one of several GPUs, if there are any.
+
+    A worker takes the GPU with the fewest workers, and among equals the one with its own number, or the next.
+    """
+    with claimed_devices(device, 1, worker) as (claimed,):
+        yield claimed
+
+
+@contextmanager
+def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[list[str]]:
+    """Yield a different GPU for each of several processes, if there are enough; see `claimed_device`."""
+    count = torch.cuda.device_count() if device == "auto" and torch.cuda.is_available() else 0
+    usable = [number for number in range(count) if count > 1 and unusable(number) is None]
+    if len(usable) < processes:
+        yield [device] * processes
+        return
+    first = (worker - 1) % len(usable)
+    remaining, claimed = usable[first:] + usable[:first], []
+    with ExitStack() as held:
+        for _ in range(processes):
+            number = _claim(remaining, held)
+            remaining.remove(number)
+            claimed.append(f"cuda:{number}")
+        yield claimed
+
+
+def _claim(numbers: list[int], held: ExitStack) -> int:
+    """Lock the first free share of these GPUs, and return the number of its GPU."""
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").replace("/", "_").split(",")
+    for share, number in itertools.product(range(SHARES), numbers):
+        name = visible[number] if number < len(visible) and visible[number] else number
+        with suppress(OSError):  # it is in use
+            held.enter_context(
+                lock_file(Path(tempfile.gettempdir(), f"emdiffuse-gpu-{name}-{share}"), "GPUs")
+            )
+            return number
+    return numbers[0]

@@ -1,0 +1,33 @@
+"""Workers on a workstation use different GPUs."""
+
+import tempfile
+from contextlib import ExitStack
+
+import pytest
+import torch
+
+from emdiffuse.models import gpus
+
+
+@pytest.fixture
+def workstation(monkeypatch, tmp_path):
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
+    monkeypatch.setattr(gpus, "unusable", lambda number: None)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+
+
+def test_workers_take_free_gpus_before_sharing_one(workstation):
+    claim = gpus.claimed_device
+    with claim("auto", 2) as first, claim("auto", 2) as second, claim("auto", 2) as third:
+        assert (first, second, third) == ("cuda:1", "cuda:0", "cuda:1")
+    with claim("auto", 1) as first, claim("cpu", 2) as second:
+        assert (first, second) == ("cuda:0", "cpu")
+
+
+def test_training_runs_spread_evenly_over_the_gpus(workstation, monkeypatch):
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: 4)
+    with ExitStack() as running:
+        runs = [running.enter_context(gpus.claimed_devices("auto", n)) for n in (1, 2, 2, 1, 1, 5)]
+    numbers = [[device.removeprefix("cuda:") for device in devices] for devices in runs]
+    assert numbers == [["0"], ["1", "2"], ["3", "0"], ["1"], ["2"], ["auto"] * 5]

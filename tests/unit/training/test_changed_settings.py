@@ -1,0 +1,55 @@
+"""Settings that affect only rounding, memory or speed may change while a training is under way."""
+
+import shutil
+import signal
+
+import pytest
+import torch
+from learning import model_settings
+
+from emdiffuse.config import Model
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.runtime.interruption import Interrupted, Stop
+from emdiffuse.training import checkpoints
+from emdiffuse.training.launch import TrainingJob
+from emdiffuse.training.provenance import record_settings, training_link
+from emdiffuse.training.train import train
+
+OTHER = {"accumulate": 2, "feed": "device", "precision": "float16"}
+
+
+def settings(checkpointing=False, **training) -> Model:
+    model = model_settings(**training)
+    network = model.network.model_copy(update={"checkpointing": checkpointing})
+    return model.model_copy(update={"network": network})
+
+
+@pytest.mark.slow
+def test_training_resumes_with_other_rounding(store, tmp_path):
+    stop = Stop()
+    stop.number = signal.SIGTERM  # after each step
+    for step, model in enumerate([settings(batch=2), settings(True, batch=2, **OTHER), settings(batch=2)], 1):
+        with pytest.raises(Interrupted):
+            train(store, model, "m", tmp_path, "cpu", stop)
+        assert torch.load(tmp_path / "run/state.pt", weights_only=True)["step"] == step
+
+
+@pytest.mark.parametrize("folder", ["run", "best"])
+def test_work_of_an_earlier_version_keeps_its_identity(store, tmp_path, folder):
+    """Those versions hashed these settings."""
+
+    def identity(model):
+        return TrainingJob(store, model, "m", tmp_path).identity
+
+    began, fresh = settings(True, **OTHER), identity(settings())
+    earlier = training_link(began, "m", PatchStore(store).facts.made, began.model_dump(mode="json"))
+    assert earlier.settings["training"]["accumulate"] == 2 and identity(began) == fresh != earlier.hash
+    record_settings(tmp_path / folder, earlier)
+    if folder == "best":
+        (tmp_path / "best/settings.json").rename(tmp_path / "best/model.json")
+    assert identity(began) == identity(settings()) == identity(settings(accumulate=4)) == earlier.hash
+    assert identity(settings(seed=1)) not in (earlier.hash, fresh)
+
+    shutil.rmtree(tmp_path / folder)  # the first versions left only their state
+    checkpoints.write(tmp_path / "run/state.pt", {"identity": earlier.hash})
+    assert identity(began) == earlier.hash

@@ -1,0 +1,40 @@
+"""The threads that prepare batches, and the time that is announced."""
+
+import threading
+
+import numpy as np
+import pytest
+from learning import model_settings
+
+from emdiffuse.config import Training
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.training import outlook
+from emdiffuse.training.feed import batches
+
+
+@pytest.mark.parametrize("cores", [1, 5])
+def test_loader_reads_with_as_many_threads_as_were_requested(store, monkeypatch, cores):
+    monkeypatch.setenv("OMP_NUM_THREADS", str(cores))
+    together, threads = threading.Barrier(cores, timeout=60), set()
+
+    class Watched(PatchStore):
+        def read(self, rows):
+            if threading.current_thread() not in threads:
+                threads.add(threading.current_thread())
+                together.wait()
+            return super().read(rows)
+
+    examples = batches(Watched(store), model_settings(feed="workers"), np.arange(4), 0)
+    next(examples)
+    examples.close()
+    assert len(threads) == cores
+
+
+def test_announced_time_leaves_out_all_up_to_the_first_step(monkeypatch):
+    now = 0.0
+    monkeypatch.setattr(outlook.time, "monotonic", lambda: now)
+    timing, sentences = outlook.Timing(Training(patience=None), 1001, 0.0), []
+    for step in range(1, 50):
+        now = 100 + step / 2
+        sentences.append(timing.after(step))
+    assert [*filter(None, sentences)] == ["2 steps per second here: 8:20 for the steps up to 1001"]
