@@ -12,6 +12,7 @@ from functools import partial
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
+from unittest import SkipTest
 from unittest.mock import patch
 
 import torch
@@ -193,6 +194,8 @@ def installed(
     cards: Sequence[Card], usage: Usage, dry: bool
 ) -> Iterator[Callable[[], AbstractContextManager[object]]]:
     """Answer PyTorch's questions about cards; yield the context in which a thread can use the first."""
+    if not torch.backends.cuda.is_built():  # other builds refuse even to index a tensor of such a device
+        raise SkipTest("a CUDA build of PyTorch is missing; simulated NVIDIA cards need one, but no GPU")
 
     def card(device: torch.device | str | int | None = None) -> Card:
         number = torch.device(device).index if isinstance(device, str | torch.device) else device
