@@ -54,6 +54,7 @@ from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
@@ -219,6 +220,7 @@ def _convert(
         intensity=statistics.intensity(source.name, images=images, missing=missing, invert=conversion.invert),
         valid=(rows.start, rows.stop, columns.start, columns.stop) if source.bar else None,
         display=display_of(source),
+        placement=source.placement,
     )
     return facts, corrections_to_record(corrected, statistics.doubtful(source.missing))
 
@@ -263,6 +265,7 @@ def canonical_source(
     if slices.dtype != slices.stored:
         logger.info("%s: %s is stored as %s, with unchanged values", slices.name, slices.stored, slices.dtype)
     size = agreed_voxel_size(slices, voxel_size, override, images, not reading.square_pixels)
+    slices.placement = sized_placement(slices, size, images, reading)
     if abs(size[1] - size[2]) > SQUARE * size[1]:
         size, slices = (size[0], min(size[1:]), min(size[1:])), SquarePixels(slices, size)
         logger.info("%s: resampled to square pixels of %.4g nm", slices.name, size[1])
@@ -272,6 +275,11 @@ def canonical_source(
             "images set `images: true`"
         )
     return slices, size
+
+
+def sized_placement(source: Source, size: Sequence[float], images: bool, reading: Reading) -> Placement:
+    """Return the placement of a source with the voxel size that is used, whose spacing may be a dummy."""
+    return source.placement.with_voxel_size((None if images or reading.positions else size[0], *size[1:]))
 
 
 def keep_every(
@@ -337,6 +345,9 @@ def keep_every(
             evened=original.facts.evened,
             intensity=intensity,
             valid=original.facts.valid,
+            placement=original.facts.placement_after(
+                Step(shape=array.shape, start=((slab - 1) / 2, 0, 0), scale=(factor, 1, 1))
+            ),
         )
         z, y, x = original.voxel_size
         first, *corner = original.translation

@@ -34,6 +34,7 @@ from emdiffuse.stores.array import Box, write_plane
 from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
 from emdiffuse.stores.intensity import Scaling
 from emdiffuse.stores.pairs import finish_pairs
+from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import Link, digest, reuse, sources_as_json
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
@@ -122,6 +123,10 @@ def _write_images(
     statistics = stream(array, read, (rows, columns), label, store.journal, default_workers(), block)
     if store.journal.share:
         return
+    centre = (settings.bin - 1) / 2
+    step = Step(
+        shape=array.shape, start=(0, centre, centre), scale=(settings.every, settings.bin, settings.bin)
+    )
     facts = VolumeFacts(
         stage="acquire",
         kind="images",
@@ -132,6 +137,7 @@ def _write_images(
         sources=tuple(file.model_copy(update={"seen_as": "degraded"}) for file in origin.facts.sources),
         intensity=statistics.intensity(name, images=True, invert=origin.intensity.invert),
         valid=None if origin.facts.valid is None else (0, rows.stop, 0, columns.stop),
+        placement=origin.facts.placement_after(step),
     )
     z, y, x = origin.voxel_size
     size = (z, y * settings.bin, x * settings.bin)

@@ -20,7 +20,6 @@ from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.warping import Image, smoothed
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
-from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.intensity import cast_to
 
@@ -44,10 +43,6 @@ class Repaired(Corrected):
         self, source: Source, corrections: Corrections, detect: Callable[[int], Mask | None]
     ) -> None:
         super().__init__(source, corrections)
-        if source.damage is not None and source.damage.shape != source.shape:
-            raise ConfigError(
-                f"{source.name}: `damage_mask` cannot be combined with `square_pixels`; omit one"
-            )
         self._mask, self._detect = source.damage, lru_cache(64)(detect)
         self._tiles: Memo[NDArray[Any]] = Memo(64)
         self.altered += "filled in "

@@ -85,6 +85,7 @@ class SourceVolume:
             made=self.provenance,
             thickness=0.0 if self.images else self.thickness,
             positions=self.positions,
+            placement=self.source.placement,
         )
 
     @property
@@ -158,6 +159,7 @@ class SourceVolume:
             made=header.made,
             thickness=header.thickness,
             positions=header.positions,
+            placement=header.placement,
             missing=tuple(missing),
             intensity=Intensity(low=lows[0], high=highs[0], lows=lows, highs=highs),
             valid=(rows.start, rows.stop, columns.start, columns.stop) if self.source.bar else None,

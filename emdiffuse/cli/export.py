@@ -120,6 +120,14 @@ def export(
             help="For labels: resample them onto the grid of this volume, by nearest neighbour.",
         ),
     ] = None,
+    drawn_on: Annotated[
+        str | None,
+        typer.Option(
+            metavar="VOLUME",
+            parser=source_text,
+            help="With --like: the restored volume that was segmented, to take its labels back.",
+        ),
+    ] = None,
     factor: Annotated[int | None, typer.Option(help="Anisotropy factor, if the model has several.")] = None,
     license: Annotated[str, typer.Option(help="SPDX identifier of the licence.")] = "MIT",
     side: Annotated[int, typer.Option(help="For a .pt2 model: the image size in pixels.")] = 256,
@@ -128,7 +136,7 @@ def export(
     """Convert a volume or a model for use in other programs."""
     format = format or MODEL_FORMATS.get(out.suffix.lower())
     if format in MODEL_FORMATS.values():
-        if reading != Reading() or labels is not None or like is not None:
+        if reading != Reading() or labels is not None or like or drawn_on:
             raise ConfigError(f"{out}: options for reading a volume do not apply to a model; omit them")
         from emdiffuse.models import sharing
 
@@ -157,4 +165,5 @@ def export(
         reading,
         labels,
         like,
+        drawn_on,
     )

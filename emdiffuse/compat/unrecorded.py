@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_folder, versions
-from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.stores.provenance import Link, made_by, read_link
 
 RESTORED_PHRASE = "restored from the dataset"
 """The words by which a result without a stamp is recognised; converted and aligned files lack them."""
@@ -55,6 +57,28 @@ def start_of_checkpoint(
     `identities` returns the hashes that the training would have with a version.
     """
     return next((name for name in versions(model) if identity and identity in identities(name)), None)
+
+
+def measured_voxel_size(store: Path) -> tuple[float, float, float] | None:
+    """Return the voxel size of the raw data of a restored store that does not record its placement.
+
+    There is none if its slices were aligned or unevenly spaced, since it then does not place them.
+    """
+    with suppress(StoreError, StopIteration, KeyError):
+        chain = [link for _, link in read_link(store if store.is_dir() else store / "zarr.json").chain()]
+        end = next(number for number, link in enumerate(chain) if link.stage == "acquire")
+        settings: dict[str, Any] = chain[end].settings
+        aligned = any(link.stage == "register" and link.settings for link in chain[:end])
+        if not (aligned or "aligned" in settings.get("altered", "") or settings["reading"].get("positions")):
+            z, y, x = settings["voxel_size"]
+            return z, y, x
+    return None
+
+
+def was_cropped(made: Link | None) -> bool:
+    """Return whether a store that does not record its placement was cropped."""
+    readings = (link.settings.get("reading") for _, link in (made.chain() if made else ()))
+    return any(isinstance(reading, dict) and reading.get("crop") for reading in readings)
 
 
 def first_version(model: Path) -> Path:

@@ -36,7 +36,7 @@ from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.planning.planner import denoises_images
-from emdiffuse.restoration.planning.probes import Window, spread_windows
+from emdiffuse.restoration.planning.probes import SMALLEST, Window, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filtered
@@ -100,6 +100,16 @@ def check_volume(
     return check_noise(volume, settings, name, second)
 
 
+def _nothing_to_test(volume: Volume, name: str, slices: str) -> str:
+    """Return why no region was found for a test."""
+    if volume.tissue_link is None:
+        return f"{name}: there is nothing to test on: all {slices} are empty or damaged"
+    return (
+        f"{name}: the tissue mask {volume.tissue_link.name} leaves no square of {SMALLEST} pixels a side to "
+        "test on; enlarge or omit it"
+    )
+
+
 def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume | None = None) -> NoiseCheck:
     """Denoise parts of images, and measure whether more than noise was removed."""
     if second is not None and second.array.shape != volume.array.shape:
@@ -108,7 +118,7 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
     usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
     windows = spread_windows(volume, usable, SIDE, IMAGES)
     if not windows:
-        raise DataError(f"{name}: there is nothing to test on: all images are empty or damaged")
+        raise DataError(_nothing_to_test(volume, name, "images"))
     with _quiet():
         measured = on_all_cores(partial(_measure, volume, second, settings), windows)
         removals = tuple(progress(measured, len(windows), "check", "region"))
@@ -200,7 +210,7 @@ def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
     usable = [z for z in range(1, count - 1) if not {z - 1, z, z + 1} & missing]
     windows = spread_windows(volume, usable, SIDE, WINDOWS)
     if not windows:
-        raise DataError(f"{name}: there is nothing to test on: all slices are empty or damaged")
+        raise DataError(_nothing_to_test(volume, name, "slices"))
     if volume.facts.positions:
         logger.warning("%s: this test assumes evenly spaced slices, so its result is approximate", name)
     factor = volume.voxel_size[0] / volume.voxel_size[2]

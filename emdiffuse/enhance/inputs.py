@@ -11,7 +11,7 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.acquire import acquire, sized_placement
 from emdiffuse.acquisition.checksums import checksums
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
@@ -31,7 +31,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import SIDE
 from emdiffuse.readers.reasons import warn_once
-from emdiffuse.readers.tissue import open_tissue_mask
+from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
@@ -76,7 +76,10 @@ class OpenedInput:
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
         self.inputs = [*paths, *source.files, settings.model]
         if settings.tissue_mask:
-            self.inputs += _tissue_files(settings, self.source)
+            mask = open_tissue_mask(settings.tissue_mask)
+            self.inputs += mask.files
+            if not settings.reading.square_pixels:  # so that an unsuitable mask is refused before any work
+                locate_tissue(mask, sized_placement(self.source, self.size, self.images, settings.reading))
         if description.task == "emdiffuse-n" and any(map(is_result, paths)):
             warn_once(
                 "%s: this is already a result of emdiffuse; denoising it again loses detail", source.name
@@ -158,14 +161,6 @@ def _warn_of_labels(source: Source) -> None:
             "takes labels onto the restored grid",
             source.name,
         )
-
-
-def _tissue_files(settings: Enhancement, source: Source) -> list[Path]:
-    """Return the files of the tissue mask; one that does not suit the source is refused before any work."""
-    mask = open_tissue_mask(settings.tissue_mask, None if settings.reading.square_pixels else source.shape)
-    if settings.reading.crop:
-        warn_once("%s: the tissue mask is taken to cover the cropped region, not the whole file", mask.name)
-    return list(mask.files)
 
 
 def _voxel_size(

@@ -42,14 +42,15 @@ from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import open_labels, open_segmentation
-from emdiffuse.readers.tissue import tissue_link
-from emdiffuse.restoration.planning.plan import restored_voxel_size
+from emdiffuse.readers.tissue import tissue_links
+from emdiffuse.restoration.planning.plan import restored_origin, restored_voxel_size
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filtered, python_wording
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.stores.volume import ORIGIN
 from emdiffuse.writers import require_writable, write
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import history_in
@@ -249,8 +250,11 @@ class Restored(LazyArray):
             size = self.voxel_size or (None,) * self.ndim
             z, y, x = size if self.ndim == 3 else (None, *size)
             voxels = self if self.ndim == 3 else np.asarray(self)[None]
-            history = history_of_result(self.volume.plan, self.output, self._data.stamp_for(path))
-            write(path, OutputImage(voxels, (z, y, x), name=self.output, history=history), None, overwrite)
+            plan = self.volume.plan
+            history = history_of_result(plan, self.output, self._data.stamp_for(path))
+            origin = restored_origin(plan, self.volume.source.header) if x else ORIGIN
+            image = OutputImage(voxels, (z, y, x), origin, name=self.output, history=history)
+            write(path, replace(image, placement=plan.facts.placement), overwrite=overwrite)
 
     def __getstate__(self) -> dict[str, Any]:
         return _picklable_state(self, "_data", "volume", "_preview")
@@ -343,7 +347,7 @@ def _token(given: Any, settings: Enhancement, source: Source) -> Any:
 
 def _mask_identity(settings: Enhancement) -> str | None:
     """Return a fingerprint of the tissue mask, whose file may have been edited since the last call."""
-    return settings.tissue_mask and tissue_link(settings.tissue_mask).hash
+    return settings.tissue_mask and tissue_links(settings.tissue_mask)[1].hash
 
 
 def _describe_size(array: LazyArray) -> str:

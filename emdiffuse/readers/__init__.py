@@ -83,13 +83,12 @@ def apply_reading(source: Source, reading: Reading) -> Source:
         source.bar = reading.data_bar
     if source.bar >= source.shape[1]:
         raise DataError(f"{source.name}: `data_bar` is {source.bar} of {source.shape[1]} rows; give fewer")
-    if reading.damage_mask is not None:
-        from emdiffuse.readers.corrected import attach_damage_mask
-        from emdiffuse.readers.labels import open_mask
-
-        attach_damage_mask(source, open_mask(reading.damage_mask), reading.crop)
     if reading.crop is not None:
         source.crop(reading.crop)
+    if reading.damage_mask is not None:
+        from emdiffuse.readers.labels import attach_damage_mask
+
+        attach_damage_mask(source, reading.damage_mask)
     source.require_chunks(reading.missing_chunks == "fill")
     source.auto_correct, source.particles = reading.auto_correct, reading.particles
     source.odd_slices = reading.odd_slices if reading.auto_correct else "keep"

@@ -29,6 +29,7 @@ from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.stores.placement import Placement, Step, VoxelGrid
 
 if TYPE_CHECKING:
     from emdiffuse.readers.formats.tiff_transform import PixelTransform
@@ -82,6 +83,7 @@ class Source(ABC):
     * shown, choice: for a TIFF, how its stored pixels were converted to those that are read, and the numbers
       of the series and of the level.
     * altered: fingerprint of the corrections applied to the stored slices, such as an alignment.
+    * recorded: the placement that an output of emdiffuse records, as JSON; see `placement`.
     * identify: computes `metadata`.
     """
 
@@ -114,6 +116,8 @@ class Source(ABC):
         self.evenly_spaced = True
         self.shown: PixelTransform | None = None
         self.identify: Callable[[], bytes] = bytes
+        self.recorded: Any = None
+        self._placement: Placement | None = None
         self.stored = dtype.newbyteorder("=")
         as_stored = labels and self.stored.kind in "iuf"
         self.dtype = self.stored if as_stored else np.dtype(CONVERSIONS.get(self.stored.name, self.stored))
@@ -166,6 +170,32 @@ class Source(ABC):
         self.frames, self.interval = source.frames, source.interval
         self.odd_slices, self.particles = source.odd_slices, source.particles
         self.auto_correct, self.damage, self.repair = source.auto_correct, source.damage, source.repair
+        self.placement, self.recorded = source.placement, None
+
+    @property
+    def placement(self) -> Placement:
+        """Where the voxels that are read lie in the file, and in the data that this was made from."""
+        if self._placement is not None:
+            return self._placement
+        size, origin = self.voxel_size or (None, None, None), np.nan_to_num(self.translation).tolist()
+        grid = VoxelGrid(shape=self.shape, voxel_size=size, origin=origin, upright=self.upright)
+        return Placement(raw=grid, earlier=self._recorded_placement())
+
+    @placement.setter
+    def placement(self, placement: Placement | None) -> None:
+        self._placement = placement
+
+    def _recorded_placement(self) -> Placement | None:
+        """Return the file's record, unless its shape was changed since, or a coarser level is read."""
+        if not self.recorded:
+            return None
+        try:
+            is_text = isinstance(self.recorded, str | bytes)
+            record = (Placement.model_validate_json if is_text else Placement.model_validate)(self.recorded)
+        except ValueError:
+            warn_once("%s: its record of where it lies in the raw data is damaged, and is ignored", self.name)
+            return None
+        return record if record.shape == self.shape and record.all_steps else None
 
     @property
     def translation(self) -> tuple[float, float, float]:
@@ -222,6 +252,8 @@ class Source(ABC):
                 )
             bounds.append((first, last))
         (z0, z1), (y0, y1), (x0, x1) = bounds
+        top = y0 if self.upright else self.shape[1] - y1
+        self.placement = self.placement.then(Step(shape=(z1 - z0, y1 - y0, x1 - x0), start=(z0, top, x0)))
         z, y, x = self._origin
         self._origin = (z + z0, y + y0, x + x0)
         self.bar = max(0, self.bar - (self.shape[1] - y1))

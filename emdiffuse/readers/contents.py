@@ -147,6 +147,7 @@ class Image:
     * upright: whether the first row is the top of the picture.
     * files: its files, if it spans more than the one that was opened.
     * metadata: fingerprint of the content at a URL.
+    * placement: the record of where it lies in its raw data, if emdiffuse wrote it.
     """
 
     levels: Sequence[Callable[[], Level]]
@@ -159,6 +160,7 @@ class Image:
     upright: bool = True
     files: Sequence[Path] | None = None
     metadata: Mapping[str, Any] | None = None
+    placement: Any = None
 
 
 class Planes:

@@ -13,11 +13,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import times
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.intensity import cast_to
 
 
@@ -93,23 +91,6 @@ def leave_out(source: Source, numbers: Sequence[int]) -> Source:
         )
     source.missing = tuple(sorted(missing))
     return source
-
-
-def attach_damage_mask(source: Source, mask: Source, crop: Crop | None) -> None:
-    """Give a source the user's mask of its damaged regions, which becomes a part of its identity."""
-    if mask.shape != source.shape:
-        raise DataError(
-            f"{mask.name}: the mask has {times(mask.shape)} voxels, but {source.name} has "
-            f"{times(source.shape)}; give a mask of the same shape"
-        )
-    source.damage = mask if mask.upright == source.upright else Upright(mask)
-    if crop is not None:
-        source.damage.crop(crop)
-    if source.files:
-        source.files = [*source.files, *mask.files]
-    else:
-        files = [file for path in mask.files for file in (path, *sorted(path.rglob("*")))]
-        source.altered += f"masked by {[(str(file), file.stat().st_mtime_ns) for file in files]} "
 
 
 class Upright(Source):

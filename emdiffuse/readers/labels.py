@@ -21,13 +21,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import ArrayName, Reading
+from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import ceil_to
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import SourceView
+from emdiffuse.readers.corrected import SourceView, Upright, upright
+from emdiffuse.readers.placing import locate, require_overlap
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.placement import Mapping, nearest
 
 MAX_READ = 2**25
 """Number of stored voxels that are read at once to pick some of them."""
@@ -35,19 +38,29 @@ SIDE = 512
 """Side of the parts in which a segmentation is recognised, in pixels."""
 MAX_SEARCHED = 2**30
 """Number of voxels that are searched if chunks are missing, since a damaged header may imply any size."""
+BAND = 2**22
+"""Number of pixels whose positions are computed at once."""
 Indices = NDArray[np.intp]
 
 
-def open_labels(given: Any, reading: Reading | None = None, name: str = "the labels") -> Source:
+def open_labels(
+    given: Any, reading: Reading | None = None, name: str = "the labels", gaps: bool = False
+) -> Source:
     """Open labels, given as a path, a URL or an array, which messages call `name`.
 
-    Of `reading`, only the keys that select a part of the data apply.
+    Of `reading`, only the keys that select a part of the data apply. With `gaps`, the nearest of some
+    numbered files stands in for a missing one.
     """
     reading = reading or Reading()
     if isinstance(given, ArrayName):
         given = given.array
     if isinstance(given, str | os.PathLike):
-        source = open_stack(given, reading, labels=True, canvas=True)
+        source = open_stack(given, reading, repair=True, labels=True, canvas=True)
+        if source.missing and not gaps:
+            raise DataError(
+                f"{source.name}: there is no file for {in_words(source.missing)} (counted from 0); give one "
+                "for every slice, which may be 0 everywhere"
+            )
     else:
         source = ArraySource(snapshot(given), name, reading, labels=True)
     source.bar, source.display_range = 0, None
@@ -57,9 +70,32 @@ def open_labels(given: Any, reading: Reading | None = None, name: str = "the lab
     return source
 
 
-def open_mask(given: Any, name: str = "the mask") -> Source:
+def open_mask(given: Any, name: str = "the mask", gaps: bool = False) -> Source:
     """Open a mask like labels; it is read as booleans, which are true where its value is not 0 or NaN."""
-    return _Marked(open_labels(given, name=name))
+    try:
+        return _Marked(open_labels(given, name=name, gaps=gaps))
+    except DataError as error:
+        problem, _, _ = str(error).partition("`")
+        if problem == str(error):
+            raise
+        raise DataError(  # the settings that the message recommends apply to the data, not to their mask
+            f"{problem.rpartition('; ')[0] or problem}; save the mask alone, as one stack (z, y, x) with one "
+            "channel, or name its array, as in masks.h5:/tissue"
+        ) from None
+
+
+def attach_damage_mask(source: Source, given: Any) -> None:
+    """Give a source the user's mask of its damaged regions, which becomes a part of its identity."""
+    mask = upright(open_mask(given))
+    mapping = locate(mask.placement.of_copy(), source.placement, mask.name)
+    require_overlap(mapping, mask.placement, source.placement, mask.name)
+    damage = placed(mask, mapping, source.shape)
+    source.damage = damage if source.upright else Upright(damage)  # which reverses the rows
+    if source.files:
+        source.files = [*source.files, *mask.files]
+    else:
+        files = [file for path in mask.files for file in (path, *sorted(path.rglob("*")))]
+        source.altered += f"masked by {[(str(file), file.stat().st_mtime_ns) for file in files]} "
 
 
 def open_segmentation(path: str | os.PathLike[str], reading: Reading) -> Source | None:
@@ -115,9 +151,12 @@ class Nearest(Source):
 
     def __init__(self, labels: Source, positions: Sequence[NDArray[np.float64]]) -> None:
         self.wrap(labels)
-        self._indices = z, y, x = [np.floor(side + 0.5 + 1e-6).astype(np.intp) for side in positions]
-        self.shape, self.block, self._rows = (len(z), len(y), len(x)), (1, 1, 1), len(y)
-        self.voxel_size, self.start = None, (0.0, 0.0, 0.0)
+        self._indices = z, y, x = [nearest(side) for side in positions]
+        self.shape, self._rows = (len(z), len(y), len(x)), len(y)
+        self.voxel_size, self.start, self.placement = None, (0.0, 0.0, 0.0), None
+        sides = zip(self.shape, labels.shape, labels.block, strict=True)
+        depth, height, width = (new if block >= old else min(block, new) for new, old, block in sides)
+        self.block = (min(depth, labels.block[0]), height, width)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         indices = [side[part] for side, part in zip(self._indices, (slice(z0, z1), y, x), strict=True)]
@@ -136,6 +175,41 @@ class Nearest(Source):
         axis = int(np.argmax([np.ptp(side) / n for side, n in zip(indices, self._source.block, strict=True)]))
         halves = ([*indices[:axis], half, *indices[axis + 1 :]] for half in np.array_split(indices[axis], 2))
         return np.concatenate([self._pick(half) for half in halves], axis)
+
+
+class _Realigned(Nearest):
+    """Labels on the grid of a volume whose slices were moved one by one."""
+
+    def __init__(self, labels: Source, mapping: Mapping, shape: Sequence[int]) -> None:
+        super().__init__(labels, mapping.along_axes(shape))
+        self._mapping = mapping
+
+    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        rows, columns = (np.arange(side.start, side.stop, dtype=np.float64) for side in (y, x))
+        bands = np.array_split(rows, min(len(rows) * len(columns) // BAND + 1, len(rows)))
+        return np.stack(
+            [np.concatenate([self._band(z, band, columns) for band in bands]) for z in range(z0, z1)]
+        )
+
+    def _band(self, z: int, rows: NDArray[np.float64], columns: NDArray[np.float64]) -> NDArray[Any]:
+        number, y, x = map(nearest, self._mapping(z, rows[:, None], columns[None]))
+        depth, height, width = self._source.shape
+        inside = (y >= 0) & (y < height) & (x >= 0) & (x < width) & (0 <= number < depth)
+        values = np.zeros(inside.shape, self.dtype)
+        if inside.any():
+            y, x = y[inside], x[inside]
+            box = (slice(int(side.min()), int(side.max()) + 1) for side in (y, x))
+            values[inside] = self._source.read(int(number), int(number) + 1, *box)[
+                0, y - y.min(), x - x.min()
+            ]
+        return values
+
+
+def placed(labels: Source, mapping: Mapping, shape: Sequence[int]) -> Source:
+    """Return upright labels on the grid of a volume, by nearest neighbour; see `readers.placing.locate`."""
+    if mapping.aligns:
+        return _Realigned(labels, mapping, shape)
+    return Nearest(labels, mapping.along_axes(shape)) if mapping.moves else labels
 
 
 def stretched(labels: Source, shape: Sequence[int]) -> Source:

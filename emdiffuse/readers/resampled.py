@@ -18,7 +18,9 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.resampling import TAPS, keys_weights, weighted_sum
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.labels import placed
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.placement import Mapping, Step
 
 
 class SquarePixels(Source):
@@ -38,6 +40,9 @@ class SquarePixels(Source):
         self.start, self.voxel_size = (corner[0], corner[1], corner[2]), (z, side, side)
         self.bar = ceil(source.bar / step) if axis == 1 else source.bar
         self._rows = self.shape[1]
+        resampling = Step.resampling(shape, (1, step, 1) if axis == 1 else (1, 1, step))
+        self.placement = source.placement.then(resampling)
+        self.damage = source.damage and placed(source.damage, Mapping(((resampling, True),)), shape)
 
     def _where(self, z: int) -> str:
         return self._source.where(z)

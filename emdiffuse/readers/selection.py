@@ -127,9 +127,10 @@ def open_location(location: Location, reading: Reading) -> Stack:
         if isinstance(level.array, Chunked):
             level.array.fill = location.labels or reading.missing_chunks == "fill"
         stack = Stack(location, FORMAT_NAMES[kind], image, level, layout)
-        stack.choice = (number, reading.level)
+        stack.choice, stack.recorded = (number, reading.level), image.placement
         if level.window:
             stack.crop(Crop(**level.window))
+            stack.placement = None  # the window is the whole image
         return stack
 
 

@@ -12,67 +12,110 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.compat.unrecorded import was_cropped
+from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box, ceil_to, cells_in
 from emdiffuse.imaging.uniform import any_in_ranges
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import open_mask
+from emdiffuse.readers.placing import locate, require_overlap
+from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.stores.placement import Mapping, Placement, Step
+from emdiffuse.stores.provenance import Link, digest, made_by
 from emdiffuse.stores.tissue import Mask, TissueMask
 from emdiffuse.stores.volume import Volume
 
 SMALLEST_CELL, MAX_CELLS = 4, 2**26
 PART = (8, 2048, 2048)
 """Shape in which a mask is read, unless its format has larger chunks."""
-DISTORTION = 1.1
-"""Largest ratio of a mask's scales along y and x, beyond what rounding explains."""
+EPSILON, INSET = 1e-6, 1e-3
+"""Overlap that is only a rounding error, and the distance from its faces at which a slice is probed."""
 
 
 def masked(volume: Volume, given: Any) -> Volume:
     """Return a volume with a tissue mask, which is given as a path, a URL, an array or None."""
-    return (
-        volume if given is None else replace(volume, tissue_mask=read_tissue_mask(given, volume.array.shape))
-    )
+    if given is None:
+        return volume
+    if volume.facts.placement is None and was_cropped(volume.facts.made):
+        warn_once(
+            "%s: an earlier version cropped this, so a tissue mask that states no voxel size is taken to "
+            "cover the crop, not the whole file",
+            volume.path,
+        )
+    return replace(volume, tissue_mask=read_tissue_mask(given, volume.placement))
 
 
-def open_tissue_mask(given: Any, shape: Sequence[int] | None = None) -> Source:
-    """Open a mask, and refuse one whose proportions are not those of a volume of the given shape."""
-    mask = upright(open_mask(given, "the tissue mask"))
-    if shape is not None:
-        scales = [((m - 1) / n, (m + 1) / n) for m, n in zip(mask.shape[1:], shape[1:], strict=True)]
-        if max(low for low, _ in scales) > DISTORTION * min(high for _, high in scales):
-            raise DataError(
-                f"{mask.name}: a tissue mask of {mask.shape[1]} x {mask.shape[2]} pixels does not have the "
-                f"proportions of slices of {shape[1]} x {shape[2]}; give one that covers the same region"
-            )
-    return mask
+def open_tissue_mask(given: Any) -> Source:
+    """Open a mask; a slice that has no file of its own takes the nearest one."""
+    return upright(open_mask(given, "the tissue mask", gaps=True))
 
 
-def tissue_link(given: Any) -> Link:
-    """Return the provenance of a mask: which of its voxels are marked."""
+def locate_tissue(mask: Source, volume: Placement) -> Mapping:
+    """Return the mapping from a volume to its mask, and refuse a mask that does not suit it."""
+    if mask.missing and mask.shape[0] not in (volume.raw.shape[0], volume.shape[0]):
+        raise DataError(
+            f"{mask.name}: there is no file for {in_words(mask.missing)} (counted from the first file); "
+            "outline all slices, or at least the first and the last"
+        )
+    mapping = locate(mask.placement.of_copy(), volume, mask.name, tissue=True)
+    require_overlap(mapping, mask.placement, volume, mask.name)
+    return mapping
+
+
+def tissue_links(given: Any) -> tuple[Link, Link]:
+    """Return the provenance of a mask that just covers its volume, and that of one whose place matters."""
     mask, checksum = open_tissue_mask(given), hashlib.sha256()
     for _, values in _parts(mask):
         checksum.update(np.packbits(values).tobytes())
-    return _link(mask, checksum.hexdigest())
+    return _links(mask, checksum.hexdigest())
 
 
-def read_tissue_mask(given: Any, shape: Sequence[int]) -> TissueMask:
-    """Read a mask, given as a path, a URL or an array, for a volume of the given shape."""
-    mask, checksum, cell = open_tissue_mask(given, shape), hashlib.sha256(), _cell(shape)
-    ranges = list(map(_covered, shape, cell, mask.shape))
-    cells = np.zeros([len(starts) for starts, _ in ranges], np.bool_)
+def is_placed(given: Any, volume: Placement) -> bool:
+    """Return whether a mask does not just cover a volume, so that the second of `tissue_links` applies."""
+    return _is_placed(locate_tissue(open_tissue_mask(given), volume))
+
+
+def _is_placed(mapping: Mapping) -> bool:
+    return len(mapping.moves) > mapping.rounded
+
+
+def read_tissue_mask(given: Any, volume: Placement) -> TissueMask:
+    """Read a mask, given as a path, a URL or an array, onto the cells of a volume."""
+    mask = open_tissue_mask(given)
+    mapping, cell = locate_tissue(mask, volume), _cell(volume.shape, SMALLEST_CELL)
+    pool = _cell(mask.shape, 1)
+    pooled, checksum, has_zeros = _pooled(mask, pool)
+    if not pooled.any():
+        raise DataError(f"{mask.name}: the tissue mask is 0 everywhere; mark the tissue with other values")
+    cells = _cells(pooled, pool, _readings(mapping, mask.shape), volume.shape, cell)
+    if not cells.any():
+        raise DataError(
+            f"{mask.name}: the tissue that it marks lies outside the volume; check it and any `crop`"
+        )
+    if cells.all() and not has_zeros:
+        warn_once(
+            "%s: this tissue mask excludes nothing, because none of its values is 0; if it numbers classes "
+            "from 1, set all but the tissue to 0",
+            mask.name,
+        )
+    return TissueMask(cells, cell, _links(mask, checksum)[_is_placed(mapping)])
+
+
+def _pooled(mask: Source, pool: Sequence[int]) -> tuple[Mask, str, bool]:
+    """Return the blocks of the shape `pool` that hold a marked voxel, the checksum, and whether any is 0."""
+    pooled = np.zeros([-(-n // side) for n, side in zip(mask.shape, pool, strict=True)], np.bool_)
+    checksum, has_zeros = hashlib.sha256(), False
     for box, values in _parts(mask):
         checksum.update(np.packbits(values).tobytes())
-        touched = []
-        for axis, (side, (starts, stops)) in enumerate(zip(box, ranges, strict=True)):
-            numbers = slice(np.searchsorted(stops, side.start, "right"), np.searchsorted(starts, side.stop))
-            values = any_in_ranges(values, starts[numbers] - side.start, stops[numbers] - side.start, axis)
-            touched.append(numbers)
-        cells[tuple(touched)] |= values
-    if not cells.any():
-        raise DataError(f"{mask.name}: the tissue mask is 0 everywhere; mark the tissue with other values")
-    return TissueMask(cells, cell, _link(mask, checksum.hexdigest()))
+        has_zeros |= not values.all()
+        touched = [slice(side.start // n, -(-side.stop // n)) for side, n in zip(box, pool, strict=True)]
+        for axis, n in enumerate(pool):
+            starts = np.arange(touched[axis].start, touched[axis].stop) * n - box[axis].start
+            values = any_in_ranges(values, starts, starts + n, axis) if n > 1 else values
+        pooled[tuple(touched)] |= values
+    return pooled, checksum.hexdigest(), has_zeros
 
 
 def _parts(mask: Source) -> Iterator[tuple[Box, Mask]]:
@@ -81,29 +124,74 @@ def _parts(mask: Source) -> Iterator[tuple[Box, Mask]]:
         yield box, mask.read(box[0].start, box[0].stop, *box[1:])
 
 
-def _link(mask: Source, checksum: str) -> Link:
-    return made_by("tissue mask", Path(mask.name).name, {"shape": list(mask.shape), "sha256": checksum})
+def _links(mask: Source, checksum: str) -> tuple[Link, Link]:
+    name, voxels = Path(mask.name).name, {"shape": list(mask.shape), "sha256": checksum}
+    place = {"place": digest(mask.placement)}
+    return made_by("tissue mask", name, voxels), made_by("tissue mask", name, voxels | place)
 
 
-def _cell(shape: Sequence[int]) -> tuple[int, ...]:
-    """Return the shape of the smallest cells of which a volume has at most about `MAX_CELLS`."""
-    cell = (1, SMALLEST_CELL, SMALLEST_CELL)
+def _cell(shape: Sequence[int], side: int) -> tuple[int, ...]:
+    """Return the smallest cells, at least `side` pixels wide, that number at most about `MAX_CELLS`."""
+    cell = (1, side, side)
     while prod(shape) > MAX_CELLS * prod(cell):
         cell = (max(cell[1] // 8, 1), 2 * cell[1], 2 * cell[2])
     return cell
 
 
-def _covered(length: int, cell: int, mask_length: int) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Return start and stop of the voxels of a mask that each cell overlaps, along one axis.
+def _readings(mapping: Mapping, mask_shape: Sequence[int]) -> list[Mapping]:
+    """Return the mappings under which the voxels of a mask count.
 
-    A level of a pyramid may have lost or gained a fraction of a voxel at its end. If the mask could be such a
-    level, the voxels count under both readings.
+    A mask that covers a grid only up to rounding may have been resized to fit, or be a level of a pyramid,
+    which has lost or gained a fraction of a voxel at its end.
     """
-    begins = np.arange(0, length, cell)
-    ends = np.minimum(begins + cell, length)
-    starts, stops = begins * mask_length // length, -(-ends * mask_length // length)
-    for factor in (2**level for level in range(1, int(log2(length)) + 1)):
-        if mask_length in (length // factor, -(-length // factor)):
-            starts = np.minimum(starts, begins // factor)
-            stops = np.maximum(stops, np.minimum(-(-ends // factor), mask_length))
-    return starts, stops
+    if not mapping.rounded:
+        return [mapping]
+    *moves, (fit, _) = mapping.moves
+    resized, levels = [], []
+    for length, mask_length in zip(fit.shape, mask_shape, strict=True):
+        factors = (2**level for level in range(1, int(log2(length)) + 1))
+        fitting = (
+            1 / factor for factor in factors if mask_length in (length // factor, -(-length // factor))
+        )
+        resized.append(mask_length / length)
+        levels.append(next(fitting, resized[-1]))
+    fits = dict.fromkeys((fit, Step.resampling(fit.shape, resized), Step.resampling(fit.shape, levels)))
+    return [Mapping((*moves, (step, True))) for step in fits]
+
+
+def _cells(
+    pooled: Mask, pool: Sequence[int], readings: list[Mapping], shape: Sequence[int], cell: Sequence[int]
+) -> Mask:
+    """Return the cells of a volume that overlap a mask, which is pooled in blocks of the shape `pool`."""
+    zs, ys, xs = (np.r_[0:n:side, n] - 0.5 for n, side in zip(shape, cell, strict=True))
+    cells = np.zeros((len(zs) - 1, len(ys) - 1, len(xs) - 1), np.bool_)
+    depth, boxes = 1 if readings[0].aligns else cell[0], None
+    for z in range(0, shape[0], depth):
+        ends = (z - 0.5 + INSET, min(z + depth, shape[0]) - 0.5 - INSET)
+        planes = np.array([reading(end, 0.0, 0.0)[0] for reading in readings for end in ends])
+        first, last = _blocks(planes.min(), planes.max(), pool[0], pooled.shape[0])
+        if not (plane := pooled[first:last].any(0)).any():
+            continue
+        if boxes is None or readings[0].aligns:
+            corners = [reading(z, ys[:, None], xs[None])[1:] for reading in readings]
+            boxes = [
+                _blocks(*_extremes([each[axis] for each in corners]), pool[axis + 1], plane.shape[axis])
+                for axis in (0, 1)
+            ]
+        (top, bottom), (left, right) = boxes
+        sums = np.pad(plane.cumsum(0, np.int32).cumsum(1, np.int32), (1, 0))
+        cells[z // cell[0]] |= sums[bottom, right] - sums[top, right] > sums[bottom, left] - sums[top, left]
+    return cells
+
+
+def _extremes(grids: list[NDArray[np.float64]]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
+    """Return the extreme values at the corners of each cell; an axis of length 1 is constant."""
+    rows, columns = ((np.s_[:-1], np.s_[1:]) if n > 1 else (np.s_[:],) for n in grids[0].shape)
+    corners = [grid[y, x] for grid in grids for y in rows for x in columns]
+    return np.min(corners, 0), np.max(corners, 0)
+
+
+def _blocks(low: Any, high: Any, side: int, count: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+    """Return start and stop of the blocks of `side` voxels that overlap ranges of positions."""
+    start, stop = np.floor((low + 0.5 + EPSILON) / side), np.ceil((high + 0.5 - EPSILON) / side)
+    return np.clip(start, 0, count).astype(np.intp), np.clip(stop, 0, count).astype(np.intp)

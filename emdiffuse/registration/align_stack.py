@@ -23,10 +23,10 @@ from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
 from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
-from emdiffuse.registration.stacks.transforms import Transforms, from_entries
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.stores.transforms import Transforms, from_entries
 from emdiffuse.writers import outcome, require_writable, write
 from emdiffuse.writers.from_source import image_of_source
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp

@@ -17,6 +17,7 @@ from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.intensity import Intensity
+from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import Link, SourceFile
 
 Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
@@ -69,6 +70,7 @@ class VolumeFacts(Facts):
     * derived_from, factor, degraded: the parent of a derived dataset, and how it was derived.
     * alignment, slices_moved: the result of the alignment check, and the corrections applied.
     * destriped, evened: whether stripes were removed, and the brightness of the slices equalised.
+    * placement: where its voxels lie in the raw data; unknown if an earlier version converted these.
     """
 
     written_as = "volume"
@@ -90,6 +92,11 @@ class VolumeFacts(Facts):
     positions: tuple[float, ...] = added_field(())
     display: Display = added_field(Display())
     overlap: tuple[int, int, int, int] | None = added_field(None)
+    placement: Placement | None = added_field(None)
+
+    def placement_after(self, step: Step) -> Placement | None:
+        """Return the placement of a volume that is made from this one."""
+        return self.placement and self.placement.then(step)
 
 
 class Coverage(Record):

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Literal, Protocol
 
 from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.stores.placement import Placement
 from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import Volume
 
@@ -27,6 +28,7 @@ class Header:
     made: Link
     thickness: float
     positions: tuple[float, ...]
+    placement: Placement
 
 
 class LazyVolume(Protocol):

@@ -36,6 +36,7 @@ from emdiffuse.stores.facts import (
 )
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import Link, write_and_keep
 from emdiffuse.stores.tissue import TissueMask
 
@@ -138,6 +139,12 @@ class Volume:
     translation: tuple[float, float, float] = ORIGIN
     annotations: Annotations | None = None
     tissue_mask: TissueMask | None = None
+
+    @property
+    def placement(self) -> Placement:
+        """Where its voxels lie in the raw data; if that is not recorded, it counts as raw itself."""
+        grid = VoxelGrid(shape=self.array.shape, origin=self.translation)
+        return self.facts.placement or Placement(raw=grid).with_voxel_size(self.voxel_size)
 
     @property
     def tissue_link(self) -> Link | None:

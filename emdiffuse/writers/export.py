@@ -23,14 +23,16 @@ from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.display import display_of
-from emdiffuse.readers.labels import Nearest, open_labels, open_segmentation
+from emdiffuse.readers.labels import open_labels, open_segmentation, placed
 from emdiffuse.readers.ome_images import StoredImage, find_images
+from emdiffuse.readers.placing import require_overlap
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.facts import EMPTY_LAYER, Display
+from emdiffuse.stores.placement import Step
 from emdiffuse.writers import VolumeFormat, require_writable, write
 from emdiffuse.writers.from_source import image_of_source, voxels_of
-from emdiffuse.writers.label_grids import positions_in
+from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage, Voxels
 from emdiffuse.writers.stamps import require_replaceable, stamp, unstamped_conversion
@@ -56,15 +58,16 @@ def export_volume(
     reading: Reading | None = None,
     labels: bool | None = None,
     like: Path | str | None = None,
+    drawn_on: Path | str | None = None,
 ) -> None:
     """Write anything that ``enhance`` reads, or labels, in another format, atomically.
 
     `bits` (8 or 16) maps the intensities in `span`, by default the display range, to unsigned integers.
     `voxel_size` (z, y, x) resamples to that size in nanometers. `labels` keep their values; by default they
     are recognised. `like` is a volume onto whose grid they are resampled; `voxel_size` is then that of the
-    measured slices.
+    measured slices, and `drawn_on` the volume whose grid they have.
     """
-    inputs = [parse_source(str(path)).path for path in (source, like) if path is not None]
+    inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     require_writable(out, inputs, overwrite, format)
     reading, input_stamp = reading or Reading(), stamp(source, out, reading, "export")
     if not overwrite:
@@ -72,7 +75,9 @@ def export_volume(
     if like is not None:
         if labels is False:
             raise ConfigError("--like: this resamples labels; omit it, or omit `--no-labels`")
-        image = _labels_like(source, reading, like, voxel_size)
+        image = _labels_like(source, reading, like, voxel_size, drawn_on)
+    elif drawn_on is not None:
+        raise ConfigError("--drawn-on: this is for resampling labels; add `--like`, or omit it")
     else:
         image = _image_of(source, reading, False if labels is None and span else labels)
         if voxel_size is not None:
@@ -101,21 +106,24 @@ def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> Outp
 
 
 def _labels_like(
-    source: Path | str, reading: Reading, like: Path | str, measured_size: Sequence[float] | None
+    source: Path | str,
+    reading: Reading,
+    like: Path | str,
+    measured_size: Sequence[float] | None,
+    drawn_on: Path | str | None,
 ) -> OutputImage:
     """Return labels on the grid of a volume, by nearest neighbour."""
     labels, volume = open_labels(source, reading), open_stack(like, Reading(), repair=True)
-    if measured_size is not None:
-        z, y, x = measured_size
-        min(labels, volume, key=lambda stack: stack.shape[0]).voxel_size = (z, y, x)
-    positions = positions_in(upright(labels), upright(volume))
+    canvas = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
+    mapping = mapping_to_labels(volume, labels, measured_size, canvas)
+    require_overlap(mapping, labels.placement, volume.placement, labels.name)
     image, grid = (
         image_of_source(labels, Path(source), reading),
         image_of_source(volume, Path(like), Reading()),
     )
     return replace(
         grid,
-        voxels=voxels_of(Nearest(upright(labels), positions)),
+        voxels=voxels_of(placed(upright(labels), mapping, volume.shape)),
         display=Display(),
         name=image.name,
         objects=True,
@@ -155,9 +163,10 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
     levels = [_level(group, image, number) for number in range(len(image.levels))]
     if len(levels[0].shape) != 3:
         raise DataError(f"{path}: expected three axes (z, y, x); export one channel")
-    display, history = Display(), f"exported from {path.name}"
+    display, placement, history = Display(), None, f"exported from {path.name}"
     with contextlib.suppress(EmdiffuseError):
-        display = display_of(open_source(str(group)))
+        source = open_source(str(group))
+        display, placement = display_of(source), source.placement.of_copy()
     with contextlib.suppress(LookupError, TypeError):  # our own volumes describe their provenance
         history = str(image.facts["ome"]["multiscales"][0]["metadata"]["description"])
     separate = (image.facts.get("emdiffuse") or {}).get("kind") == "images"  # z spacing is a dummy
@@ -176,6 +185,7 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
         history=history,
         coarser=levels[1:],
         scales=[(level[0], level[1], level[2]) for level in image.factors[1:]],
+        placement=placement,
     )
 
 
@@ -203,11 +213,13 @@ def resampled(image: OutputImage, voxel_size: Sequence[float], source: Path | st
             f"{source}: its voxels have {stated_size} nm; choose a `--voxel-size` that is closer to it"
         )
     z, y, x = (position + (b - (a or b)) / 2 for position, a, b in zip(image.origin, old, new, strict=True))
+    voxels = (nearest_voxels if image.objects else resample_voxels)(
+        image.voxels, (steps[0], steps[1], steps[2])
+    )
     return replace(
         image,
-        voxels=(nearest_voxels if image.objects else resample_voxels)(
-            image.voxels, (steps[0], steps[1], steps[2])
-        ),
+        voxels=voxels,
+        placement=image.placement and image.placement.then(Step.resampling(voxels.shape, steps)),
         voxel_size=(new[0] if steps[0] != 1 else image.voxel_size[0], new[1], new[2]),
         origin=(z, y, x),
         coarser=(),

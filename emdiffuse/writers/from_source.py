@@ -38,4 +38,5 @@ def image_of_source(original: Source, path: Path, reading: Reading) -> OutputIma
         tiff_metadata=metadata,
         mrc_metadata=mrc_metadata_of(original, first_slice(reading)),
         bottom=None if original.upright or height is None else original.translation[1],
+        placement=source.placement.of_copy(),
     )

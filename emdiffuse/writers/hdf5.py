@@ -21,12 +21,13 @@ from emdiffuse.runtime.files.additions import refusal
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import CHUNK
+from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage
 
 DATASET = "raw"
 ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
-ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST"}
+ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST", RECORD}
 """Attributes of the dataset that are written here, or by HDF5."""
 KINDS = {"t": 8, "z": 2, "y": 2, "x": 2}
 """Types of axes in ``axistags``: time, space."""
@@ -92,6 +93,8 @@ def write_hdf5(path: Path, image: OutputImage, destination: Path) -> None:
         data.attrs["axistags"] = json.dumps({"axes": axes})
         if image.history:
             data.attrs["description"] = image.history
+        if image.record:
+            data.attrs[RECORD] = image.record
         *_, pixel = image.voxel_size
         if pixel is not None:
             size = [side if side is not None else pixel for side in image.voxel_size]

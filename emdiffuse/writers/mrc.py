@@ -5,6 +5,7 @@ Conventions
 * The first row of an MRC file is the bottom of the image, so the rows are flipped.
 * Lengths are in angstrom. A volume has space group 1; frames and separate images have 0.
 * uint8 is stored as uint16 (mode 6), because programs disagree on whether bytes are signed.
+* The placement is text at the end of the extended header.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.progress import progress
+from emdiffuse.stores.placement import MRC_MARK
 from emdiffuse.writers.mrc_metadata import COUNTS
 from emdiffuse.writers.output_image import OutputImage, slices_of
 
@@ -38,7 +40,8 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
     count, total, squares = 0, 0.0, 0.0
     low, high = np.inf, -np.inf
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
-    extended = np.frombuffer(b"".join(records), "V1")
+    placement = MRC_MARK + image.record.encode() if image.record else b""
+    extended = np.frombuffer(b"".join(records) + placement + b" " * (-len(placement) % LINE), "V1")
     with mrcfile.new_mmap(path, shape, MODES[dtype.name], overwrite=True, extended_header=extended) as file:
         planes = slices_of(image.voxels, lambda plane: plane[::-1])
         for z, plane in enumerate(progress(planes, shape[0], f"writing {destination}", "slice")):
@@ -74,3 +77,5 @@ def _describe(header: Any, image: OutputImage, extended: bool) -> None:
     if extended:
         header.exttyp, start = original.kind, COUNTS - header.dtype.fields["extra2"][1]
         header.extra2 = bytes(start) + original.counts + bytes(header.extra2.nbytes - start - 4)
+    elif image.record:
+        header.exttyp = b"MRCO"  # lines of text

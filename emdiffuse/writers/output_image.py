@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.facts import Display
+from emdiffuse.stores.placement import Placement
 from emdiffuse.writers.mrc_metadata import MrcMetadata
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ class OutputImage:
     * tiff_metadata: metadata of the source TIFF, to be preserved in a TIFF output.
     * mrc_metadata: the same of a source in MRC, such as tilt angles.
     * bottom: y position of the lowest row, for sources that store it first (MRC).
+    * placement: where the voxels lie in their raw data.
     """
 
     voxels: Voxels
@@ -55,9 +57,15 @@ class OutputImage:
     tiff_metadata: TiffFacts | None = None
     bottom: float | None = None
     mrc_metadata: MrcMetadata = field(default_factory=MrcMetadata)
+    placement: Placement | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "history", ascii_of(self.history))
+
+    @property
+    def record(self) -> str:
+        """The placement as JSON; empty if there is nothing to record."""
+        return self.placement.text if self.placement else ""
 
     @property
     def axes(self) -> str:

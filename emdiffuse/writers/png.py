@@ -14,6 +14,7 @@ import numpy as np
 
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.output_image import OutputImage
 
 
@@ -33,6 +34,8 @@ def write_png(path: Path, image: OutputImage, destination: Path) -> None:
     text = PngImagePlugin.PngInfo()
     text.add_text("Software", PROGRAM)
     text.add_text("Description", image.history)
+    if image.record:
+        text.add_text(RECORD, image.record)
     _, height, width = image.voxels.shape
     pixels = np.asarray(image.voxels[slice(0, 1), slice(0, height), slice(0, width)])[0]
     Image.fromarray(pixels).save(path, "PNG", pnginfo=text)

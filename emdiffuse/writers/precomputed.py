@@ -5,6 +5,7 @@ Conventions
 * Every level becomes a scale; the axes are (x, y, z), and the resolution is in nanometers.
 * ``voxel_offset`` is the corner of the first voxel, rounded to whole voxels of level 0. Each level can only
   start at a whole voxel of its own, so coarser levels are averaged on that grid to stay registered with it.
+* A result moves as far as its raw data would in this format, so that all layers made from them overlay.
 * Chunks are uncompressed, 64 voxels a side; a web server may compress them in transit.
 """
 
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from math import floor
+from math import floor, isclose
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import local_store
+from emdiffuse.stores.placement import RECORD, TOLERANCE
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
 
@@ -44,7 +46,7 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
         raise DataError(
             f"{destination}: precomputed does not support {dtype}; convert it to {', '.join(DTYPES)}"
         )
-    offset = _offset(image.origin, size, destination)
+    offset = _offset(image, size, destination)
 
     def create(number: int, source: Voxels, scale: Scale) -> Any:
         steps = [side * step for side, step in zip(size, scale, strict=True)]
@@ -70,23 +72,43 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
         return BlockingArray(store[..., 0][ts.d[:].transpose[::-1]][ts.d[:].translate_to[0]])
 
     write_levels(image, create, destination, offset)
-    if image.history:
-        info = json.loads((folder / "info").read_text(encoding="utf-8"))
-        write_json(folder / "info", info | {"description": image.history})
+    info = json.loads((folder / "info").read_text(encoding="utf-8"))
+    added = {"description": image.history, RECORD: json.loads(image.record or "null")}
+    write_json(folder / "info", info | {key: value for key, value in added.items() if value})
 
 
-def _offset(origin: Sequence[float], size: Sequence[float], destination: Path) -> list[int]:
+def _offset(image: OutputImage, size: Sequence[float], destination: Path) -> list[int]:
     """Return the voxel of the format's grid that contains the centre of the first voxel."""
-    offset = [floor(centre / side + 1e-3) for centre, side in zip(origin, size, strict=True)]
-    shift = (offset[0] + 0.5) * size[0] - origin[0]
+    origin = _origin_beside_raw_data(image, size)
+    offset = [_voxel_at(centre, side) for centre, side in zip(origin, size, strict=True)]
+    shift = (offset[0] + 0.5) * size[0] - image.origin[0]
     if abs(shift) > min(size):
         logger.warning(
-            "%s: precomputed can only start at a whole slice, so the volume moves by %.3g nm along z; to "
-            "overlay it with a restoration, restore this copy, or use .ome.zarr for both",
+            "%s: precomputed can only start at a whole slice of the raw data, so the volume moves by %.3g nm "
+            "along z; overlay it only with other precomputed volumes",
             destination,
             shift,
         )
     return offset
+
+
+def _origin_beside_raw_data(image: OutputImage, size: Sequence[float]) -> Sequence[float]:
+    """Return the origin of an image once its raw data have been moved onto whole voxels."""
+    if image.placement is None:
+        return image.origin
+    raw = image.placement.raw
+    sides = zip(raw.origin, raw.voxel_size, strict=True)
+    moved = [(_voxel_at(centre, side) + 0.5) * side if side else centre for centre, side in sides]
+    grid = image.placement.model_copy(update={"raw": raw.model_copy(update={"origin": moved})}).grids[-1]
+    if not isclose(grid.voxel_size[2] or 0.0, size[2], rel_tol=TOLERANCE):  # the size was corrected later
+        return image.origin
+    return [
+        new if side else old for new, old, side in zip(grid.origin, image.origin, raw.voxel_size, strict=True)
+    ]
+
+
+def _voxel_at(position: float, side: float) -> int:
+    return floor(position / side + 1e-3)
 
 
 class BlockingArray:

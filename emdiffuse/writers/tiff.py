@@ -26,6 +26,7 @@ from emdiffuse.config.units import UNITS
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.progress import progress
+from emdiffuse.stores.placement import TIFF_TAG
 from emdiffuse.writers.output_image import OutputImage, slices_of
 from emdiffuse.writers.tiff_facts import IMAGE_HISTORY, TiffFacts
 
@@ -51,6 +52,8 @@ def write_tiff(path: Path, image: OutputImage, destination: Path) -> None:
     big = int(np.prod(shape)) * dtype.itemsize > CLASSIC_TIFF_BYTES
     kind = _kind(destination, image, original, dtype, big)
     tags = (*original.tags, (IMAGE_HISTORY, 2, None, image.history, True))
+    if image.record:
+        tags = (*tags, (TIFF_TAG, 2, None, image.record, True))
     if original.shown.orientation != 1:
         tags = (*tags, (ORIENTATION, 3, 1, original.shown.orientation, True))
     options = {"imagej": _imagej, "ome": _ome, "plain": _plain}[kind](image, original)

@@ -28,12 +28,13 @@ from emdiffuse.readers.formats.tiff_sizes import level_factors, ome_image, voxel
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.stores.placement import TIFF_TAG
 
 KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
 """Tags that are kept: names, times and persons; and private tags (from 32768 on) not in `FORMAT_TAGS`."""
 IMAGE_HISTORY = 37395
-FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY}
-"""Private tags of the file's layout (Exif and GPS directories, ImageJ), and the history."""
+FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY, TIFF_TAG}
+"""Private tags of the file's layout (Exif and GPS directories, ImageJ), the history and the placement."""
 KEPT_IMAGEJ = ("Info", "Properties", "cf", "c0", "c1", "vunit")
 """Properties of ImageJ that are independent of the pixel grid: texts, and the calibration of intensities."""
 KEPT_OME = ("Name", "AcquisitionDate", "Description")

@@ -8,6 +8,7 @@ Conventions
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import tensorstore as ts
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.array import create_image_array, local_store
+from emdiffuse.stores.placement import RECORD
 from emdiffuse.stores.volume import as_frames, multiscale, omero
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
@@ -74,4 +76,6 @@ def _multiscale(image: OutputImage, scales: list[Scale]) -> dict[str, Any]:
         as_frames(entry, image.display.interval)
     if image.history:
         entry["metadata"] = {"description": image.history}
+    if image.record:
+        entry.setdefault("metadata", {})[RECORD] = json.loads(image.record)
     return entry

@@ -84,6 +84,7 @@ class AveragedFrames(_Combination):
             self.dtype = self.stored = np.dtype(np.float32)
         self._image = cast_to(image, self.dtype)[None]
         self.shape = self.block = (1, *self.shape[1:])
+        self.placement = self.placement.of_one_slice()
         self.voxel_size = self.voxel_size and (None, *self.voxel_size[1:])
         self.flat, self.frames, self.interval, self.missing = True, False, None, ()
         self.altered += f"frames averaged {hashlib.sha256(self._image.tobytes()).hexdigest()[:16]} "

@@ -43,7 +43,7 @@ from emdiffuse.runtime.system import shell_command
 Ask = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
 UNSTATED: Size = (1.0, 1.0, 1.0)
-"""Size of the pixels of images that do not state it; `restoration.planning.planner.UNKNOWN`."""
+"""Size of the pixels of images that do not state it; `stores.placement.UNKNOWN_PIXEL`."""
 MAX_CHECKED = 4
 """Number of volumes up to which the alignment is checked at once, rather than by the workflow."""
 

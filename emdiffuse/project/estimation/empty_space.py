@@ -5,7 +5,7 @@ A tissue mask and a converted dataset are counted in full. Of raw files, a few r
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from math import ceil
 from pathlib import Path
 
@@ -19,6 +19,8 @@ from emdiffuse.readers.tissue import read_tissue_mask
 from emdiffuse.restoration.corrections.tissue_border import FADING_SLICES
 from emdiffuse.restoration.running.skipping import occupied_tiles, tiles_near_tissue
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.placement import Placement, Step
+from emdiffuse.stores.volume import open_volume
 
 FEWEST_ROWS, MOST_ROWS, MOST_PIXELS = 6, 48, 2**28
 """Rows of tiles that are read: the fewest if none holds a blank tile, and otherwise up to these limits."""
@@ -27,17 +29,24 @@ GOLDEN, SILVER = (5**0.5 - 1) / 2, 2**0.5 - 1
 
 
 def computed_share(
-    grid: BlockGrid, scale: int, source: Source, store: Path | None, mask: str | None
+    grid: BlockGrid,
+    scale: int,
+    source: Source,
+    store: Path | None,
+    mask: str | None,
+    size: Sequence[float] | None = None,
 ) -> float:
     """Return the share of the tiles that are neither blank nor outside a `mask`.
 
     `store` is the converted dataset, if it exists, and `source` holds the pixels that it is made from.
+    `size` is its voxel size, if known.
     """
     shape = (grid.z.slices, grid.y.length // scale, grid.x.length // scale)
     near = np.broadcast_to(True, (grid.z.gaps, grid.y.count, grid.x.count))
     if mask:
         fading = ceil(FADING_SLICES / grid.z.factor)
-        near = tiles_near_tissue(grid, scale, read_tissue_mask(mask, shape), fading)
+        tissue = read_tissue_mask(mask, _placement(source, shape, size, store))
+        near = tiles_near_tissue(grid, scale, tissue, fading)
     if near[0].size == 1:
         return float(near.mean())
     if store and (store / "0" / "zarr.json").exists() and (array := Array(store / "0")).shape == shape:
@@ -48,6 +57,16 @@ def computed_share(
         if number >= FEWEST_ROWS and all(occupied):
             break
     return float(near.mean()) * max(sum(occupied), 1) / max(len(occupied), 1)
+
+
+def _placement(
+    source: Source, shape: tuple[int, int, int], size: Sequence[float] | None, store: Path | None
+) -> Placement:
+    """Return the placement of a dataset; before its conversion, it is taken to cover what is read."""
+    if store and (store / "zarr.json").exists() and (volume := open_volume(store)).array.shape == shape:
+        return volume.placement
+    placement = source.placement.then(Step.resampling(shape, np.divide(source.shape, shape).tolist()))
+    return placement.with_voxel_size(size) if size and not placement.raw.has_pixel_size else placement
 
 
 def _sampled_rows(grid: BlockGrid, source: Source, near: NDArray[np.bool_]) -> Iterator[list[bool]]:

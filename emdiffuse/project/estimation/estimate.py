@@ -279,7 +279,9 @@ def _restoration(
     grid = BlockGrid(z, *tile_axes(tiling, sides), tiling.block)
     mask, computed = config.restoration_mask(item), 1.0
     if not config.datasets[item.dataset].holds_pairs and (mask or len(config.datasets) <= FEW_DATASETS):
-        computed = computed_share(grid, task.scale, extent.source, converted(item.dataset, folders), mask)
+        computed = computed_share(
+            grid, task.scale, extent.source, converted(item.dataset, folders), mask, extent.size
+        )
     weights = config.models[item.model].weights
     folder = model_folder(weights) if weights and model_folder(weights).is_dir() else None
     return RestorationCost(item, description, folder, extent, tiling, grid, computed, bool(mask))

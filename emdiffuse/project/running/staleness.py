@@ -32,7 +32,7 @@ from emdiffuse.models.importing import import_link, imported_version, is_copy
 from emdiffuse.patches.provenance import patches_link
 from emdiffuse.project.running.jobs import PARTS
 from emdiffuse.project.running.raw_inputs import RawInput
-from emdiffuse.readers.tissue import tissue_link
+from emdiffuse.readers.tissue import is_placed, tissue_links
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
@@ -40,6 +40,7 @@ from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link
+from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.provenance import NEWER_START, recorded_start, round_links, starting_from
 
 KEYS = {"kind": "images", "thickness": "slice_thickness", "within": "source"}
@@ -76,7 +77,7 @@ class Staleness:
         self.config, self.folder, self.results = config, folder, folder / layout.RESULTS
         self._notify = notify
         self._raw_file = cache(raw_file)
-        self._tissue = cache(lambda mask: tissue_link(mask) if mask else None)
+        self._tissue_links = cache(tissue_links)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
         self._model_link = cache(lambda model: model_link(layout.model(folder, model)))
         self._plan, self._result = cache(self._read_plan), cache(self._read_result)
@@ -184,7 +185,7 @@ class Staleness:
             "sampler": complete_sampler(item.sampler, description, denoised, plan.grid.z.thick),
             "tiling": fit_tiling(item.tiling, plan.shape[1:], description.network),
         }
-        tissue = self._tissue(self.config.restoration_mask(item))
+        tissue = self._tissue(self.config.restoration_mask(item), dataset)
         expected = restoration_link(
             item.model_copy(update=final), self._source(item), self._model_link(model), tissue
         )
@@ -288,7 +289,15 @@ class Staleness:
         return read_record(layout.restored(self.results, dataset, model)) | {"training_sources": ()}
 
     def _masked(self, volume: Link, dataset: str) -> Link:
-        return masked_link(volume, self._tissue(self.config.tissue_mask(dataset)))
+        return masked_link(volume, self._tissue(self.config.tissue_mask(dataset), dataset))
+
+    def _tissue(self, mask: str | None, dataset: str) -> Link | None:
+        if not mask:
+            return None
+        covering, placed = self._tissue_links(mask)
+        if _is_finished(store := layout.registered(self.results, dataset)):
+            return placed if is_placed(mask, open_volume(store).placement) else covering
+        return placed if placed.hash in self._remembered else covering
 
     def _source(self, item: Restoration) -> Link:
         if item.real_slices:

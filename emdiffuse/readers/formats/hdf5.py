@@ -19,6 +19,7 @@ import contextlib
 import json
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from math import prod
 from typing import Any
@@ -42,6 +43,7 @@ from emdiffuse.readers.formats import emd
 from emdiffuse.readers.formats.bigdataviewer import setups
 from emdiffuse.readers.reasons import Reason
 from emdiffuse.runtime.extras import install_advice, require
+from emdiffuse.stores.placement import RECORD
 
 MAX_LISTED = 5
 """Maximum number of arrays that a message names."""
@@ -130,15 +132,14 @@ def images(location: Location) -> list[Image]:
     if not numeric or (location.inside and inside is None):
         raise Reason(_explain_no_image(location, numeric, arrays))
     names, volumes = emd.names_of(file), any(node.ndim >= 3 for node in numeric.values())
-    images = []
+    images, is_own = [], "program" in file.attrs
     for path, node in numeric.items():
         name = names.get(node.name) or emd.detector(node)
         auxiliary = (volumes and node.ndim == 2) or "labels" in path.split("/")
         level, address = partial(_level, node), f"{location.path}:/{path}"
         channels = [Channel(name)] if name else []
-        images.append(
-            Image([level], name or path, describe_array(node), address, channels, auxiliary=auxiliary)
-        )
+        image = Image([level], name or path, describe_array(node), address, channels, auxiliary=auxiliary)
+        images.append(replace(image, placement=node.attrs.get(RECORD) if is_own else None))
     return images
 
 

@@ -22,6 +22,7 @@ from emdiffuse.readers.contents import Axis, Image, Level, Location, image_of
 from emdiffuse.readers.flat import MappedArray, bytes_of
 from emdiffuse.readers.reasons import Reason, warn_once
 from emdiffuse.runtime.extras import require
+from emdiffuse.stores.placement import MRC_MARK
 
 HEADER = 1024
 IMOD_STAMP = 1146047817
@@ -39,7 +40,7 @@ def images(location: Location) -> list[Image]:
     with warnings.catch_warnings(record=True) as header_warnings:
         warnings.simplefilter("always")
         with mrcfile.open(location.file, header_only=True, permissive=True) as file:
-            header = file.header
+            header, extended = file.header, file.extended_header
         if header is None:
             raise EOFError("the header is incomplete")
         if int(header.mode) in COMPLEX:
@@ -61,7 +62,8 @@ def images(location: Location) -> list[Image]:
         lengths, axes = [lengths[0] // volume, volume, *lengths[1:]], [Axis("t"), *axes]
     array = MappedArray(bytes_of(location), lengths, stored, HEADER + int(header.nsymbt))
     early_fei = not by_imod and bytes(header.exttyp).startswith(b"FEI") and int(header.nversion) == 20140
-    return [image_of(Level(array, axes), upright=early_fei or int(header.mapr) == -2)]
+    placement = None if extended is None else extended.tobytes().partition(MRC_MARK)[2]
+    return [image_of(Level(array, axes), upright=early_fei or int(header.mapr) == -2, placement=placement)]
 
 
 def _unsigned_by_range(header: Any) -> bool:

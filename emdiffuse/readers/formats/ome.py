@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.readers.contents import Axis, Channel
+from emdiffuse.stores.placement import RECORD
 
 Metadata = Mapping[str, Any]
 
@@ -31,6 +32,7 @@ class OmeImage:
     * axes: axes of each level; empty if the group does not name them.
     * channels: names and display ranges.
     * labels: whether its values are object IDs.
+    * placement: see `Image`.
     """
 
     name: str
@@ -38,6 +40,7 @@ class OmeImage:
     axes: Sequence[list[Axis]]
     channels: Sequence[Channel]
     labels: bool
+    placement: Any = None
 
 
 def images_of(attributes: Metadata) -> list[OmeImage]:
@@ -53,10 +56,15 @@ def images_of(attributes: Metadata) -> list[OmeImage]:
             [_axes(image, level) for level in image["datasets"]],
             channels,
             "image-label" in ome or "image-label" in attributes,
+            _placement(image.get("metadata")) or _placement(attributes.get("emdiffuse")),
         )
         for image in ome.get("multiscales") or []
         if isinstance(image, dict) and image.get("datasets")
     ]
+
+
+def _placement(section: Any) -> Any:
+    return section.get(RECORD) if isinstance(section, Mapping) else None
 
 
 def _axes(image: Metadata, level: Metadata) -> list[Axis]:

@@ -28,6 +28,7 @@ from emdiffuse.readers.flat import head
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.readers.formats.vendors import sidecar_metadata
 from emdiffuse.readers.reasons import Reason, read_errors, warn_once
+from emdiffuse.stores.placement import RECORD
 
 SIGNATURES = (
     b"\x89PNG", b"\xff\xd8\xff", b"BM", b"GIF8", b"RIFF", b"\0\0\0\x0cjP", b"\xff\x4f\xff\x51", b"P5", b"P2",
@@ -81,18 +82,21 @@ def images(location: Location) -> list[Image]:
         stored = str(picture.tile[0][3]) if picture.tile else ""
         frames, orientation = getattr(picture, "n_frames", 1), picture.getexif().get(ORIENTATION, 1)
         transparent = "transparency" in picture.info  # one grey value, which imagecodecs turns into an alpha
+        placement = picture.info.get(RECORD)
     if frames > 1:
         raise Reason(f"this is a movie of {frames} images; save them as TIFF")
     if kind in LOSSY:
         warn_of_loss(location.file, kind)
     if kind == "PNG" and ";16" in stored:  # Pillow cuts colours and images with an alpha to 8 bits
         samples = SAMPLES.get(stored.partition(";")[0], 1) + transparent
-        return _single_image(location, imagecodecs.png_decode, size, samples, np.uint16, orientation)
+        return _single_image(
+            location, imagecodecs.png_decode, size, samples, np.uint16, orientation, placement
+        )
     if mode not in MODES and mode not in SAMPLES:
         raise Reason(f"an image of mode {mode} is not a single grayscale channel; convert it")
     indices = location.labels and mode == "P"
     decode, samples = partial(_decode_with_pillow, indices=indices), 1 if indices else SAMPLES.get(mode, 1)
-    return _single_image(location, decode, size, samples, MODES.get(mode, "uint8"), orientation)
+    return _single_image(location, decode, size, samples, MODES.get(mode, "uint8"), orientation, placement)
 
 
 def require_plausible(size: Sequence[int], length: int) -> None:
@@ -105,7 +109,13 @@ def require_plausible(size: Sequence[int], length: int) -> None:
 
 
 def _single_image(
-    location: Location, decode: Decode, size: Sequence[int], samples: int, dtype: Any, orientation: int = 1
+    location: Location,
+    decode: Decode,
+    size: Sequence[int],
+    samples: int,
+    dtype: Any,
+    orientation: int = 1,
+    placement: Any = None,
 ) -> list[Image]:
     """Return an image that is decoded at each read, with axes (y, x) or (s, y, x), given its orientation."""
     require_plausible(size, location.file.stat().st_size)
@@ -120,7 +130,7 @@ def _single_image(
     height, width, bar = sidecar_metadata(location.file, size[1], size[0])
     sizes = {"y": height, "x": width} if orientation < 5 else {"y": width, "x": height}
     axes = [Axis(letter, sizes.get(letter), "nm") for letter in "syx"[-len(shape) :]]
-    return [image_of(Level(array, axes, shape, bar=bar or 0))]
+    return [image_of(Level(array, axes, shape, bar=bar or 0), placement=placement)]
 
 
 def _decode_with_pillow(content: bytes, indices: bool) -> NDArray[Any]:

@@ -21,6 +21,7 @@ from emdiffuse.readers.chunked import Key, RepackedArray, StoredArray, open_chun
 from emdiffuse.readers.contents import Axis, Image, Level, Location, times
 from emdiffuse.readers.reasons import Reason
 from emdiffuse.readers.stores import key_value_store, read_json, redirect_target
+from emdiffuse.stores.placement import RECORD
 
 DECODERS = {".gz": "gzip_decode", ".br": "brotli_decode", ".zstd": "zstd_decode"}
 """Suffixes of compressed chunks, and what imagecodecs calls the codec."""
@@ -48,7 +49,8 @@ def images(location: Location) -> list[Image]:
         ) from None
     levels = [partial(_level, path, metadata, i, scale) for i, scale in scales]
     summary = f"{times(size[::-1])} {metadata.get('data_type')}"
-    return [Image(levels, summary=summary, labels=metadata.get("type") == "segmentation", metadata=metadata)]
+    labels = metadata.get("type") == "segmentation"
+    return [Image(levels, summary=summary, labels=labels, metadata=metadata, placement=metadata.get(RECORD))]
 
 
 def _level(path: str, info: Metadata, number: int, scale: Metadata) -> Level:

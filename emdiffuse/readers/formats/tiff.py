@@ -41,6 +41,7 @@ from emdiffuse.readers.formats.tiff_sizes import axes_of, channels_of, interleav
 from emdiffuse.readers.formats.tiff_transform import COLOURS, PixelTransform, pixel_transform
 from emdiffuse.readers.formats.vendors import vendor_metadata
 from emdiffuse.readers.reasons import Reason, read_errors, warn_once
+from emdiffuse.stores.placement import TIFF_TAG
 
 SAME_ASPECT = 0.02
 """Relative tolerance between the aspect ratios of an overview and its image."""
@@ -80,6 +81,7 @@ def images(location: Location) -> list[Image]:
                 channels=[Channel(name) for name in detectors] or channels_of(tif, number),
                 auxiliary=series not in full or (series is not largest and _is_overview(series, largest)),
                 files=sorted(files) or None,
+                placement=series.keyframe.tags.valueof(TIFF_TAG),
             )
         )
     return contents

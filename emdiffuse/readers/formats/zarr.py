@@ -53,9 +53,8 @@ def _node_images(path: str, attributes: Metadata, array: Metadata | None, min_ra
         sides = zip(image.paths, image.axes, strict=True)
         levels = [partial(_level, f"{path}/{level}", axes) for level, axes in sides]
         summary = f"{len(levels)} levels"
-        images.append(
-            Image(levels, image.name, summary, "", image.channels, image.labels, metadata=attributes)
-        )
+        details = {"metadata": attributes, "placement": image.placement}
+        images.append(Image(levels, image.name, summary, "", image.channels, image.labels, **details))
     return images
 
 
@@ -98,7 +97,9 @@ def _array_image(path: str, attributes: Metadata, array: Metadata) -> Image:
     standalone = ome.OmeImage("", [name_in_group], [[]], (), False)
     image = next((image for image in images if name_in_group in image.paths), standalone)
     levels = [partial(_level, path, image.axes[list(image.paths).index(name_in_group)])]
-    return Image(levels, "", summary, "", image.channels, image.labels, metadata=attributes)
+    return Image(
+        levels, "", summary, "", image.channels, image.labels, metadata=attributes, placement=image.placement
+    )
 
 
 def _level(path: str, axes: Sequence[Axis]) -> Level:

@@ -19,9 +19,10 @@ from emdiffuse.imaging.warping import binned, identity, resample
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import EDGE_MARGIN
 from emdiffuse.readers.corrected import SourceView
-from emdiffuse.registration.stacks.transforms import Transforms
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.placement import Step
+from emdiffuse.stores.transforms import Transforms
 
 TILE = 2048
 """Maximum side of a tile that is interpolated at once, in pixels."""
@@ -41,6 +42,8 @@ class Aligned(SourceView):
         aligned_index = {stored: z for z, stored in enumerate(transforms.order)}
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))
         self.altered = f"{source.altered}aligned {transforms.identity}"
+        from_top = transforms if source.upright else transforms.flipped()
+        self.placement = source.placement.then(Step(shape=source.shape, alignment=from_top.packed()))
 
     def _where(self, z: int) -> str:
         return self._source.where(self.transforms.order[z])

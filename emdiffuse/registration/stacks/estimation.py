@@ -31,8 +31,8 @@ from emdiffuse.registration.stacks.motion_modes import MODE_COUNTS, matrix_of_mo
 from emdiffuse.registration.stacks.patch_motion import SEARCH_RADIUS, PatchGrid, SliceMotions, measure_motions
 from emdiffuse.registration.stacks.poses import coarse_matrices
 from emdiffuse.registration.stacks.trajectory import TissueLimits, solve_displacements
-from emdiffuse.registration.stacks.transforms import Transforms
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.stores.transforms import Transforms
 
 SIDE = 512
 """Maximum side of a slice at the coarsest level, in binned pixels."""

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import numpy as np
 
-from emdiffuse.registration.stacks.transforms import Transforms, on_common_grid
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.transforms import Transforms, on_common_grid
 
 MAX_BYTES = 2**28
 """Size limit for a transforms file."""

@@ -17,6 +17,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -38,7 +39,9 @@ from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share, partial_store
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import Link, digest, made_by
+from emdiffuse.stores.transforms import Transforms
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
 
@@ -70,8 +73,12 @@ def align_slices(volume: Path, alignment: Alignment, out: Path, quality: Path, f
     provenance = _provenance(opened, alignment)
     with partial_store(out, "warping", digest(__version__, provenance.hash)) as store:
         candidate = store.path / volume.name
-        largest = _warp_volume(opened, alignment, candidate, store.journal)
-        update = {"slices_moved": {"reason": before, "largest": largest}}
+        moves = _warp_volume(opened, alignment, candidate, store.journal)
+        largest = float(np.hypot(*moves.transpose(1, 0, 2, 3)).max())
+        depth, height, width = shape = opened.array.shape
+        transforms = replace(Transforms.still(depth, (height, width)), bends=moves)
+        placement = opened.facts.placement_after(Step(shape=shape, alignment=transforms.packed()))
+        update = {"slices_moved": {"reason": before, "largest": largest}, "placement": placement}
         facts = opened.facts.model_copy(update=update)
         write_image(candidate, volume.name, opened.voxel_size, facts, opened.translation)
         try:
@@ -100,8 +107,8 @@ def _provenance(volume: Volume, alignment: Alignment) -> Link:
     return made_by("register", volume.facts.dataset or "", {"method": "warp"}, volume.made, weights)
 
 
-def _warp_volume(volume: Volume, alignment: Alignment, image: Path, journal: Journal) -> float:
-    """Write the aligned voxels as level 0 of an image, and return the largest displacement in pixels."""
+def _warp_volume(volume: Volume, alignment: Alignment, image: Path, journal: Journal) -> Map:
+    """Write the aligned voxels as level 0 of an image, and return their `corrections`."""
     # imports torch, which an aligned volume does not need
     from emdiffuse.registration.pairs.raft import Flow
 
@@ -109,7 +116,7 @@ def _warp_volume(volume: Volume, alignment: Alignment, image: Path, journal: Jou
     array = shared_array(image / "0", volume.array.shape, volume.array.dtype, journal)
     margin = int(np.ceil(np.abs(moves).max())) + 3
     write_shards(array, partial(_warped_box, volume.array, moves, margin), journal)
-    return float(np.hypot(*moves.transpose(1, 0, 2, 3)).max())
+    return moves
 
 
 def corrections(volume: Volume, flow: Flow, journal: Journal = NO_JOURNAL) -> NDArray[np.float32]:

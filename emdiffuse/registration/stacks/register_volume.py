@@ -30,6 +30,7 @@ from emdiffuse.runtime.files.work_folders import join_work_folder
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
+from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import digest, made_by, raw_file
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
@@ -154,7 +155,9 @@ class AlignmentJob:
         """Write the metadata of the completed volume, and open it."""
         depth = range(len(alignment.transforms.order))
         largest = max(float(np.hypot(*alignment.transforms.displacement(z)).max()) for z in depth)
-        facts = self.volume.facts.model_copy(update={"slices_moved": {"largest": largest}})
+        step = Step(shape=self.source.shape, alignment=alignment.transforms.packed())
+        update = {"slices_moved": {"largest": largest}, "placement": self.volume.facts.placement_after(step)}
+        facts = self.volume.facts.model_copy(update=update)
         write_image(
             self.work_folder, self.volume.path.name, self.volume.voxel_size, facts, self.volume.translation
         )

@@ -18,10 +18,10 @@ from emdiffuse.imaging.warping import normalised
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.figures import overlay
 from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.registration.stacks.transforms import Transforms
 from emdiffuse.runtime.files.atomic import scratch
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.stores.transforms import Transforms
 
 SIDE = 360
 """Side of the part of a slice that is shown, in pixels."""

@@ -12,6 +12,7 @@ from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import TileAxis
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.intensity import Intensity
+from emdiffuse.stores.placement import Step
 from emdiffuse.stores.volume import Volume
 
 GAP_LIMITS = (0.01, 10 * LARGEST_FACTOR)
@@ -47,6 +48,27 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
             )
     factor = Fraction(gaps.mean()).limit_denominator(1000)
     return factor, () if np.allclose(gaps, gaps[0]) else tuple(offsets.tolist())
+
+
+def restoration_step(grid: SliceGrid | ImageStack, sides: Sequence[int], scale: int) -> Step:
+    """Return the step from input slices of a shape (y, x) to the output, which is enlarged by `scale`."""
+    step = Step.resampling((grid.length, *(side * scale for side in sides)), (1, 1 / scale, 1 / scale))
+    if isinstance(grid, ImageStack):
+        return step
+    return Step(
+        shape=step.shape,
+        start=(-grid.centre(0) / grid.factor, *step.start[1:]),
+        scale=(1 / grid.factor, *step.scale[1:]),
+        knots=_knots(grid) if grid.offsets else (),
+    )
+
+
+def _knots(grid: SliceGrid) -> list[float]:
+    """Return the positions in the output of the real slices, of the borders between them, and of the ends."""
+    centres, radii = np.array([(grid.centre(z), grid.window_of(z) / 2) for z in range(grid.slices)], float).T
+    begins, ends = centres - radii, centres + radii
+    borders = np.r_[begins[0], (ends[:-1] + begins[1:]) / 2]
+    return [*np.column_stack([borders, centres]).ravel().tolist(), float(ends[-1])]
 
 
 def output_intensity(measured: Intensity, grid: SliceGrid | ImageStack) -> Intensity:

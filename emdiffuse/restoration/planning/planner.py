@@ -17,6 +17,7 @@ from typing import Any
 
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.config.shipped import model_file
+from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.imaging.noise import median_haar_noise_ratio
@@ -34,7 +35,7 @@ from emdiffuse.restoration.corrections.flicker import with_steady_ranges
 from emdiffuse.restoration.corrections.trust import denoising, slice_trust
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.footprint import memory_mb
-from emdiffuse.restoration.planning.grids import output_intensity, slice_grid
+from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
 from emdiffuse.restoration.planning.plan import (
     MARKS,
     WORK_PREFIX,
@@ -59,12 +60,10 @@ from emdiffuse.runtime.status import require_latest_run
 from emdiffuse.stores.array import SHARD
 from emdiffuse.stores.context import require_neighbours
 from emdiffuse.stores.facts import RealSlices, RestoredFacts, require_made
+from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.version import __version__
-
-UNKNOWN = 1.0
-"""Pixel size, in nanometers, that stands for an unknown one; see `enhance.one_file`."""
 
 
 def make_plan(
@@ -121,7 +120,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
         grid = slice_grid(volume)
         _check_gaps(grid, dataset, model, description)
     size = volume.voxel_size[2] / task.scale
-    warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN else None
+    warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN_PIXEL else None
     if warning:
         logger.warning("%s: %s", dataset, warning)
     if description.context:
@@ -192,6 +191,7 @@ def _facts(
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
         provenance = intervals_link(link, require_made(intervals, calibration))
         calibrated = intervals.model_copy(update={"made": None})  # already part of `made`
+    step = restoration_step(grid, volume.array.shape[1:], TASKS[description.task].scale)
     facts = RestoredFacts(
         dataset=settings.dataset,
         made=provenance,
@@ -202,6 +202,7 @@ def _facts(
         missing=() if TASKS[description.task].volumetric else volume.facts.missing,
         positions=() if TASKS[description.task].volumetric else volume.facts.positions,
         factor=grid.factor,
+        placement=volume.facts.placement_after(step),
         version=__version__,
         model=settings.model,
         task=description.task,
@@ -266,15 +267,14 @@ def _check_gaps(grid: SliceGrid, dataset: Path, model: Path, description: Descri
     untrained = sorted(width for width in widths if not description.trained_for(width))
     if untrained:
         factors = ", ".join(map(str, untrained[:5]))
-        logger.warning(
-            "%s: factor %s, but %s was trained for %s", dataset, factors, model, description.factors
-        )
+        trained = ", ".join(map(str, description.factors))
+        logger.warning("%s: factor %s, but %s was trained for %s", dataset, factors, model, trained)
     if kept := sorted(set(grid.missing) & set(grid.good)):
         logger.warning(
-            "%s: slices %s are missing at an end of the volume, with a real slice on one side only: they "
-            "remain copies of it",
+            "%s: %s cannot be filled in at an end of the volume, with a real slice on one side only, which "
+            "is copied instead",
             dataset,
-            kept,
+            in_words(kept),
         )
 
 

@@ -208,6 +208,7 @@ def _draft_volume(header: Header) -> Volume:
         made=header.made,
         thickness=header.thickness,
         positions=header.positions,
+        placement=header.placement,
         valid=(rows.start, rows.stop, columns.start, columns.stop),
         intensity=Intensity(low=0.0, high=1.0),
     )

@@ -7,7 +7,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.registration.stacks.transforms import Transforms, matrix_of
+from emdiffuse.stores.transforms import Transforms, matrix_of
 from emdiffuse.writers.from_source import voxels_of
 from emdiffuse.writers.views import resample_voxels
 

@@ -4,12 +4,18 @@ from unittest import mock
 
 import numpy as np
 import pytest
+import tifffile
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.readers import tissue
-from emdiffuse.readers.tissue import read_tissue_mask, tissue_link
+from emdiffuse.readers.tissue import tissue_links
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.placement import Placement, Step, VoxelGrid
+
+
+def read_tissue_mask(drawn, shape):
+    return tissue.read_tissue_mask(drawn, Placement(raw=VoxelGrid(shape=shape)))
 
 
 def marked_cells(mask, voxels):
@@ -27,7 +33,7 @@ def test_no_marked_voxel_is_lost(shape, scale, depth, max_cells):
     drawn[-1, -1, -1] = True
     with mock.patch.multiple(tissue, PART=(2, 16, 16), MAX_CELLS=max_cells):
         mask = read_tissue_mask(drawn, shape)
-        assert mask.made == tissue_link(drawn.astype(np.uint8) * 255)
+        assert mask.made == tissue_links(drawn.astype(np.uint8) * 255)[0]
     nearest = (((np.arange(n) + 0.5) * m / n).astype(int) for n, m in zip(shape, sides, strict=True))
     assert marked_cells(mask, drawn[np.ix_(*nearest)])
 
@@ -52,3 +58,33 @@ def test_level_of_a_pyramid_may_end_in_a_partial_voxel():
 def test_useless_masks_are_refused(drawn, message):
     with pytest.raises(DataError, match=message):
         read_tissue_mask(drawn, (3, 100, 200))
+
+
+def test_mask_without_a_voxel_size_is_refused_if_it_could_cover_the_file_or_its_crop():
+    cropped = Placement(raw=VoxelGrid(shape=(2, 64, 64)), steps=[Step(shape=(2, 32, 32), start=(0, 32, 32))])
+    with pytest.raises(DataError, match="whole file or only the crop"):
+        tissue.read_tissue_mask(np.eye(16), cropped)
+    for side, corner in ((64, 32), (32, 0)):
+        drawn = np.zeros((side, side))
+        drawn[corner + 5, corner + 9] = 1
+        assert np.argwhere(tissue.read_tissue_mask(drawn, cropped).cells[1]).tolist() == [[1, 2]]
+
+
+def test_mask_of_classes_is_said_to_exclude_nothing(caplog):
+    read_tissue_mask(1 + np.eye(16), (2, 64, 64))
+    assert "excludes nothing" in caplog.text
+
+
+def test_outlines_of_some_slices_apply_to_the_nearest(tmp_path):
+    for z in (0, 1, 4):
+        tifffile.imwrite(tmp_path / f"tissue_{z}.tif", np.tile(np.arange(32) < 4 * (z + 1), (32, 1)))
+    assert read_tissue_mask(tmp_path, (5, 32, 32)).cells[:, 0].sum(1).tolist() == [1, 2, 2, 5, 5]
+    with pytest.raises(DataError, match="the first and the last"):
+        read_tissue_mask(tmp_path, (9, 32, 32))
+
+
+def test_refusal_recommends_no_option_for_reading(tmp_path):
+    tifffile.imwrite(tmp_path / "a.tif", np.eye(32, dtype=np.uint8) * np.uint8([[[1]], [[2]]]), imagej=True)
+    with pytest.raises(DataError, match="save the mask alone") as refusal:
+        read_tissue_mask(tmp_path / "a.tif", (2, 32, 32))
+    assert "`" not in str(refusal.value)

@@ -16,8 +16,8 @@ from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.flow_alignment import corrections
 from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.registration.stacks.trajectory import MAX_LAG, TissueLimits, solve_displacements
-from emdiffuse.registration.stacks.transforms import Transforms, matrix_of
 from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.stores.transforms import Transforms, matrix_of
 from emdiffuse.stores.volume import open_volume
 
 MARGIN = 12

@@ -97,7 +97,7 @@ def test_labels_go_onto_the_restored_grid_and_back(tmp_path, slices, stated):
     count = ["nothing", "size", "size and position"].index(stated)
     old = saved(tmp_path / "old.tif", LABELS, *(SIZE, CENTRE)[:count])
     new = saved(tmp_path / "new.h5", LABELS[nearest], *(fine, centre)[:count])
-    unclear = stated == "nothing" and slices != "thick"  # 25 slices could also be 5 thick ones
+    unclear = stated == "nothing"  # since `restored` records no placement
     export_volume(old, tmp_path / "up.ome.zarr", like=restored, voxel_size=SIZE if unclear else None)
     np.testing.assert_array_equal(values_of(tmp_path / "up.ome.zarr"), LABELS[nearest])
     np.testing.assert_allclose(first_centre(tmp_path / "up.ome.zarr"), centre)
@@ -151,6 +151,11 @@ def test_user_decides_what_labels_are(tmp_path):
 
 def test_fewer_bits_keep_labels_or_refuse_them(tmp_path):
     source = saved(tmp_path / "a.h5", LABELS.astype(np.uint32), SIZE)
+    for name in ("wide.tif", "wide.precomputed"):
+        export_volume(saved(tmp_path / "b.h5", LABELS + np.uint32(2**31), SIZE), tmp_path / name)
+        np.testing.assert_array_equal(
+            emdiffuse.open(tmp_path / name)[:], LABELS + np.uint32(2**31), strict=True
+        )
     export_volume(source, tmp_path / "out.tif", bits=16)
     np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), LABELS, strict=True)
     with pytest.raises(DataError, match="does not fit 8 bits"):

@@ -1,6 +1,6 @@
 """Per-slice transforms of a stack, and their JSON file.
 
-* See `warping`. The transform of a slice maps a pixel p of the aligned stack to its origin in the
+* See `imaging.warping`. The transform of a slice maps a pixel p of the aligned stack to its origin in the
   stack as stored: first a bend, given on an even grid over the slice including its corners, then a matrix::
 
       aligned(z, p) = slice(order[z], matrix[z] (p + bend[z](p)))
@@ -12,8 +12,11 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
+import zlib
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +32,10 @@ from emdiffuse.runtime.wording import plural
 
 NEGLIGIBLE = 0.02
 """Slices that would move by less than this many pixels are not resampled."""
+BEND_STEP = 1 / 16
+"""Precision of the bends in a placement, in pixels."""
+INVERSION_ROUNDS = 6
+MAX_PACKED = 2**30
 
 
 @dataclass(frozen=True)
@@ -69,6 +76,33 @@ class Transforms:
             ]
         )
 
+    def destination(self, z: int, origins: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Map positions (2, ...) in the stored slice to the aligned slice z; the inverse of `origin`."""
+        inverse, (y, x) = np.linalg.inv(self.matrices[z]), origins
+        positions = bent = np.stack([row[0] * x + row[1] * y + row[2] for row in inverse[1::-1]])
+        for _ in range(INVERSION_ROUNDS if self.bends[z].any() else 0):
+            positions = bent - bend_at(self.bends[z], self.size, positions)
+        return positions
+
+    def flipped(self) -> Transforms:
+        """Return the transforms of the same stack with its rows in reverse order."""
+        flip = np.array([[1, 0, 0], [0, -1, self.size[0] - 1], [0, 0, 1]], np.float64)
+        bends = self.bends[:, :, ::-1] * np.array([-1, 1], np.float32)[:, None, None]
+        return Transforms(self.size, flip @ self.matrices @ flip, bends, self.order)
+
+    def packed(self) -> str:
+        """Return the transforms as compressed text, for a placement; it is empty if nothing moves."""
+        bends = (np.rint(self.bends / BEND_STEP) * BEND_STEP).astype("<f4")
+        if (
+            not bends.any()
+            and np.allclose(self.matrices, np.eye(3))
+            and [*self.order] == [*range(len(bends))]
+        ):
+            return ""
+        numbers = np.array([*bends.shape[2:], *self.order], "<i4")
+        content = numbers.tobytes() + self.matrices.astype("<f8").tobytes() + bends.tobytes()
+        return base64.b64encode(zlib.compress(content)).decode()
+
     def displacement(self, z: int, count: int = 9) -> NDArray[np.float64]:
         """Return a slice's displacement in pixels on a regular grid, (2, count, count)."""
         rows, columns = (np.linspace(0, n - 1, count) for n in self.size)
@@ -96,6 +130,21 @@ class Transforms:
             slices.append(entry)
         size = {"height": self.size[0], "width": self.size[1]}
         write_json(path, numbered("transforms", {"program": PROGRAM, **metadata, **size, "slices": slices}))
+
+
+@lru_cache(4)
+def unpacked(text: str, shape: tuple[int, int, int]) -> Transforms:
+    """Return the transforms that `Transforms.packed` wrote for a stack of a shape."""
+    depth, height, width = shape
+    try:
+        content = zlib.decompressobj().decompress(base64.b64decode(text), MAX_PACKED)
+        numbers = np.frombuffer(content, "<i4", 2 + depth)
+        matrices = np.frombuffer(content, "<f8", 9 * depth, numbers.nbytes).reshape(depth, 3, 3)
+        bends = np.frombuffer(content, "<f4", -1, numbers.nbytes + matrices.nbytes)
+        bends = bends.reshape(depth, 2, *numbers[:2])
+    except (ValueError, zlib.error):
+        raise DataError("the alignment that a result records is damaged; restore it again") from None
+    return Transforms((height, width), matrices, bends, tuple(numbers[2:].tolist()))
 
 
 def bend_at(grid: Map, size: tuple[int, int], positions: NDArray[np.floating]) -> NDArray[np.float32]:
