@@ -290,7 +290,7 @@ class Dataset(Reading):
     )
     tissue_mask: PathText | None = added_field(
         None,
-        description="An image or volume in any resolution that covers the dataset (after any `crop`) and is "
+        description="An image or volume in any resolution that is drawn on the raw data and is "
         "not 0 in the tissue. Only the tissue is restored, trained on and checked; the rest is interpolated "
         "or copied. Derived datasets inherit it.",
     )

@@ -116,7 +116,7 @@ class Reading(Section):
     )
     damage_mask: PathText | None = added_field(
         None,
-        description="A stack of the same shape as the source that is not 0 where a slice is damaged. These "
+        description="A stack that is drawn on the source and is not 0 where a slice is damaged. These "
         "regions are filled in from the neighbouring slices.",
     )
     particles: Literal["keep", "restore"] = added_field(

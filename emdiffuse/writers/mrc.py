@@ -5,7 +5,7 @@ Conventions
 * The first row of an MRC file is the bottom of the image, so the rows are flipped.
 * Lengths are in angstrom. A volume has space group 1; frames and separate images have 0.
 * uint8 is stored as uint16 (mode 6), because programs disagree on whether bytes are signed.
-* The placement is text at the end of the extended header.
+* The placement is text in the extended header, unless that holds the records of a tilt series.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
     low, high = np.inf, -np.inf
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
     placement = MRC_MARK + image.record.encode() if image.record else b""
-    extended = np.frombuffer(b"".join(records) + placement + b" " * (-len(placement) % LINE), "V1")
+    extended = np.frombuffer(b"".join(records) or placement + b" " * (-len(placement) % LINE), "V1")
     with mrcfile.new_mmap(path, shape, MODES[dtype.name], overwrite=True, extended_header=extended) as file:
         planes = slices_of(image.voxels, lambda plane: plane[::-1])
         for z, plane in enumerate(progress(planes, shape[0], f"writing {destination}", "slice")):
