@@ -74,13 +74,15 @@ def enhance(
     overwrite: bool = False,
     computed: RestoredVolume | None = None,
     format: VolumeFormat | None = None,
+    named: bool = True,
 ) -> None:
     """Restore a file, a folder of slices or an array, and write the result.
 
     An interrupted call resumes. The `format` is by default that of the extension; with several samples, their
     standard deviation goes to `uncertainty`, by default beside the output. `model` saves loading it again,
     and `computed` is the same restoration on demand, whose tiles are reused. An existing file is replaced
-    only with `overwrite`, unless it is an earlier result of the same input and task.
+    only with `overwrite`, unless it is an earlier result of the same input and task. `named` is accepted
+    for earlier programs, and has no effect.
     """
     start = time.monotonic()
     source = source_text(source) if isinstance(source, str | Path) else source
