@@ -44,6 +44,7 @@ class OpenedInput:
     * settings: those given, with the model that the voxel size calls for if they have none.
     * source: the slices, aligned if requested. Data with few counts are read as float32, unless the output
       can hold only `integers`.
+    * was_aligned: whether that moved any slice.
     * size, known: voxel size, and whether spacing and pixel size are known; if not, only their ratio is.
     * images: whether the slices are independent images.
     * inputs: paths that outputs must not replace.
@@ -72,6 +73,7 @@ class OpenedInput:
             _warn_of_labels(source)
         if settings.align and (volumetric or (settings.instrument and self.is_stack)):
             self.source = _aligned(source, self.spacing, settings)
+        self.was_aligned = self.source.placement != source.placement
         self.name = plain_name(Path(source.name).stem, "image" if self.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
         self.inputs = [*paths, *source.files, settings.model]

@@ -112,7 +112,8 @@ def enhance(
     slices, height, width = plan.shape
     size = f"{height} x {width} pixels" if slices == 1 else f"{slices} x {height} x {width} voxels"
     elapsed = duration(time.monotonic() - start)
-    logger.info("%s, %s, restored by %s in %s", outcomes["restored"], size, data.settings.model_name, elapsed)
+    done = f"{'aligned and ' if data.was_aligned else ''}restored by {data.settings.model_name}"
+    logger.info("%s, %s, %s in %s", outcomes["restored"], size, done, elapsed)
     if "uncertainty" in outcomes:
         logger.info("%s, the uncertainty", outcomes["uncertainty"])
 

@@ -94,6 +94,12 @@ class VolumeFacts(Facts):
     overlap: tuple[int, int, int, int] | None = added_field(None)
     placement: Placement | None = added_field(None)
 
+    @property
+    def slices_aligned(self) -> bool:
+        """Whether an alignment moved slices on the way from the raw data to this volume."""
+        steps = self.placement.all_steps if self.placement else ()
+        return bool(self.slices_moved) or any(step.alignment for step in steps)
+
     def placement_after(self, step: Step) -> Placement | None:
         """Return the placement of a volume that is made from this one."""
         return self.placement and self.placement.then(step)

@@ -53,6 +53,18 @@ viewer.dims.order = (0, 1, 2)
 viewer.layers.clear()
 options.thickness.setValue(0)
 
+# the instrument sets the thickness, and aligns the slices in the background
+(layer,) = viewer.open(str(FOLDER / "stack.mrc"), plugin=None)
+options.instruments.setCurrentText("Serial sections")
+assert options.thickness.value() == 1 and options.align.isChecked()
+widget.restore()
+wait(widget, lambda: not widget.running)
+assert widget.command.toPlainText().endswith("stack.mrc --instrument serial-sections"), widget.state.text()
+assert "The slices" in widget.messages.text()
+save(viewer.layers[-1], "sections.mrc")
+viewer.layers.clear()
+options.instruments.setCurrentIndex(0)
+
 # napari's own reader drops the voxel size of a TIFF, which the widget takes from the file
 (layer,) = viewer.open(str(FOLDER / "calibrated.tif"), plugin="napari")
 np.testing.assert_allclose(layer.scale, (60, 10, 10))

@@ -5,13 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.checks import baseline_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains
-from emdiffuse.stores.facts import RestoredFacts
+from emdiffuse.models.description import model_link
+from emdiffuse.stores.facts import RestoredFacts, VolumeFacts
 from emdiffuse.version import __version__
 
 CITATION = "an independent implementation of EMDiffuse (Lu et al. 2024, doi 10.1038/s41467-024-49125-z)"
@@ -74,7 +76,9 @@ def _subject(names: list[str]) -> str:
 
 def describe(model: Model, item: Restoration, view: View) -> str:
     """Describe how a dataset was restored, in words that continue "The dataset was"."""
-    return " ".join([_procedure(model, view.facts), *_options(item, view)])
+    return " ".join(
+        [_procedure(model, view.facts), *_alignment(view.volumes["input"].facts), *_options(item, view)]
+    )
 
 
 def _procedure(model: Model, facts: RestoredFacts) -> str:
@@ -86,18 +90,35 @@ def _procedure(model: Model, facts: RestoredFacts) -> str:
     checksum = f", whose weights have the SHA-256 checksum {facts.weights[:12]}" if facts.weights else ""
     # the stored wording is part of a plan, and must stay as it is
     estimator = str(facts.estimator).replace("a network of its own", "a separate regression network")
-    return f"{action} with {_model(model)}{checksum}. The result is the {estimator}."
+    return f"{action} with {_model(model, facts)}{checksum}. The result is the {estimator}."
 
 
-def _model(model: Model) -> str:
+def _model(model: Model, facts: RestoredFacts) -> str:
     if model.weights == "linear":
         return "the baseline model linear"
     if str(model.weights).partition("@")[0] in SHIPPED:
-        return f"the pretrained model {model.weights}"
+        return f"the pretrained model {_with_version(str(model.weights), facts)}"
     if model.weights is not None:
         return f"the model {Path(model.weights).name}"
     training = f"fine-tuned from {model.training.init_from}" if model.training.init_from else "trained"
     return f"a model {training} on {' and '.join(model.datasets)}"
+
+
+def _with_version(name: str, facts: RestoredFacts) -> str:
+    """Return the name of a shipped model with the number of the version that made a result."""
+    chain = [link for _, link in facts.made.chain()] if facts.made else []
+    used = next((link.inputs[1].hash for link in chain if link.stage == "restore"), None)
+    return version_used(name, lambda folder: model_link(folder).hash == used) or name
+
+
+def _alignment(facts: VolumeFacts) -> list[str]:
+    """Describe how the slices of the input were moved, if they were."""
+    if not facts.slices_aligned:
+        return []
+    moved = facts.slices_moved or {}
+    count = f"{moved['slices']} of them" if "slices" in moved else "them"
+    extent = f", which moved {count} by up to {moved['largest']:.1f} pixels" if moved else ""
+    return [f"The slices were first aligned to each other{extent}."]
 
 
 def _options(item: Restoration, view: View) -> list[str]:

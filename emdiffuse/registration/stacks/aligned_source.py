@@ -42,8 +42,9 @@ class Aligned(SourceView):
         aligned_index = {stored: z for z, stored in enumerate(transforms.order)}
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))
         self.altered = f"{source.altered}aligned {transforms.identity}"
-        from_top = transforms if source.upright else transforms.flipped()
-        self.placement = source.placement.then(Step(shape=source.shape, alignment=from_top.packed()))
+        if any(map(transforms.moves, range(source.shape[0]))):
+            from_top = transforms if source.upright else transforms.flipped()
+            self.placement = source.placement.then(Step(shape=source.shape, alignment=from_top.packed()))
 
     def _where(self, z: int) -> str:
         return self._source.where(self.transforms.order[z])

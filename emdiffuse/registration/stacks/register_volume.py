@@ -155,8 +155,9 @@ class AlignmentJob:
         """Write the metadata of the completed volume, and open it."""
         depth = range(len(alignment.transforms.order))
         largest = max(float(np.hypot(*alignment.transforms.displacement(z)).max()) for z in depth)
+        moved = {"largest": largest, "slices": sum(map(alignment.transforms.moves, depth))}
         step = Step(shape=self.source.shape, alignment=alignment.transforms.packed())
-        update = {"slices_moved": {"largest": largest}, "placement": self.volume.facts.placement_after(step)}
+        update = {"slices_moved": moved, "placement": self.volume.facts.placement_after(step)}
         facts = self.volume.facts.model_copy(update=update)
         write_image(
             self.work_folder, self.volume.path.name, self.volume.voxel_size, facts, self.volume.translation

@@ -198,9 +198,10 @@ def _contrast(plan: Plan, name: str, array: Array) -> dict[str, Any]:
 def describe_origin(plan: Plan) -> str:
     """Return a sentence, for readers in other programs, that the volume was computed, not measured."""
     facts = plan.facts
+    aligned = ", after its slices were aligned" if facts.slices_aligned else ""
     return (
         f"restored from the dataset '{facts.dataset}' by emdiffuse {facts.version} with the model "
-        f"'{facts.model}' ({facts.task}, {facts.estimator}, weights SHA-256 {facts.weights}); "
+        f"'{facts.model}' ({facts.task}, {facts.estimator}, weights SHA-256 {facts.weights}){aligned}; "
         "computed, not measured"
     )
 

@@ -79,6 +79,7 @@ def test_instrument_needs_the_voxel_size_of_a_stack_but_not_of_an_image(specimen
 def test_displaced_slices_are_aligned_and_the_result_says_so(instrument, displaced, tmp_path):
     output = run("enhance", displaced, tmp_path / "out.tif", "--instrument", instrument, "--model", "linear")
     assert "slices were moved" in output and "--instrument" not in output
+    assert b"after its slices were aligned" in (tmp_path / "out.tif").read_bytes()
 
 
 @pytest.mark.slow
