@@ -265,7 +265,7 @@ class Dataset(Reading):
         description="The voxel size; for pairs, that of the clean images. It is required unless the "
         "`source` states one, in which case the two must agree.",
     )
-    instrument: Instrument | None = added_field(
+    instrument: Literal["fib-sem", "sbf-sem", "serial-sections"] | None = added_field(
         None,
         description="How the volume was acquired. This sets the defaults of `slice_thickness` (0 for "
         "`fib-sem`, otherwise 1) and of `alignment.method` (`elastic` for `serial-sections`, otherwise "

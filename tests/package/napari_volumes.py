@@ -33,9 +33,10 @@ def save(restored, name):
     """Save a result, and check that the command on display writes the same voxels."""
     widget.write(FOLDER / name)
     wait(widget, lambda: not widget.running)
-    result = CliRunner().invoke(app, [*shlex.split(widget.command.toPlainText())[1:], str(FOLDER / "by.tif")])
+    by = str(FOLDER / f"by_{Path(name).stem}.tif")
+    result = CliRunner().invoke(app, [*shlex.split(widget.command.toPlainText())[1:], by])
     assert result.exit_code == 0, result.output
-    for path in (FOLDER / name, FOLDER / "by.tif"):
+    for path in (FOLDER / name, by):
         np.testing.assert_array_equal(emdiffuse.open(path), np.asarray(restored.data))
     return emdiffuse.open(FOLDER / name)
 
