@@ -38,6 +38,7 @@ datasets:
 
 models:
   vemdiffuse: {task: vemdiffuse-i, weights: vemdiffuse}
+  emdiffuse-n: {task: emdiffuse-n, weights: emdiffuse-n}
   emdiffuse-r: {task: emdiffuse-r, weights: emdiffuse-r}
 
   vemdiffuse-adapted:
@@ -63,6 +64,7 @@ restorations:
     sampler: &samples {samples: 4, steps: 4, smooth_uncertainty: true}
     tiling: &small {tile: 160, halo: 16, blend: 16}
     calibration: {dataset: islet_held_noisy, block: 32}
+  - {dataset: islet_noisy, model: emdiffuse-n}  # the report compares a trained model with the shipped one
   - {dataset: islet_coarse, model: emdiffuse-r}
   - {dataset: islet_held_noisy, model: emdiffuse-n-islet, sampler: *samples, tiling: *small}
 

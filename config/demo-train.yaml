@@ -75,6 +75,11 @@ models:
     patches: {size: 64, overlap: 0.5}
     training: {<<: *training, minutes: 1.25}
 
+  # the report compares each trained model with the shipped model of its task
+  vemdiffuse: {task: vemdiffuse-i, weights: vemdiffuse}
+  emdiffuse-n: {task: emdiffuse-n, weights: emdiffuse-n}
+  emdiffuse-r: {task: emdiffuse-r, weights: emdiffuse-r}
+
 restorations:
   - dataset: specimen_test_60nm
     model: gap6
@@ -100,5 +105,8 @@ restorations:
     model: denoise
     sampler: *samples
     tiling: {tile: 128, halo: 16, blend: 16, block: [1, 2, 2]}
+  - {dataset: specimen_test_60nm, model: vemdiffuse}
+  - {dataset: islet_test_noisy, truth: islet_test_clean, model: emdiffuse-n}
+  - {dataset: specimen_test_coarse, model: emdiffuse-r}
 
 title: Four tasks trained from scratch, on simulated tissue and a real islet

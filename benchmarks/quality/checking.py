@@ -1,68 +1,132 @@
-"""The gain that `emdiffuse check` predicts, compared with the true gain.
+"""The verdicts of `emdiffuse check`, beside the true gains.
 
-Every `factor`-th slice of an isotropic volume is kept. The check sees only these; the true gain is that on
-all slices in between, over smoothed interpolation for the volume, in dB, as a mean over the slices.
+    python -m benchmarks checking DATA [--parts gaps denoising sections] [--pictures FOLDER]
 
-    python -m benchmarks checking VOLUME.tif ... --factors 2 4 6 --noise 0 20
+DATA is the folder of public files (`config/pretrained/README.md`).
+
+* gaps: an isotropic volume is cut into thin or thick slices, and the check sees only these. The true gains
+  are those on the slices in between, over the smoothed interpolation with the smallest error. *Grain* is the
+  change of the membrane overlap in the check when noise with sigma = 5 is added to the model's slices.
+* denoising: noise is added to volumes that have little of their own. The true gain is that over the best
+  Gaussian, in 2-D or 3-D.
+* sections: real serial sections, which have no truth.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 from typing import Annotated
 
 import numpy as np
 import tifffile
-from numpy.typing import NDArray
+from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from benchmarks.support.data import best_interpolation
+from benchmarks.support.data import Images, best_interpolation, thick_slices, to_uint8
 from benchmarks.support.tables import Table
-from benchmarks.support.timing import timed
+from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.enhance.check import check
 from emdiffuse.evaluation.checks.gaps import GapCheck
-from emdiffuse.stores.intensity import cast_to
+from emdiffuse.evaluation.metrics.structures import membrane_overlap
+from emdiffuse.evaluation.verdict import Gain
+from emdiffuse.imaging.specimen import simulate_specimen
 
-
-def true_gain(kept: NDArray[np.uint8], truth: NDArray[np.uint8], factor: int, model: str) -> float:
-    """Return the gain of a model over smoothed interpolation on all slices between the kept ones, in dB."""
-    restored = emdiffuse.restore(kept, model, factor=factor)
-    grid = restored.volume.plan.grid.z
-    assert isinstance(grid, SliceGrid)
-    between = [z for z in range(len(restored)) if z % factor]
-    results = {"smoothed": best_interpolation(kept, grid, truth), "restored": np.asarray(restored)}
-    errors = {
-        name: np.mean((values[between].astype(np.float64) - truth[between]) ** 2, (1, 2))
-        for name, values in results.items()
-    }
-    levels = {name: float(10 * np.log10(values).mean()) for name, values in errors.items()}
-    return levels["smoothed"] - levels["restored"]
+FILES = {
+    "medulla": "medulla_validation_far_250.tif",
+    "hemibrain": "hemibrain_8nm_92x128x128.tif",
+    "C. elegans": "celegans_21x256x188.tif",
+    "cortex, 30 nm": "mouse_cortex_atum_30nm_63x204.tif",
+}
+GAPS = (
+    *product(["medulla", "simulated"], [(2, False), (6, False), (6, True)]),
+    *product(["hemibrain"], [(4, False), (6, True)]),
+    *product(["C. elegans", "cortex, 30 nm"], [(3, False)]),
+)
+"""Volumes, with the anisotropy factor and whether the slices are thick."""
+SECTIONS = {
+    "mouse cortex": ("mouse_cortex_atum_nw_63x480.tif", np.s_[20:44, 112:368, 112:368], (30, 6, 6)),
+    "fly nerve cord": ("vnc_sections_20x96x256.tif", np.s_[:], (46, 4.6, 4.6)),
+}
+DISTURBANCES = Disturbances(noise=0.15, flicker=0.1, warp=0.5)
+GRAIN = 5
 
 
 def main(
-    volumes: Sequence[Path],
+    data: Path,
     *,
-    model: str = "vemdiffuse",
-    factors: Sequence[int] = (2, 4, 6),
-    noise: Annotated[Sequence[float], "standard deviations of added noise"] = (0,),
-    side: Annotated[int, "largest side that is used, in voxels"] = 160,
+    parts: Sequence[str] = ("gaps", "denoising", "sections"),
+    side: Annotated[int, "height and width that are used, in voxels"] = 112,
+    pictures: Annotated[Path | None, "folder for the pictures of the real sections"] = None,
 ) -> None:
     logging.getLogger("emdiffuse").setLevel(logging.ERROR)
-    table = Table("volume", "noise", "factor", "predicted", "without noise", "true", "CPU (s)")
-    for path in volumes:
-        truth = tifffile.imread(path)[:side, :side, :side]
-        for sigma in noise:
-            scan = truth + np.random.default_rng(0).normal(0, sigma, truth.shape)
-            for factor in factors:
-                kept = cast_to(scan[::factor], truth.dtype)
-                with timed() as elapsed:
-                    prediction = check(emdiffuse.restore(kept, model, factor=factor))
-                assert isinstance(prediction, GapCheck)
-                low, high = prediction.interval or (prediction.gain, prediction.gain)
-                gain = f"{prediction.gain:.1f} ({low:.1f} to {high:.1f})"
-                clean = "" if prediction.clean_gain is None else f"{prediction.clean_gain:.1f}"
-                true = true_gain(kept, truth, factor, model)
-                table.row(path.stem, f"{sigma:g}", factor, gain, clean, f"{true:.1f}", round(elapsed.cpu))
+    volumes = {name: tifffile.imread(data / "more" / file) for name, file in FILES.items()}
+    volumes["simulated"] = to_uint8(simulate_specimen((84, side, side)).image)
+    volumes = {name: volume[:, -side:, -side:] for name, volume in volumes.items()}
+    if "gaps" in parts:
+        table = Table("volume", "slices", "verdict", "PSNR", "true", "membrane overlap", "true", "grain")
+        for name, (factor, thick) in GAPS:
+            slices = f"{'thick' if thick else 'thin'}, factor {factor}"
+            table.row(name, slices, *gaps_row(volumes[name][: 14 * factor], factor, thick))
+    if "denoising" in parts:
+        table = Table("volume", "sigma", "input", "verdict", "error", "true PSNR", "contrast")
+        for name, sigma, count in product(("medulla", "simulated"), (8, 24), (1, 10)):
+            kind = "stack" if count > 1 else "image"
+            table.row(name, sigma, kind, *denoising_row(volumes[name][:count], sigma))
+    if "sections" in parts:
+        table = Table("stack", "options", "verdict", "PSNR", "membrane overlap")
+        for (name, (file, box, size)), align in product(SECTIONS.items(), (False, True)):
+            stack = tifffile.imread(data / "more" / file)[box]
+            options = {"instrument": "serial-sections"} if align else {"thickness": 1}
+            result = emdiffuse.check(stack, "vemdiffuse", voxel_size=size, **options)
+            typed = " ".join(f"--{key} {value}" for key, value in options.items())
+            table.row(name, f"`{typed}`", result.outcome, *map(figures, result.comparisons))
+            if pictures:
+                result.save(pictures / f"{name}{', aligned' * align}.png")
+
+
+def gaps_row(truth: Images, factor: int, thick: bool) -> tuple[str, ...]:
+    """Return the verdict, both gains as predicted and as they are, and the effect of grain."""
+    slices = thick_slices(truth, factor, DISTURBANCES) if thick else truth[::factor]
+    restored = emdiffuse.restore(slices, "vemdiffuse", factor=factor, thickness=int(thick))
+    result, grid = emdiffuse.check(restored), restored.volume.plan.grid.z
+    assert isinstance(result, GapCheck) and isinstance(grid, SliceGrid)
+    truth, between = truth[: grid.length], [z for z in range(grid.length) if grid.real(z) is None]
+    estimates = (np.asarray(restored), best_interpolation(slices, grid, truth))
+    true_psnr, true_overlap = (
+        np.mean([score(estimates[0][z], truth[z]) - score(estimates[1][z], truth[z]) for z in between])
+        for score in (psnr, membrane_overlap)
+    )
+    in_psnr, in_overlap = map(figures, result.comparisons)
+    true = (f"{true_psnr:+.2f}", f"{100 * true_overlap:+.1f}")
+    return result.outcome, in_psnr, true[0], in_overlap, true[1], f"{effect_of_grain(result):+.1f}"
+
+
+def effect_of_grain(result: GapCheck) -> float:
+    """Return by how many points white noise on the model's slices changes their overlap of membranes."""
+    random, changes = np.random.default_rng(0), []
+    for region in result.compared:
+        grainy = region.images["restored"] + random.normal(0, GRAIN, region.measured.shape)
+        changes.append(100 * membrane_overlap(grainy, region.measured) - region.overlaps["restored"])
+    return float(np.mean(changes))
+
+
+def denoising_row(truth: Images, sigma: float) -> tuple[str, ...]:
+    """Return the verdict, the gain in error as estimated and as it is, and the gain in contrast."""
+    scan = to_uint8(truth + np.random.default_rng(0).normal(0, sigma, truth.shape))
+    restored = emdiffuse.restore(scan)
+    result = emdiffuse.check(restored)
+    widths = product((0, 0.4, 0.6, 0.8, 1.1, 1.5), (0.3, 0.4, 0.5, 0.6, 0.8, 1.1, 1.5, 2))
+    best = max(psnr(gaussian_filter(scan.astype(float), (z, xy, xy)), truth) for z, xy in widths)
+    error, contrast = [f"{gain.amount} ({gain.interval})" for gain in result.comparisons] or ["", ""]
+    return result.outcome, error, f"{psnr(np.asarray(restored), truth) - best:+.2f}", contrast
+
+
+def psnr(values: Images, truth: Images) -> float:
+    return float(10 * np.log10(255**2 / np.mean((values.astype(float) - truth) ** 2)))
+
+
+def figures(gain: Gain) -> str:
+    return f"{gain.amount.split()[0]} ({gain.interval})"

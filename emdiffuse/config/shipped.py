@@ -24,6 +24,11 @@ SHIPPED = {
 SHIPPED_FOLDER = Path(__file__).parents[1] / "models" / "weights"
 
 
+def shipped_model_for(task: str) -> str:
+    """Return the name of the shipped model that a user takes for a task without training."""
+    return task if task in SHIPPED else "vemdiffuse"
+
+
 def model_folder(name: Path | str) -> Path:
     """Return the folder of a model, given by name, weights file, folder, or folder of its experiment.
 

@@ -15,14 +15,15 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import LARGEST_FACTOR
+from emdiffuse.config import LARGEST_FACTOR, Sampler
 from emdiffuse.config.datasets import anisotropy_factor
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, model_folder, shipped_model_for, versions
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.enhance.command import command_line
+from emdiffuse.enhance.distillation import FEWEST_SLICES
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
@@ -34,6 +35,7 @@ from emdiffuse.evaluation.checks.side_view import side_view
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
+from emdiffuse.models.importing import is_copy
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.restoration.planning.probes import SMALLEST, Window, spread_windows
@@ -69,6 +71,8 @@ def check(restored: Restored, second: Restored | None = None) -> GapCheck | Nois
         update={"neighbours": bool(restored.volume.plan.sampler.neighbours)}
     )
     result = check_volume(volume, replace(restored.settings, sampler=sampler), Path(volume.path).name, again)
+    if isinstance(result, GapCheck):
+        result = replace(result, displaced=restored.is_displaced)
     return result if restored.voxel_size else replace(result, pixel_size=None)
 
 
@@ -110,6 +114,21 @@ def _nothing_to_test(volume: Volume, name: str, slices: str) -> str:
     )
 
 
+def _shipped_name(settings: Enhancement) -> str | None:
+    """Return the name of a shipped model, also for a project's copy of it; None for any other model."""
+    if settings.model.is_relative_to(SHIPPED_FOLDER):
+        return settings.model_name
+    name = read_description(settings.model).name
+    candidates = [name, *versions(name)] if name in SHIPPED else []
+    return next((version for version in candidates if is_copy(settings.model, model_folder(version))), None)
+
+
+def _with_shipped_model(settings: Enhancement, task: str, **switches: bool) -> Enhancement:
+    """Return the settings with which the user would restore the same data without training."""
+    sampler = Sampler.model_validate(switches)
+    return replace(settings, model=model_folder(shipped_model_for(task)), sampler=sampler)
+
+
 def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume | None = None) -> NoiseCheck:
     """Denoise parts of images, and measure whether more than noise was removed."""
     if second is not None and second.array.shape != volume.array.shape:
@@ -119,25 +138,26 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
     windows = spread_windows(volume, usable, SIDE, IMAGES)
     if not windows:
         raise DataError(_nothing_to_test(volume, name, "images"))
-    with _quiet():
-        measured = on_all_cores(partial(_measure, volume, second, settings), windows)
-        removals = tuple(progress(measured, len(windows), "check", "region"))
-    gains, sampler = _gains(volume, settings, windows), settings.sampler
-    result = NoiseCheck(
-        name,
-        settings.model_name,
-        removals,
-        gains,
-        bool(sampler.neighbours),
-        sampler.strength,
-        volume.voxel_size[2],
-    )
+
+    def test(settings: Enhancement, model: str) -> NoiseCheck:
+        with _quiet():
+            measured = on_all_cores(partial(_measure, volume, second, settings), windows)
+            removals = tuple(progress(measured, len(windows), "check", "region"))
+        neighbours, strength = bool(settings.sampler.neighbours), settings.sampler.strength
+        return NoiseCheck(name, model, removals, None, neighbours, strength, volume.voxel_size[2])
+
+    shipped_name = _shipped_name(settings)
+    result = test(settings, shipped_name or settings.model_name)
     if second is not None and (distance := displacement(result.second_scans)) > ALIGNED:
         raise DataError(
             f"{second.path}: this scan is displaced by {distance:.1f} pixels from the first; align it with "
             "`emdiffuse align SECOND FIRST ALIGNED`"
         )
-    return result
+    if shipped_name is None:
+        shipped = _with_shipped_model(settings, "emdiffuse-n", neighbours=len(usable) > 1)
+        result = replace(result, shipped=test(shipped, shipped.model_name))
+    gains = _gains(volume, settings, windows)
+    return replace(result, gains=gains, adaptable=gains is not None and len(usable) >= FEWEST_SLICES)
 
 
 def _measure(volume: Volume, second: Volume | None, settings: Enhancement, window: Window) -> Removal:
@@ -215,19 +235,26 @@ def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
         logger.warning("%s: this test assumes evenly spaced slices, so its result is approximate", name)
     factor = volume.voxel_size[0] / volume.voxel_size[2]
 
-    def restore(kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
+    def restore(settings: Enhancement, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
         return restored_slices(kept, _settings(grid, settings), zs, volume.intensity.invert)
 
+    def test(settings: Enhancement, model: str) -> GapCheck:
+        compare = partial(compare_with_interpolation, volume, factor, partial(restore, settings))
+        compared = tuple(progress(on_all_cores(compare, windows), len(windows), "check", "region"))
+        return GapCheck(name, model, factor, compared, pixel_size=volume.voxel_size[2])
+
     with _quiet():
-        compared = on_all_cores(partial(compare_with_interpolation, volume, factor, restore), windows)
-        results = tuple(progress(compared, len(windows), "check", "region"))
-        result = GapCheck(name, settings.model_name, factor, results, pixel_size=volume.voxel_size[2])
+        shipped_name = _shipped_name(settings)
+        result = test(settings, shipped_name or settings.model_name)
+        if shipped_name is None:
+            shipped = _with_shipped_model(settings, "vemdiffuse-i")
+            result = replace(result, shipped=test(shipped, shipped.model_name))
         if not 1 < factor <= LARGEST_FACTOR:
             return result
         exact = anisotropy_factor(volume.voxel_size)
-        return replace(
-            result, side=side_view(volume, exact, restore, results[result.typical], result.baseline)
-        )
+        typical = result.compared[result.typical]
+        side = side_view(volume, exact, partial(restore, settings), typical, result.baseline)
+        return replace(result, side=side)
 
 
 def _quiet() -> AbstractContextManager[None]:

@@ -130,7 +130,7 @@ def check_dataset(
         logger.warning("%s", error)
         content = {"kind": "none", "sentence": f"Not tested: {error}.", "remarks": []}
     else:
-        logger.info("%s", result.sentence)
+        logger.info("%s", result.conclusion)
         content = result.as_json()
         result.save(picture)
     write_and_keep(out, numbered("evaluation", {"made": link.model_dump(mode="json"), **names, **content}))

@@ -127,7 +127,12 @@ class Restored(LazyArray):
 
     def log_hint(self, command: Command | None = None, quick: bool = False) -> None:
         """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment."""
-        log_hint(self._data, command, not quick and self._data.is_displaced())
+        log_hint(self._data, command, not quick and self.is_displaced)
+
+    @cached_property
+    def is_displaced(self) -> bool:
+        """Whether gaps are filled between slices that need an alignment, and do not get it."""
+        return self._data.is_displaced()
 
     def for_viewing(self) -> Restored:
         """Return this restoration, with small tiles if a screen shows only a small part of a slice."""

@@ -31,6 +31,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -74,6 +75,8 @@ from emdiffuse.stores.provenance import (
 
 Source = Callable[[Box], NDArray[Any]]
 """A function that returns the voxels of a method in a box."""
+FEWEST_IMAGES, TILES = 5, 4
+"""Images that an interval over whole images needs, and tiles along each side where there are fewer."""
 MAX_THREADS = 8
 """Maximum number of threads; each holds one block per method, about 250 MB."""
 
@@ -164,7 +167,7 @@ def evaluate(
     ``sample`` (the part of a large volume that was measured), ``absent`` (methods that could not run),
     ``smoothing`` (the tuned filter), ``notes`` (sentences for the report),
     ``warning`` and ``truth_shifts`` (see `truth_alignment`), ``ground`` (a hash shared by restorations
-    measured on the same voxels) and, given an uncertainty, ``trust``.
+    measured on the same voxels), ``parts`` (see `_parts`) and, given an uncertainty, ``trust``.
     """
     inputs = [path for path in (restored, dataset, truth, baselines) if path is not None]
     require_free(out, inputs, overwrite=None)
@@ -216,8 +219,33 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
         "units": {name: measure.unit for name, measure in MEASURES.items()},
         "interval": f"95 % bootstrap interval over {layout.bootstrap_units}",
         **table(scores, layout.groups, list(classical.scores), reference_of(comparison.task)),
+        "parts": _parts(comparison, scores["restored"]["xy"]["psnr"], layout),
         **({"trust": trust} if trust else {}),
     }
+
+
+def _parts(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLayout) -> dict[str, Any]:
+    """Return the ``psnr`` of the planes and their bootstrap ``groups``, by which restorations are paired.
+
+    A few images are too few for an interval, so their tiles take their place.
+    """
+    count, height, width = comparison.shape
+    if not comparison.images or count >= FEWEST_IMAGES:
+        return {"psnr": scores_to_json(planes), "groups": layout.groups["xy"].tolist()}
+    rows, columns = _tiles(height), _tiles(width)
+    errors = [
+        np.mean(np.subtract(read(comparison.restored, box), read(comparison.truth, box), dtype=float) ** 2)
+        for box in product([slice(z, z + 1) for z in range(count)], rows, columns)
+    ]
+    with np.errstate(divide="ignore"):
+        psnr = 10 * np.log10(comparison.data_range**2 / np.array(errors))
+    return {"psnr": scores_to_json(psnr), "groups": list(range(len(errors)))}
+
+
+def _tiles(side: int) -> list[slice]:
+    """Return `TILES` evenly spaced parts of the side of an image, each of at most 256 pixels."""
+    starts = (number * side // TILES for number in range(TILES))
+    return [slice(start, start + min(max(side // TILES, 1), 256)) for start in starts]
 
 
 def _baselines(data: EvaluationData, lpips: Path | None) -> Baselines:

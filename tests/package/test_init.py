@@ -13,6 +13,7 @@ from helpers import write_volume
 from emdiffuse.config import Dataset, validate
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import read_sheet
+from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.models.description import read_description
 from emdiffuse.project.creation.initialise import InitOptions, initialise
@@ -75,9 +76,14 @@ CASES = {
 def test_init_configures_every_kind_of_data(case, raw, tmp_path):
     names, sizes, task, learned, restored = CASES[case]
     config = written(tmp_path / "run", raw, *names, sizes=sizes)
-    (model,) = config.models.values()
+    (model,) = (model for model in config.models.values() if not model.weights)
     assert (model.task, list(model.datasets)) == (task, learned)
-    assert [item.dataset for item in config.restorations] == restored
+    trained = [item for item in config.restorations if item.model != "shipped"]
+    assert [item.dataset for item in trained] == restored
+    for item in trained:  # the shipped model restores the test data, and nothing else
+        rivals = [config.models[other.model].weights for other in config.beside(item)]
+        assert rivals == ([shipped_model_for(task)] if config.truth(item) else [])
+    assert all(config.truth(item) for item in config.restorations if item not in trained)
     assert (tmp_path / "run/datasets.tsv").exists() == (len({*restored} - {"pairs_test"}) > 1)
     assert bool(model.training.init_from) == (case != "an isotropic volume alone")  # little data
 

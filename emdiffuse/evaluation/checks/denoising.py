@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from emdiffuse.evaluation.checks.answer import Answer
 from emdiffuse.evaluation.checks.pictures import denoised_row, draw, position
 from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
 from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
 from emdiffuse.evaluation.checks.spectra import Lattice
+from emdiffuse.evaluation.verdict import Gain, conclusion, overall
 from emdiffuse.runtime.wording import plural, significant
 
 MIN_STRUCTURE = 0.1
@@ -24,28 +26,20 @@ MAX_INVENTED = 0.04
 """Invented detail, as a fraction of the contrast, above which it is visible."""
 MAX_LATTICE_LOSS = 0.3
 """Loss of contrast above which a periodic pattern is reported."""
-CLOSER = 0.05
-"""Fraction of the noise variance by which a squared error must be smaller to count as better."""
-CLEAR_SHARE, CLEAR_DIFFERENCE = 2 / 3, 0.05
-"""A model is clearly better if it loses at most this share of what a Gaussian loses, and this much less."""
-CONCLUSIONS = {
-    "better": "{model} is clearly better than a Gaussian filter on {source}, as it keeps more detail: "
-    "restore it with the same options.",
-    "same": "{model} is about as good as a Gaussian filter on {source}: use either, or train a model on such "
-    "images.",
-    "worse": "{model} is worse than a Gaussian filter on {source}: use that filter, or a lower `strength`.",
-    "ineffective": "{model} is worse than a Gaussian filter on {source}, as it leaves the noise in place: "
-    "use that filter, or train a model on such images.",
-    "invents": "{model} is worse than a Gaussian filter on {source}, as it invents detail: do not trust fine "
-    "texture in the result.",
-    "erases": "{model} erases a periodic pattern in {source}: use it only if that pattern is an artefact.",
+ACCURACY, STACK_ACCURACY = 5.0, 1.0
+"""Accuracy of the estimates from single images, in percentage points, and from a stack, in dB."""
+FAULTS = {
+    "erases": "{model} erases a periodic pattern in {source}.",
+    "invents": "{model} invents detail in noise like that of {source}.",
+    "ineffective": "{model} leaves most of the noise in {source}.",
     "unclear": "The test cannot tell whether {model} is better than a Gaussian filter on {source}, which has "
-    "hardly any fine structure beside its noise: judge by the picture.",
+    "hardly any fine structure beside its noise.",
 }
+"""Conclusions that take the place of the comparison with a Gaussian filter."""
 
 
 @dataclass(frozen=True)
-class NoiseCheck:
+class NoiseCheck(Answer):
     """The result of testing a denoiser; as text, it is the answer.
 
     * source, model: names.
@@ -53,6 +47,8 @@ class NoiseCheck:
     * gains: for a stack of close slices, see `stack_denoising.compare_denoisers`.
     * neighbours, strength: these settings of the tested restoration.
     * pixel_size: in nanometres, if it is known.
+    * shipped: the result of the shipped model, if the user trained this one.
+    * adaptable: whether the data are a stack that `adapt` can train on.
     """
 
     source: str
@@ -62,6 +58,8 @@ class NoiseCheck:
     neighbours: bool = False
     strength: float = 1.0
     pixel_size: float | None = None
+    shipped: NoiseCheck | None = None
+    adaptable: bool = False
 
     @cached_property
     def second_scans(self) -> list[SecondScan]:
@@ -133,50 +131,103 @@ class NoiseCheck:
         """Resolution before and after in pixels, by Fourier ring correlation; None without a second scan."""
         return resolutions(self.second_scans) if self.second_scans else None
 
+    def error_reduction(self, sigma: float | None = None, strength: float = 1.0) -> float:
+        """Estimate by how many percent the model, or a Gaussian, lowers the squared error of the scan."""
+        noise = sum(one.unchanged.passed * (1 + 1 / one.removable) / 2 for one in self.removals)
+        return -100 * _error(self.removals, sigma, strength) / (noise or 1)
+
+    @property
+    def best_gaussian(self) -> float:
+        """Sigma in pixels of the Gaussian with the smallest estimated error."""
+        return max(SIGMAS, key=self.error_reduction)
+
     @property
     def better_gaussian(self) -> float | None:
-        """Sigma in pixels of a Gaussian whose estimated error is clearly below the model's, or None."""
-        return self._clearly_better({sigma: _error(self.removals, sigma) for sigma in SIGMAS})
+        """The `best_gaussian` if its estimated error is clearly below the model's, or None."""
+        return self.best_gaussian if self.measurable and self._in_error.outcome == "worse" else None
 
     @property
     def better_strength(self) -> float | None:
         """A `strength` whose estimated error is clearly below that of the tested one, or None."""
-        strengths = (0.3, 0.5, 0.7, 1.0) if self.strength else ()
-        return self._clearly_better({s: _error(self.removals, None, s / self.strength) for s in strengths})
-
-    def _clearly_better(self, errors: dict[float, float]) -> float | None:
-        margin = CLOSER * sum(removal.unchanged.remaining for removal in self.removals)
-        best = min(errors, key=errors.__getitem__, default=None)
-        return best if best and self.measurable and errors[best] < _error(self.removals) - margin else None
+        if not (self.strength and self.measurable):
+            return None
+        reductions = {s: self.error_reduction(strength=s / self.strength) for s in (0.3, 0.5, 0.7, 1.0)}
+        best = max(reductions, key=reductions.__getitem__)
+        return best if reductions[best] > self.error_reduction() + ACCURACY else None
 
     @property
-    def verdict(self) -> str:
-        """The most serious finding, or "good" if there is none."""
-        findings = {
-            "erases": self.lattice,
-            "invents": (self.invented or 0) > MAX_INVENTED,
-            "ineffective": self.noise_removed < MIN_REMOVED,
-            "worse": self.better_gaussian,
-            "unclear": not self.measurable,
-        }
-        return next((verdict for verdict, applies in findings.items() if applies), "good")
+    def _in_error(self) -> Gain:
+        gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
+        return _estimate("error reduction", f"the best Gaussian (sigma = {self.best_gaussian:g})", gain)
+
+    @cached_property
+    def comparisons(self) -> list[Gain]:
+        """The gains over Gaussian filters in error and in contrast; a stack allows 3-D filters too."""
+        if not self.measurable:
+            return []
+        kept = 100 * (self.gaussian_weakening - self.weakening)
+        contrast = _estimate("contrast of fine structure", "a Gaussian that removes as much noise", kept)
+        if self.gains is None:
+            return [self._in_error, contrast]
+        best = max(("gaussian_2d", "gaussian_3d"), key=self.gains.__getitem__)
+        gain = (self.gains["volume"] if self.neighbours else 0) - self.gains[best]
+        return [_estimate("PSNR", f"the best {best[-2]}-D Gaussian", gain, STACK_ACCURACY), contrast]
+
+    def gain_over(self, other: NoiseCheck, rival: str) -> Gain:
+        """Return the gain over another model that denoised the same regions."""
+        gain = self.error_reduction() - other.error_reduction()
+        estimate = _estimate("error reduction", rival, gain)
+        return estimate if self.measurable else replace(estimate, low=None, high=None)
 
     @property
     def outcome(self) -> str:
-        """The key in `CONCLUSIONS`: the `verdict`, but with "better" or "same" in place of "good"."""
-        if self.verdict != "good":
-            return self.verdict
-        limit = min(CLEAR_SHARE * self.gaussian_weakening, self.gaussian_weakening - CLEAR_DIFFERENCE)
-        return "better" if self.weakening <= limit else "same"
+        """The most serious of the `FAULTS`, or else the outcome of the `comparisons` together."""
+        faults = {
+            "erases": self.lattice,
+            "invents": round(self.invented or 0, 3) > MAX_INVENTED,
+            "ineffective": self.noise_removed < MIN_REMOVED,
+            "unclear": not self.measurable,
+        }
+        return next((fault for fault, applies in faults.items() if applies), overall(self.comparisons))
+
+    @property
+    def verdict(self) -> str:
+        """The `outcome` if it is a fault or "worse", and otherwise "good"."""
+        return self.outcome if self.outcome in (*FAULTS, "worse") else "good"
 
     @property
     def conclusion(self) -> str:
-        """The first sentence of the answer: whether the model helps, and what to do next."""
-        return CONCLUSIONS[self.outcome].format(model=self.model, source=self.source)
+        """The first sentence of the answer: whether the model helps."""
+        if self.outcome in FAULTS:
+            return FAULTS[self.outcome].format(model=self.model, source=self.source)
+        return conclusion(self.model, f"a Gaussian filter of {self.source}", self.comparisons)
+
+    @property
+    def advice(self) -> str:
+        """What to do next; training is advised only for noise that the shipped model leaves in place."""
+        if self._switch_to_shipped:
+            return self._switch_to_shipped
+        if self.outcome == "erases":
+            return "Use the model only if that pattern is an artefact."
+        if self.outcome == "invents":
+            return "Do not trust fine texture in the result."
+        if self.better_strength is not None:
+            return f"Restore it with `strength: {self.better_strength:g}`, whose estimated error is smaller."
+        if self.gains and not self.neighbours and self.gains["volume"] > STACK_ACCURACY / 2:
+            gain = f"{self.gains['volume']:+.2f} dB"
+            return f"Check again with `--neighbours`, which denoises it as a volume (about {gain})."
+        if self.outcome == "ineffective" and self.strength == 1 and self.shipped is None:
+            command = "emdiffuse adapt" if self.adaptable else "emdiffuse init --train"
+            return f"If the images are noisy, the model does not know this noise: train it with `{command}`."
+        if self.outcome == "better":
+            return "Restore it with the same options."
+        if self.outcome == "worse":
+            return "Use the result only if the picture convinces you; otherwise keep the scan as it is."
+        return "Judge by the picture."
 
     @property
     def sentence(self) -> str:
-        """The second sentence: how much noise was removed."""
+        """How much noise was removed."""
         count = plural(len(self.removals), "region")
         return (
             f"{self.model} removes about {_percent(self.noise_removed)} of the noise in {self.source} "
@@ -185,8 +236,8 @@ class NoiseCheck:
 
     @property
     def remarks(self) -> list[str]:
-        """The other sentences: what was lost, what was invented, and advice."""
-        return [*self._losses(), *self._inventions(), *self._advice()]
+        """What was lost, and what was invented."""
+        return [*self._losses(), *self._inventions()]
 
     def _losses(self) -> Iterable[str]:
         if self.measurable:
@@ -218,23 +269,6 @@ class NoiseCheck:
                 "hardly visible."
             )
 
-    def _advice(self) -> Iterable[str]:
-        if self.better_gaussian is not None:
-            yield f"A Gaussian with sigma = {self.better_gaussian:g} pixels has a smaller estimated error."
-        if self.better_strength is not None:
-            yield f"With `strength: {self.better_strength:g}`, the estimated error is smaller."
-        if self.gains is not None:
-            yield (
-                "Judged by the neighbouring slices, and relative to denoising slice by slice: as a volume "
-                "{volume:+.1f} dB, the best 3-D Gaussian {gaussian_3d:+.1f} dB, the best 2-D Gaussian "
-                "{gaussian_2d:+.1f} dB (estimates, good to about 1 dB).".format(**self.gains)
-            )
-            if not self.neighbours and self.gains["volume"] > 0:
-                yield "The setting `neighbours` denoises it as a volume."
-
-    def __str__(self) -> str:
-        return "\n".join([self.conclusion, self.sentence, *self.remarks])
-
     def save(self, path: str | Path) -> None:
         """Write a PNG of the most telling region and of the test for invented detail, beside a Gaussian."""
         by_change = sorted(self.removals, key=lambda removal: removal.model.change)
@@ -253,10 +287,8 @@ class NoiseCheck:
         """Return the figures and sentences as JSON data."""
         return {
             "kind": "removed noise",
-            "conclusion": self.conclusion,
+            **self._common_json(),
             "outcome": self.outcome,
-            "sentence": self.sentence,
-            "remarks": self.remarks,
             "verdict": self.verdict,
             "noise_removed": round(self.noise_removed, 4),
             "weakening": round(self.weakening, 4) if self.measurable else None,
@@ -271,6 +303,11 @@ class NoiseCheck:
             "resolutions": self.resolutions,
             "places": [removal.window.as_json() for removal in self.removals],
         }
+
+
+def _estimate(measure: str, rival: str, gain: float, accuracy: float = ACCURACY) -> Gain:
+    """Return an estimated gain, with the accuracy of its method as the interval."""
+    return Gain(measure, rival, gain, gain - accuracy, gain + accuracy)
 
 
 def _percent(fraction: float) -> str:

@@ -1,9 +1,10 @@
 """Say whether a model fills the gaps of a volume better than interpolation.
 
-* The gain is the mean over the windows of the ratio of squared errors against the measured slices, in dB,
-  with its 95 % confidence interval (Student). The baseline is the best plain or smoothed interpolation.
-* The noise of the measured slices pulls this ratio towards 0 dB, so that neither a gain nor a loss is
-  exaggerated. `clean_gain` is the ratio without it.
+* The gain in PSNR is the mean over the windows of the ratio of squared errors against the measured slices,
+  in dB. Blur does well in it, so the overlap of membranes with those of the measured slices counts too.
+* In each measure, the baseline is the best plain or smoothed interpolation.
+* The noise of the measured slices pulls the ratio of errors towards 0 dB, so that neither a gain nor a
+  loss is exaggerated. `clean_gain` is the ratio without it.
 * Whether a window is restored worse than interpolated is judged by the difference of the errors, where the
   noise cancels.
 """
@@ -19,8 +20,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.evaluation.checks.answer import Answer
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
 from emdiffuse.evaluation.checks.pictures import draw, left_out_row, side_row
+from emdiffuse.evaluation.methods import phrase
+from emdiffuse.evaluation.verdict import Gain, conclusion, overall
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.wording import plural, significant
 
@@ -30,27 +34,14 @@ MARGIN = 0.1
 """Fraction of the error of interpolation by which it must be better there."""
 LARGE, UNEXPLAINED = 2.5, 0.8
 """Multiple of the typical error, and fraction of the contrast, that the error has where slices are unlike."""
-CLEAR_GAIN, CLEAR_LOSS = 0.5, 0.25
-"""Gain and loss in dB below which a model is about as good as interpolation."""
 NARROW = 3
 """Slice spacing in pixels below which the test, with its wider gaps, overestimates the gain."""
-EQUIVALENCE = 1.0
-"""Difference in dB that must be excluded to call two methods equally good."""
 HIDDEN = 0.3
 """Gain in dB that the noise of the measured slices must hide to be mentioned."""
-CONCLUSIONS = {
-    "better": "{model} is clearly better than interpolation on {source}: restore it with the same options.",
-    "same": "{model} is about as good as interpolation on {source}: expect little more from it, or train it "
-    "on this volume with `emdiffuse adapt`.",
-    "worse": "{model} is worse than interpolation on {source}: make sure that the slices are aligned and try "
-    "`emdiffuse adapt`, or use the model linear.",
-    "unknown": "The test cannot tell whether {model} is better than interpolation on {source}: judge by the "
-    "picture, or check a larger part.",
-}
 
 
 @dataclass(frozen=True)
-class GapCheck:
+class GapCheck(Answer):
     """The result of a test on left-out slices; as text, it is the answer.
 
     * source, model: names.
@@ -58,6 +49,8 @@ class GapCheck:
     * compared: the left-out slices beside their estimates; at least one.
     * side: a side view at the real spacing, if there are gaps to fill; see `side_view`.
     * pixel_size: in nanometres, if it is known.
+    * displaced: whether the slices need an alignment that they did not get.
+    * shipped: the result of the shipped model, if the user trained this one.
     """
 
     source: str
@@ -66,6 +59,8 @@ class GapCheck:
     compared: tuple[LeftOutSlice, ...]
     side: dict[str, Image] | None = None
     pixel_size: float | None = None
+    displaced: bool = False
+    shipped: GapCheck | None = None
 
     @cached_property
     def errors(self) -> dict[str, NDArray[np.float64]]:
@@ -98,10 +93,32 @@ class GapCheck:
         """Index of the window with the median gain."""
         return int(np.argsort(self.gains)[len(self.gains) // 2])
 
-    @cached_property
+    @property
     def interval(self) -> tuple[float, float] | None:
         """95 % confidence interval of the gain in dB; None for a single window."""
-        return mean_interval(self.gains)
+        psnr = self.comparisons[0]
+        return None if psnr.low is None or psnr.high is None else (psnr.low, psnr.high)
+
+    @cached_property
+    def comparisons(self) -> list[Gain]:
+        """The gains in PSNR and in the overlap of membranes, each over the best interpolation in it."""
+        overlaps = {name: np.array([one.overlaps[name] for one in self.compared]) for name in self.errors}
+        restored = overlaps.pop("restored")
+        best = max(overlaps, key=lambda name: overlaps[name].mean())
+        return [
+            Gain.of_regions("PSNR", interpolation(self.baseline), self.gains),
+            Gain.of_regions("membrane overlap", interpolation(best), restored - overlaps[best]),
+        ]
+
+    def gain_over(self, other: GapCheck, rival: str) -> Gain:
+        """Return the gain in PSNR over another model that restored the same slices."""
+        return Gain.of_regions("PSNR", rival, _decibels(other.errors["restored"], self.errors["restored"]))
+
+    @property
+    def over_linear(self) -> Gain:
+        """The gain over plain linear interpolation, the only baseline that a command writes."""
+        gains = _decibels(self.errors["linear"], self.errors["restored"])
+        return Gain.of_regions("PSNR", phrase("linear"), gains)
 
     @property
     def noise(self) -> float:
@@ -147,53 +164,44 @@ class GapCheck:
         ]
 
     @property
-    def verdict(self) -> str:
-        """Return "better", "worse" or "unclear", for the model against interpolation."""
-        low, high = self.interval or (self.gain, self.gain)
-        return "better" if low > 0 else "worse" if high < 0 else "unclear"
+    def outcome(self) -> str:
+        """The outcome of both `comparisons` together."""
+        return overall(self.comparisons)
 
     @property
-    def outcome(self) -> str:
-        """Return the key in `CONCLUSIONS`: unlike the `verdict`, it ignores differences that are small."""
-        expected = self.gain / 2 if self.factor < NARROW else self.gain
-        if self.verdict == "better" and expected >= CLEAR_GAIN:
-            return "better"
-        if self.verdict == "worse" and self.gain <= -CLEAR_LOSS:
-            return "worse"
-        reach = max(map(abs, self.interval or ()), default=0)
-        return "unknown" if self.verdict == "unclear" and reach > EQUIVALENCE else "same"
+    def verdict(self) -> str:
+        """Return "better", "worse" or "unclear", for the model against interpolation."""
+        return self.outcome if self.outcome in ("better", "worse") else "unclear"
 
     @property
     def conclusion(self) -> str:
-        """Return the first sentence of the answer: whether the model helps, and what to do next."""
-        return CONCLUSIONS[self.outcome].format(model=self.model, source=self.source)
+        """Return the first sentence of the answer: whether the model helps."""
+        return conclusion(self.model, f"the best interpolation of {self.source}", self.comparisons)
 
     @property
     def sentence(self) -> str:
-        """Return the measurement in one sentence."""
-        count = plural(len(self.compared), "region")
-        rival = "smoothed interpolation" if self.baseline == "smoothed" else "the best interpolation"
-        ends = [] if self.interval is None else [_number(end) for end in self.interval]
-        if self.outcome == "unknown":
-            do = "do" if len(self.compared) > 1 else "does"
-            return (
-                f"{count} {do} not show whether {self.model} restores "
-                f"left-out slices of {self.source} better than {rival} ({' to '.join(ends)} dB)."
-            )
-        if self.verdict == "unclear":
-            return (
-                f"{self.model} restores left-out slices of {self.source} as well as {rival} "
-                f"({' to '.join(ends)} dB; {count})."
-            )
-        winner, loser = self.model, rival
-        if self.verdict == "worse":
-            winner, loser = rival.capitalize(), self.model
-            ends = [_number(-end) for end in reversed(self.interval or ())]
-        spread = f"{' to '.join(ends)}; " if ends else ""
+        """Return what was measured."""
         return (
-            f"{winner} restores left-out slices of {self.source} {_number(abs(self.gain))} dB better than "
-            f"{loser} ({spread}{count})."
+            f"Slices of {self.source} were left out and restored in {plural(len(self.compared), 'region')}, "
+            "across gaps twice as wide as the real ones; the ranges are 95 % intervals."
         )
+
+    @property
+    def advice(self) -> str:
+        """Return what to do next; `adapt` is never advised, because it gains too little on gaps."""
+        if self.displaced:
+            return "The slices are not aligned, which limits every method: check again with `--align`."
+        if self._switch_to_shipped:
+            return self._switch_to_shipped
+        if self.model == "linear":
+            return "This model only interpolates: try `--model vemdiffuse`."
+        if self.outcome == "better":
+            return "Restore it with the same options."
+        if self.outcome == "worse" and self.over_linear.outcome == "worse":
+            return f"Restore it with `--model linear`. {self.over_linear}"
+        if self.over_linear.outcome == "better":
+            return f"Judge by the picture; the model still beats plain interpolation. {self.over_linear}"
+        return "Judge by the picture."
 
     @property
     def remarks(self) -> list[str]:
@@ -202,15 +210,15 @@ class GapCheck:
         if self.factor < NARROW and self.verdict == "better":
             remarks.append(
                 f"The gaps to fill are half as wide as in this test: with slices only {self.factor:.2g} "
-                "pixels apart, expect half of this gain or less."
+                "pixels apart, expect a much smaller gain."
             )
         if self.clean_gain is not None and abs(self.clean_gain) > abs(self.gain) + HIDDEN:
             remarks.append(
                 f"The noise of the measured slices (sigma = {significant(self.noise)}) masks part of the "
-                f"difference; corrected for it, the difference is {_number(abs(self.clean_gain))} dB."
+                f"difference; corrected for it, the gain in PSNR is {self.clean_gain:+.2f} dB."
             )
         if self.worse and self.verdict != "worse":
-            remarks.append(f"Interpolation is better in {_listed(self.worse)}.")
+            remarks.append(f"Interpolation has the smaller error in {_listed(self.worse)}.")
         if self.unusual:
             remarks.append(
                 f"No method restores {_listed(self.unusual)}: the slice is unlike its neighbours, as after "
@@ -218,14 +226,11 @@ class GapCheck:
             )
         return remarks
 
-    def __str__(self) -> str:
-        return "\n".join([self.conclusion, self.sentence, *self.remarks])
-
     def save(self, path: str | Path) -> None:
         """Write the picture, a PNG: a side view, a typical left-out slice and that with the least gain."""
         rows = [side_row(self.side, self.baseline, self.model)] if self.side else []
         for index in dict.fromkeys((self.typical, int(self.gains.argmin()))):
-            remark = "typical" if index == self.typical else "the least"
+            remark = "typical" if index == self.typical else "lowest gain"
             title = f"{self.model}: {self.gains[index]:+.1f} dB ({remark}); largest errors marked"
             rows.append(left_out_row(self.compared[index], self.baseline, title))
         draw(path, self.conclusion, rows, self.pixel_size)
@@ -238,10 +243,8 @@ class GapCheck:
         ]
         return {
             "kind": "left-out slices",
-            "conclusion": self.conclusion,
+            **self._common_json(),
             "outcome": self.outcome,
-            "sentence": self.sentence,
-            "remarks": self.remarks,
             "verdict": self.verdict,
             "baseline": self.baseline,
             "gain": round(self.gain, 3),
@@ -252,23 +255,13 @@ class GapCheck:
         }
 
 
-def mean_interval(values: NDArray[np.float64]) -> tuple[float, float] | None:
-    """Return the 95 % confidence interval of a mean (Student); None for a single value."""
-    from scipy.stats import t
-
-    if len(values) < 2:
-        return None
-    reach = float(t.ppf(0.975, len(values) - 1) * values.std(ddof=1) / np.sqrt(len(values)))
-    return float(values.mean()) - reach, float(values.mean()) + reach
+def interpolation(baseline: str) -> str:
+    """Return the name of a baseline of this test in a sentence."""
+    return "smoothed interpolation" if baseline == "smoothed" else phrase(baseline)
 
 
 def _decibels(baseline: Any, restored: Any) -> NDArray[np.float64]:
     return np.asarray(10 * np.log10(baseline / restored), np.float64)
-
-
-def _number(value: float) -> str:
-    """Return a number of dB with one decimal, without a negative zero."""
-    return f"{round(value, 1) + 0.0:.1f}"
 
 
 def _listed(windows: Sequence[Window]) -> str:

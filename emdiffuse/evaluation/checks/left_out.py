@@ -26,6 +26,7 @@ from emdiffuse.config import MAXIMUM_FACTOR
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.methods import baselines_of
+from emdiffuse.evaluation.metrics.structures import membrane_overlap
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.warping import smoothed
 from emdiffuse.restoration.planning.probes import Window
@@ -53,6 +54,7 @@ class LeftOutSlice:
     * window: the part of the slice that is compared.
     * images: the measured slice, and its estimates by method (y, x); ``restored`` is the model's.
     * errors: mean squared error of each method in blocks of `BLOCK` pixels (rows, columns).
+    * overlaps: overlap of each method's membranes with those of the measured slice, in percent.
     * contrast: variance of the measured slice in the same blocks, about the mean of the window.
     * noise: standard deviation of the measured slice's noise.
     * smoothing: the interpolation and the sigma of the Gaussian that make up the method ``smoothed``.
@@ -62,6 +64,7 @@ class LeftOutSlice:
     measured: Image
     images: dict[str, Image]
     errors: dict[str, NDArray[np.float64]]
+    overlaps: dict[str, float]
     contrast: NDArray[np.float64]
     noise: float
     smoothing: tuple[str, float]
@@ -112,9 +115,13 @@ def compare_with_interpolation(
     images["smoothed"] = smoothed(images[kind], sigma)
     measured, images = measured[inner], {name: image[inner] for name, image in images.items()}
     errors = {name: _blocks((image - measured) ** 2) for name, image in images.items()}
+    sign = -1 if volume.intensity.invert else 1  # membranes must be dark
+    overlaps = {name: 100 * membrane_overlap(sign * image, sign * measured) for name, image in images.items()}
     contrast = _blocks((measured - measured.mean()) ** 2)
     noise = float(haar_noise(measured))
-    return LeftOutSlice(window.part(*inner), measured, images, errors, contrast, noise, (kind, sigma))
+    return LeftOutSlice(
+        window.part(*inner), measured, images, errors, overlaps, contrast, noise, (kind, sigma)
+    )
 
 
 def _halves(count: int) -> list[slice]:

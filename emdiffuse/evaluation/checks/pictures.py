@@ -63,7 +63,7 @@ def denoised_row(
         Panel(title, scan, limits),
         Panel(f"Gaussian filter (sigma = {significant(sigma)} pixels)", gaussian_filter(scan, sigma), limits),
         Panel(model, restored, limits),
-        Panel(f"Removed by it (±{significant(spread)} grey levels)", scan - restored, (-spread, spread)),
+        Panel(f"Removed noise (±{significant(spread)} grey levels)", scan - restored, (-spread, spread)),
     ]
 
 

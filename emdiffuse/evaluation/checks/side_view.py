@@ -28,6 +28,7 @@ def side_view(
     slices = volume.array[(slice(first, stop), slice(top, min(top + ROWS, y.stop)), x)]
     grid = SliceGrid(len(slices), factor, thickness=Fraction(volume.facts.thickness).limit_denominator(1000))
     zs, (kind, sigma) = range(grid.length), place.smoothing if baseline == "smoothed" else (baseline, 0)
+    sigma /= 2  # it was tuned on gaps that are twice as wide
     interpolated = interpolate(slices.astype(np.float32), grid, zs, kind)
     volumes = {
         "input": interpolate(slices, grid, zs, "nearest"),

@@ -25,6 +25,10 @@ Mask = NDArray[np.bool_]
 STRUCTURES = ("membranes", "dark")
 MEMBRANE, REGION = 8.0, 50.0
 """Half width of a membrane, and minimum radius of a dark region, in nm."""
+FINEST = 1.5
+"""Smallest scale at which ridges are detected, in pixels."""
+RIDGE_AREA = 0.25
+"""Fraction of a plane that `membrane_overlap` takes for membranes."""
 SPECKLE = 4
 """Minimum area of a membrane, in squared widths."""
 
@@ -40,12 +44,28 @@ def segment(plane: NDArray[Any], voxel: float) -> dict[str, Mask]:
     return {"membranes": _membranes(values, voxel), "dark": _dark(values, voxel)}
 
 
-def _membranes(values: NDArray[np.float32], voxel: float) -> Mask:
-    """Return dark ridges."""
-    sigma = max(MEMBRANE / voxel, 1.5)
+def membrane_overlap(plane: NDArray[Any], reference: NDArray[Any]) -> float:
+    """Return the intersection over union of the strongest dark ridges of two planes, 0 to 1.
+
+    Both get the same area of ridges. With a threshold for each, as in `segment`, adding grain to a smooth
+    plane would enlarge its mask and could raise the overlap.
+    """
+    ridges = (_ridges(values.astype(np.float32), FINEST) for values in (plane, reference))
+    shared, union = overlap(*(ridge > np.quantile(ridge, 1 - RIDGE_AREA) for ridge in ridges))
+    return shared / max(union, 1)
+
+
+def _ridges(values: NDArray[np.float32], sigma: float) -> NDArray[np.float32]:
+    """Return the strength of dark ridges: the larger eigenvalue of the Hessian, where it is positive."""
     smooth, slope, bend = (_gaussian(sigma, order) for order in (0, 1, 2))
     yy, yx, xx = (_filtered(values, *pair) for pair in ((smooth, bend), (slope, slope), (bend, smooth)))
-    ridge = np.maximum((yy + xx) / 2 + np.sqrt((yy - xx) ** 2 / 4 + yx**2), 0)
+    return np.asarray(np.maximum((yy + xx) / 2 + np.sqrt((yy - xx) ** 2 / 4 + yx**2), 0))
+
+
+def _membranes(values: NDArray[np.float32], voxel: float) -> Mask:
+    """Return dark ridges."""
+    sigma = max(MEMBRANE / voxel, FINEST)
+    ridge = _ridges(values, sigma)
     from skimage.morphology import remove_small_objects
 
     membranes: Mask = remove_small_objects(_above(ridge), max_size=round(SPECKLE * sigma**2))

@@ -33,7 +33,8 @@ def nature(config: Config, datasets: Iterable[str], degraded: bool = False) -> s
     def kind(part: str) -> str:
         return " and ".join(sorted({"simulated" if part in simulated else "real" for simulated in parts}))
 
-    return f"{kind(SPECIMEN).capitalize()} specimen, {kind(DEGRADATION)} degradation"
+    acquisition = "as acquired" if kind(DEGRADATION) == "real" else f"{kind(DEGRADATION)} degradation"
+    return f"{kind(SPECIMEN).capitalize()} specimen, {acquisition}"
 
 
 def _simulated(config: Config, name: str) -> set[str]:

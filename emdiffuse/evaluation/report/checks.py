@@ -10,21 +10,17 @@ import imagecodecs
 
 from emdiffuse.config import Restoration, layout
 from emdiffuse.config.migrations import migrate
+from emdiffuse.evaluation.checks.gaps import interpolation
 from emdiffuse.evaluation.report.files import read_json
-from emdiffuse.evaluation.report.verdicts import Gain
+from emdiffuse.evaluation.verdict import Gain, conclusion, overall, short_verdict
+from emdiffuse.runtime.mentions import Mention, respell
 
 QUALITY = 80
 """WebP quality of the picture."""
-VERDICTS = {
-    "better": "Better on left-out slices",
-    "worse": "Worse on left-out slices",
-    "unclear": "No clear difference on left-out slices",
-}
 WARNINGS = {
     "invents": "Invents detail in pure noise",
     "erases": "Erases periodic structure",
     "ineffective": "Leaves the noise in place",
-    "worse": "Worse than a Gaussian filter",
 }
 """Findings about a denoiser that the reader must not overlook."""
 
@@ -38,48 +34,61 @@ def read_check(results: Path, item: Restoration) -> dict[str, Any] | None:
 
 def warning_of(check: dict[str, Any]) -> str | None:
     """Return the fault that the check of a denoiser found, if any."""
-    return WARNINGS.get(check.get("verdict", "")) if check["kind"] == "removed noise" else None
-
-
-def _outcome(check: dict[str, Any]) -> Any:
-    """Return the verdict on left-out slices as the check concludes it; earlier versions did not."""
-    outcome = check.get("outcome", check["verdict"])
-    return outcome if outcome in VERDICTS else "unclear"
+    if check["kind"] != "removed noise":
+        return None
+    if check.get("verdict") == "worse" and "comparisons" not in check:  # of an earlier version
+        return "Worse than a Gaussian filter"
+    return WARNINGS.get(check.get("verdict", ""))
 
 
 def verdict_of(check: dict[str, Any]) -> str:
     """Return the result in a few words."""
-    if check["kind"] == "left-out slices":
-        return VERDICTS[_outcome(check)]
     if warning := warning_of(check):
         return warning
+    if measured := gains_of(check):
+        test = "on left-out slices" if check["kind"] == "left-out slices" else "estimated"
+        return f"{short_verdict(measured)} ({test})"
     if check.get("weakening") is None:
         return "Not measured: too little to test on"
     return f"Fine structure keeps {100 * (1 - check['weakening']):.0f} % of its contrast"
 
 
 def gains_of(check: dict[str, Any]) -> list[Gain]:
-    """Return the gain on left-out slices, if that was tested."""
+    """Return the gains over the classical method; earlier versions stored only the PSNR of gaps."""
+    if "comparisons" in check:
+        return [Gain(**figures) for figures in check["comparisons"]]
     if check["kind"] != "left-out slices":
         return []
-    bounds = check["interval"]
-    interval = "" if bounds is None else f"{bounds[0]:+.1f} to {bounds[1]:+.1f}"
-    return [Gain("PSNR", _outcome(check), f"{check['gain']:+.1f} dB", interval, baseline_of(check))]
+    return [
+        Gain("PSNR", interpolation(check.get("baseline", "linear")), check["gain"], *check["interval"] or ())
+    ]
 
 
-def baseline_of(check: dict[str, Any]) -> str:
-    """Return the method that a test on left-out slices compared the model with."""
-    return "smoothed interpolation" if check.get("baseline") == "smoothed" else "interpolation"
-
-
-def section(check: dict[str, Any], results: Path, item: Restoration) -> dict[str, Any]:
-    """Return the sentences and the figure of a check."""
+def section(
+    check: dict[str, Any], results: Path, item: Restoration, model: str, advise: bool
+) -> dict[str, Any]:
+    """Return the sentences and the figure of a check, with its advice if the report is to `advise`."""
+    measured, first = gains_of(check), check.get("conclusion")
     picture = layout.check(results, item.dataset, item.model).with_suffix(".png")
-    image = None
-    if picture.exists():
-        pixels = imagecodecs.png_decode(picture.read_bytes())[..., :3]
-        data = bytes(imagecodecs.webp_encode(pixels.copy(), lossless=False, level=QUALITY))
-        image = f"data:image/webp;base64,{base64.b64encode(data).decode()}"
-    answer = filter(None, (check.get("conclusion"), check["sentence"], *check["remarks"]))
-    sentences = [sentence.replace("`", "") for sentence in answer]
-    return {"sentences": sentences, "image": image}
+    # earlier versions had another rule, whose conclusion is also drawn into their picture
+    outdated = measured and "comparisons" not in check
+    if outdated:
+        first = conclusion(model, f"the best interpolation of {item.dataset}", measured)
+    contradicts = outdated and check.get("outcome", overall(measured)) != overall(measured)
+    sentences = [first, *map(str, measured), None if outdated else check["sentence"], *check["remarks"]]
+    sentences += [respell(check.get("advice", ""), _as_key)] if advise else []
+    return {
+        "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],
+        "image": _embedded(picture) if picture.exists() and not contradicts else None,
+    }
+
+
+def _as_key(mention: Mention) -> str | None:
+    """Spell an option of `check` as the key of a configuration."""
+    return {"model": f"weights: {mention.value}", "neighbours": "neighbours: true"}.get(mention.key)
+
+
+def _embedded(picture: Path) -> str:
+    pixels = imagecodecs.png_decode(picture.read_bytes())[..., :3]
+    data = bytes(imagecodecs.webp_encode(pixels.copy(), lossless=False, level=QUALITY))
+    return f"data:image/webp;base64,{base64.b64encode(data).decode()}"

@@ -9,7 +9,7 @@ from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.evaluation.report.checks import baseline_of
+from emdiffuse.evaluation.report.checks import gains_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains
 from emdiffuse.models.description import model_link
@@ -142,7 +142,7 @@ def _validation(result: dict[str, Any]) -> list[str]:
     if "sentence" in result:
         return [] if result["kind"] == "none" else [_test_without_truth(result)]
     differences = " and ".join(
-        f"{gain.mean} {gain.measure} (95 % interval {gain.interval})"
+        f"{gain.amount} {gain.measure} (95 % interval {gain.interval})"
         for gain in gains(result)
         if gain.interval
     )
@@ -156,10 +156,8 @@ def _test_without_truth(check: dict[str, Any]) -> str:
     """Describe the outcome of a check."""
     if check["kind"] != "left-out slices":
         return f"The removed noise of {check['dataset']} was examined for lost structure."
-    return (
-        f"On slices of {check['dataset']} that were left out, the gain over {baseline_of(check)} was "
-        f"{check['gain']:+.1f} dB PSNR."
-    )
+    measured = " and ".join(f"{gain.amount} in {gain.measure} over {gain.rival}" for gain in gains_of(check))
+    return f"On slices of {check['dataset']} that were left out, the gain was {measured}."
 
 
 def references(config: Config, evaluations: list[dict[str, Any]]) -> list[dict[str, str]]:

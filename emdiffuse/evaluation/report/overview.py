@@ -9,7 +9,8 @@ from emdiffuse.config import Config, Restoration
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.captions import model_name, nature
 from emdiffuse.evaluation.report.checks import gains_of, verdict_of, warning_of
-from emdiffuse.evaluation.report.verdicts import gains, short_verdict
+from emdiffuse.evaluation.report.verdicts import gains
+from emdiffuse.evaluation.verdict import Gain, against_shipped, overall, short_verdict
 from emdiffuse.runtime.wording import plural
 
 NOT_MEASURED = "Not measured: no ground truth"
@@ -21,11 +22,14 @@ def overview_row(
     number: int,
     evaluation: dict[str, Any] | None,
     check: dict[str, Any] | None = None,
+    shipped: Gain | None = None,
 ) -> dict[str, Any]:
-    """Return a restoration's row, from its `evaluation` against ground truth or else from its `check`."""
+    """Return a restoration's row, from its `evaluation` against ground truth or else from its `check`.
+
+    `shipped` is the gain of a trained model over the shipped one.
+    """
     measured = gains(evaluation) if evaluation else gains_of(check) if check else []
-    outcomes = {gain.outcome for gain in measured}
-    outcome: str = outcomes.pop() if len(outcomes) == 1 else "mixed" if outcomes else "unmeasured"
+    outcome: str = overall(measured) if measured else "unmeasured"
     verdict = short_verdict(measured) if evaluation else verdict_of(check) if check else NOT_MEASURED
     if check and not evaluation and warning_of(check):
         outcome = "warning"
@@ -38,6 +42,7 @@ def overview_row(
         "gains": measured,
         "verdict": verdict,
         "outcome": outcome,
+        "shipped": shipped and {"verdict": against_shipped(shipped), "outcome": shipped.outcome},
         "warns": outcome in ("worse", "warning"),
         "tested": evaluation is None and check is not None and check["kind"] != "none",
         "trust": _trust(item, evaluation),
@@ -50,20 +55,32 @@ def summary(rows: list[dict[str, Any]]) -> str:
     descriptions = {
         "better": "better than the best classical method",
         "worse": "worse",
-        "unclear": "not clearly different",
+        "same": "not clearly different",
         "mixed": "with mixed results",
         "equal": "equal to the ground truth",
         "unknown": "measured on too little data to tell",
-        "better in a test": "better than interpolation on left-out slices",
-        "worse in a test": "worse than interpolation on left-out slices",
-        "unclear in a test": "not clearly different from interpolation on left-out slices",
+        "better in a test": "better than the best classical method in a test without ground truth",
+        "worse in a test": "worse in a test without ground truth",
+        "same in a test": "not clearly different in a test without ground truth",
+        "mixed in a test": "with mixed results in a test without ground truth",
+        "unknown in a test": "checked on too little data to tell",
         "warning in a test": "denoised with a warning",
         "unmeasured in a test": "denoised and checked without a warning",
         "unmeasured": "without ground truth",
     }
     parts = [f"{counts[kind]} {description}" for kind, description in descriptions.items() if counts[kind]]
     total = plural(len(rows), "restoration")
-    return f"{total}: {', '.join(parts)}."
+    return " ".join([f"{total}: {', '.join(parts)}.", *_training_summary(rows)])
+
+
+def _training_summary(rows: list[dict[str, Any]]) -> list[str]:
+    """Return a sentence on how often a trained model is better than the shipped one, if any was trained."""
+    outcomes = [row["shipped"]["outcome"] for row in rows if row["shipped"]]
+    compared = [outcome for outcome in outcomes if outcome in ("better", "worse", "same")]
+    if not compared:
+        return ["Whether training gained anything over the shipped model is unknown."] if outcomes else []
+    count = f"{compared.count('better')} of {plural(len(compared), 'comparison')}"
+    return [f"Training gave a better result than the shipped model in {count}."]
 
 
 def _task_summary(config: Config, item: Restoration) -> str:

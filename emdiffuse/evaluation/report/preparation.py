@@ -7,12 +7,15 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Config, layout
+from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.captions import nature
 from emdiffuse.evaluation.report.charts import chart
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.settings import datasets_of, flatten
+from emdiffuse.evaluation.report.shipped import with_datasets
 from emdiffuse.evaluation.report.tables import field_rows
+from emdiffuse.evaluation.verdict import Gain, against_shipped
 
 LISTED = 12
 """Maximum number of datasets whose alignment is shown."""
@@ -42,8 +45,10 @@ def _alignment(results: Path, name: str) -> dict[str, Any] | None:
     return {**section, "fields": field_rows(quality.get("fields", []))}
 
 
-def training(config: Config, experiments: Path, name: str, metrics: dict[str, Any]) -> dict[str, Any]:
-    """Return how a model was trained: a line of facts, curves, and an image of a batch."""
+def training(
+    config: Config, experiments: Path, name: str, metrics: dict[str, Any], tested: dict[str, Gain]
+) -> dict[str, Any]:
+    """Return how a model was trained: its gains on test data, a line of facts, curves, and a batch."""
     model = config.models[name]
     facts = [f"{metrics['steps']} steps"] if "steps" in metrics else []
     facts += [f"{metrics['seconds'] / 60:.1f} minutes"] if "seconds" in metrics else []
@@ -63,6 +68,8 @@ def training(config: Config, experiments: Path, name: str, metrics: dict[str, An
     return {
         "name": name,
         "facts": ", ".join(facts),
+        "tested": [against_shipped(gain) for gain in with_datasets(tested)],
+        "shipped": shipped_model_for(model.task),
         "outlook": metrics.get("outlook", {}).get("sentences", []),
         "charts": [curve for curve in charts if curve],
         "batch": _embedded(experiments / name / "best" / "batch.png"),

@@ -35,9 +35,11 @@ from emdiffuse.evaluation.report.pictures import (
     scale_bar,
 )
 from emdiffuse.evaluation.report.reliability import trust_section
+from emdiffuse.evaluation.report.shipped import gain_of
 from emdiffuse.evaluation.report.tables import long_table, short_table, with_others
 from emdiffuse.evaluation.report.verdicts import surpassing, verdict
 from emdiffuse.evaluation.report.viewer import viewer
+from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.imaging import figures
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
@@ -52,10 +54,15 @@ PERIOD = 8
 """Distance between hatching lines, in pixels."""
 
 
-def gather(config: Config, results: Path, budget: int) -> list[dict[str, Any]]:
-    """Return the content for each restoration, with images of at most `budget` bytes in all."""
+def gather(
+    config: Config, results: Path, budget: int, tested: dict[str, dict[str, Gain]]
+) -> list[dict[str, Any]]:
+    """Return the content for each restoration, with images of at most `budget` bytes in all.
+
+    `tested` holds the `gains_on_test_data` of the trained models.
+    """
     items = config.restorations
-    entries = [_entry(config, item, results, number) for number, item in enumerate(items, 1)]
+    entries = [_entry(config, item, results, number, tested) for number, item in enumerate(items, 1)]
     worst_first = sorted(range(len(items)), key=lambda index: not entries[index]["overview"]["warns"])
     detailed = worst_first[:DETAILED]
     budget -= CARDS * CARD_BYTES
@@ -81,16 +88,20 @@ def gather(config: Config, results: Path, budget: int) -> list[dict[str, Any]]:
     return entries
 
 
-def _entry(config: Config, item: Restoration, results: Path, number: int) -> dict[str, Any]:
+def _entry(
+    config: Config, item: Restoration, results: Path, number: int, tested: dict[str, dict[str, Gain]]
+) -> dict[str, Any]:
     """Return the measurements of a restoration, and its row in the overview."""
     # files from an earlier configuration may still exist
     evaluation = read_evaluation(results, item) if config.truth(item) else None
     check = read_check(results, item) if config.is_checked(item) else None
+    shipped = gain_of(item, tested[item.model], check) if item.model in tested else None
     return {
         "number": number,
         "name": item.dataset,
         "model": model_name(config, item.model),
-        "overview": overview_row(config, item, number, evaluation, check),
+        "overview": overview_row(config, item, number, evaluation, check, shipped),
+        "shipped": shipped,
         "measured": evaluation,
         "checked": check,
     }
@@ -105,7 +116,7 @@ def _details(
     if evaluation:
         others = [scores for other in config.beside(item) if (scores := read_evaluation(results, other))]
         evaluation = with_others(evaluation, others)
-    check_section = check and section(check, results, item)
+    check_section = check and section(check, results, item, entry["model"], advise=not entry["shipped"])
     budget -= picture_bytes(check_section["image"] or "") if check_section else 0
     images = isinstance(view.grid, ImageStack)
     computed = ("input",) if images else ("input", view.baseline)

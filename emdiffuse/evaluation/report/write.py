@@ -12,6 +12,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,7 @@ from emdiffuse.evaluation.report.overview import summary
 from emdiffuse.evaluation.report.preparation import LISTED, alignments, training
 from emdiffuse.evaluation.report.restorations import gather
 from emdiffuse.evaluation.report.settings import datasets_of, models_of, parameters, subjects_of, versions
+from emdiffuse.evaluation.report.shipped import gains_on_test_data
 from emdiffuse.evaluation.report.tables import as_csv, heading
 from emdiffuse.evaluation.report.times import stage_times
 from emdiffuse.runtime.files.atomic import finite, write_atomically, write_json
@@ -55,10 +57,12 @@ def write_report(
         if not config.models[name].weights
     }
     runs = {name: entry for name, entry in histories.items() if entry}
-    trained = [training(config, experiments, name, entry) for name, entry in runs.items()]
+    tested = gains_on_test_data(config, results)
+    trained = [training(config, experiments, name, entry, tested[name]) for name, entry in runs.items()]
     embedded = sum(len(entry["image"] or "") for entry in aligned)
     embedded += sum(len(entry["batch"] or "") for entry in trained)
-    restorations = gather(config, results, max(IMAGE_BUDGET - embedded, MIN_RESTORATION_BUDGET) * 3 // 4)
+    budget = max(IMAGE_BUDGET - embedded, MIN_RESTORATION_BUDGET) * 3 // 4
+    restorations = gather(config, results, budget, tested)
     evaluations = [item["measured"] for item in restorations if item["measured"]]
     checks = [item["checked"] for item in restorations if item["checked"]]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
@@ -69,6 +73,11 @@ def write_report(
         **({"failures": failures} if failures else {"inputs": report_hash(config, results)}),
         "evaluations": evaluations,
         **({"checks": checks} if checks else {}),
+        "against_shipped": [
+            {"dataset": item.dataset, "model": item.model, **asdict(entry["shipped"])}
+            for item, entry in zip(config.restorations, restorations, strict=True)
+            if entry["shipped"]
+        ],
         "trainings": runs,
         "times": [{key: value for key, value in row.items() if key != "texts"} for row in times],
         "versions": versions(),

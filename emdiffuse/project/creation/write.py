@@ -15,6 +15,7 @@ from pathlib import Path
 import jinja2
 import yaml
 
+from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, held_out
 from emdiffuse.project.creation.survey import RawData
@@ -72,6 +73,7 @@ def config_text(proposal: Proposal, sheet: bool) -> str:
     model = proposal.model
     restored = ["*"] if sheet else [data.name for data in proposal.restored]
     shown = [data.name for data in (*proposal.restored, *proposal.thinned, *proposal.tested)]
+    shipped = shipped_model_for(model.task)
     return _render(
         "config.yaml.j2",
         version=__version__,
@@ -80,6 +82,12 @@ def config_text(proposal: Proposal, sheet: bool) -> str:
         datasets=[*listed, *training, *(data for data in proposal.thinned if data not in training)],
         thinned=proposal.thinned,
         tested=proposal.tested,
+        compared=[
+            *(f"{data.name}_thin" for data in proposal.thinned),
+            *(f"{data.name}_test" for data in proposal.tested),
+        ],
+        shipped=shipped,
+        shipped_task=SHIPPED[shipped],
         factor=proposal.factor,
         model=model,
         model_name=proposal.model_name,

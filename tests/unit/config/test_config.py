@@ -140,8 +140,9 @@ def test_model_may_train_on_the_kept_slices():
 def test_dataset_may_have_several_restorations():
     config = validate(DEMO)
     first, second, *others = config.restorations
-    assert config.beside(first) == [second] and config.beside(second) == [first]
-    assert all(config.beside(other) == [] for other in others)
+    (shipped,) = (item for item in others if item.model == "vemdiffuse")
+    assert config.beside(first) == [second, shipped] and config.beside(second) == [first, shipped]
+    assert not any(first in config.beside(other) for other in others if other is not shipped)
     apart = validate(changed(("restorations", 0, "truth"), "islet_test_clean"))
     assert apart.beside(apart.restorations[0]) == [], "another truth"
 

@@ -2,24 +2,30 @@
 
 import json
 import re
+import shutil
 from dataclasses import replace
 
 import numpy as np
 import pytest
 import tifffile
+from safetensors.numpy import load_file, save_file
 from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
 
 import emdiffuse
+from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.cli import app
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.enhance.check import check_volume
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
-from emdiffuse.evaluation.checks.gaps import GapCheck, mean_interval
-from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.checks.second_scan import compare_scans, fine_structure
 from emdiffuse.evaluation.checks.spectra import measure_invention
+from emdiffuse.models.importing import import_model
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.stores.volume import open_volume
 
 
 @pytest.fixture(scope="module")
@@ -37,38 +43,48 @@ def real_thin(real_data):
 @pytest.mark.slow
 def test_check_measures_the_gain_on_held_out_slices(real_thin):
     good = emdiffuse.check(real_thin, "vemdiffuse", factor=6)
-    plain = min(("linear", "cubic", "flow"), key=lambda name: np.log(good.errors[name]).mean())
-    assert mean_interval(10 * np.log10(good.errors[plain] / good.errors["restored"]))[0] > 0.5
+    assert good.over_linear.low > 0.5 and good.comparisons[1].mean > 0
     assert (good.verdict, good.baseline) == ("better", "smoothed") and str(good).startswith(good.conclusion)
-    assert f"left-out slices of the array {good.gain:.1f} dB better" in good.sentence
+    assert f"PSNR: {good.gain:+.2f} dB" in str(good) and good.shipped is None
     assert not good.worse and not good.unusual
-    exchanged = [
-        replace(item, errors={"restored": item.errors[good.baseline], "linear": item.errors["restored"]})
-        for item in good.compared
-    ]
-    bad = GapCheck("a", "b", 6, tuple(exchanged))
-    assert bad.verdict == "worse" and bad.gain == pytest.approx(-good.gain) and bad.worse
-    assert str(bad).startswith("b is worse than interpolation on a") and "emdiffuse adapt" in bad.conclusion
-    assert f"interpolation restores left-out slices of a {good.gain:.1f} dB better than b" in bad.sentence
 
 
-@pytest.mark.parametrize(
-    ("gains", "factor", "words"),
-    [
-        ((0.7, 0.8, 0.9), 6, "is clearly better"),
-        ((0.7, 0.8, 0.9), 2.4911, "is about as good"),
-        ((0.19, 0.2, 0.21), 6, "is about as good"),
-        ((-0.11, -0.1, -0.09), 6, "is about as good"),
-        ((-0.5, -0.4, -0.45), 6, "is worse"),
-        ((-1, 0.5, 2), 6, "cannot tell"),
-    ],
-)
-def test_conclusion_ignores_small_differences(gains, factor, words):
-    one, window = np.ones((1, 1)), Window(1, slice(0, 1), slice(0, 1))
-    errors = [{"restored": one, "cubic": one * 10 ** (gain / 10)} for gain in gains]
-    compared = tuple(LeftOutSlice(window, one, {}, each, one, 0, ("cubic", 1)) for each in errors)
-    answer = str(GapCheck("a", "b", factor, compared))
-    assert words in answer.splitlines()[0] and "2.49" not in answer
+@pytest.mark.slow
+def test_overlap_of_membranes_does_not_depend_on_the_polarity(thin, tmp_path):
+    overlaps = []
+    for invert, part in ((False, thin[:3, :64, :64]), (True, 255 - thin[:3, :64, :64])):
+        file, store = tmp_path / f"{invert}.tif", tmp_path / f"{invert}.ome.zarr"
+        tifffile.imwrite(file, part, photometric="minisblack")
+        acquire(str(file), (60, 10, 10), store, "a", invert=invert)
+        result = check_volume(open_volume(store), Enhancement(model_folder("linear")), "a")
+        overlaps.append(result.compared[0].overlaps["restored"])
+    assert overlaps[1] == pytest.approx(overlaps[0], abs=1)
+
+
+@pytest.mark.slow
+def test_advice_to_align_can_be_followed(specimen, tmp_path):
+    shifts = np.random.default_rng(0).integers(0, 14, (5, 2))
+    stack = [plane[y : y + 112, x : x + 112] for plane, (y, x) in zip(specimen[::2], shifts, strict=False)]
+    tifffile.imwrite(tmp_path / "sbf.tif", np.stack(stack))
+    before = emdiffuse.check(tmp_path / "sbf.tif", "linear", factor=2)
+    after = emdiffuse.check(tmp_path / "sbf.tif", "linear", factor=2, align=True)
+    assert "`--align`" in before.advice and "align" not in after.advice
+    assert after.errors["restored"].mean() < before.errors["restored"].mean()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "task"), [("vemdiffuse", "vemdiffuse-i"), ("emdiffuse-n", "emdiffuse-n")])
+def test_only_a_changed_model_is_compared_with_the_shipped_one(thin, tmp_path, name, task):
+    data = thin[:3, :64, :64] + np.random.default_rng(0).normal(0, 15, (3, 64, 64)).astype(np.float32)
+    data, options = (data, {"factor": 6}) if name == "vemdiffuse" else (data[0], {})
+    import_model(model_folder(name), task, folder := tmp_path / "restorer" / "best")
+    copied = emdiffuse.check(data, folder, **options)
+    assert (copied.model, copied.over_shipped) == (name, None) and "restorer" not in str(copied)
+    weights = load_file(folder / "model.safetensors")
+    save_file({key: np.zeros_like(values) for key, values in weights.items()}, folder / "model.safetensors")
+    ruined = emdiffuse.check(data, shutil.copytree(folder, tmp_path / "mine"), **options)
+    assert ruined.model == "mine" and ruined.shipped.comparisons[1] == copied.comparisons[1]
+    assert ruined.as_json()["over_shipped"]["mean"] < 0
 
 
 def test_side_view_is_the_restoration_at_the_real_spacing(thin):
@@ -126,7 +142,7 @@ def test_removed_structure_is_measured_without_a_clean_image(specimen):
         ) / (np.mean(np.square(fine)))
         assert result.weakening == pytest.approx(true, rel=0.3, abs=0.05)
         actual.append(result)
-    assert actual[-1].verdict == "worse" and "A Gaussian with" in str(actual[-1])
+    assert actual[-1].verdict == "worse" and actual[-1].better_gaussian < 2.5
 
 
 def test_second_scan_separates_noise_from_tissue(specimen):
@@ -166,7 +182,7 @@ def test_check_shows_what_was_removed_from_an_image(specimen, tmp_path):
     tifffile.imwrite(tmp_path / "scan.tif", np.clip(scan, 0, 255).astype(np.uint8))
     result = CliRunner().invoke(app, ["check", str(tmp_path / "scan.tif")])
     assert result.exit_code == 0, result.output
-    assert re.search(r"^emdiffuse-n is .* a Gaussian filter on scan.tif", result.stdout, re.MULTILINE)
+    assert re.search(r"^emdiffuse-n is .* a Gaussian filter of scan.tif", result.stdout, re.MULTILINE)
     assert (tmp_path / "scan.check.png").stat().st_size > 10_000
 
 
@@ -189,8 +205,8 @@ def scan(specimen):
 def test_noise_that_remains_is_reported(scan):
     full, weak = (checked(scan, lambda y, s=s: y + s * (blur(y) - y)) for s in (1, 0.1))
     assert full.verdict == "good" and full.noise_removed > 0.6
-    assert str(full).startswith("b is about as good as a Gaussian filter"), "it is one"
-    assert "leaves the noise in place" in weak.conclusion and weak.noise_removed < 0.12
+    assert str(full).startswith("b is not clearly different from a Gaussian filter"), "it is one"
+    assert "leaves most of the noise" in weak.conclusion and weak.noise_removed < 0.12
     assert weak.weakening == pytest.approx(0.1 * full.weakening)
 
 

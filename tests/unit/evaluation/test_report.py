@@ -34,9 +34,10 @@ from emdiffuse.evaluation.report.restorations import model_origin
 from emdiffuse.evaluation.report.settings import flatten, parameters
 from emdiffuse.evaluation.report.tables import as_csv, long_table, short_table
 from emdiffuse.evaluation.report.times import stage_times
-from emdiffuse.evaluation.report.verdicts import gains, short_verdict, surpassing, verdict
+from emdiffuse.evaluation.report.verdicts import gains, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
 from emdiffuse.evaluation.report.write import write_report
+from emdiffuse.evaluation.verdict import short_verdict
 from emdiffuse.readers.simulation import SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
@@ -160,13 +161,71 @@ def test_report_text_is_correct_and_escaped(made):
     assert "<h1>Ramps &amp; &lt;steps&gt;</h1>" in text
     assert "6 slices 40 nm apart) was restored to 21 slices 10 nm apart by the model net" in text
     assert "better than the best classical method in SSIM" in text
-    assert '<span class="outcome mixed">No clear difference in PSNR, better in SSIM</span>' in text
+    assert '<span class="outcome better">Better in SSIM, no clear difference in PSNR</span>' in text
     assert "mean of 4 samples of 4 network evaluations" in text
     assert "The slices are aligned." in text
     assert "100 steps, on cpu" in text
     assert "10.1038/s41467-024-49125-z" in text
     assert "<strong>" in text
     assert not re.search(r"\bnan\b", re.sub(r"base64,[^\"]+", "", text), re.IGNORECASE)
+
+
+def test_trained_model_without_a_comparison_says_so(made):
+    text = made[2]
+    assert "Not compared with the shipped model" in text[: text.index("</table>")]
+    assert text.index("They are not results on test data") < text.index("All 100 steps were completed")
+
+
+def beside_shipped(folder: Path, ours: int, theirs: int, count: int, images: bool) -> str:
+    """Return the report on a trained and a shipped model, whose errors have these sizes."""
+    random, results = np.random.default_rng(0), folder / "results"
+    truth = random.integers(50, 200, (count, 48, 48), np.uint8)
+    config = CONFIG | {
+        "models": CONFIG["models"] | {"old": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}
+    }
+    task, source, size = "vemdiffuse-i", truth[::4], (40, 10, 10)
+    if images:
+        task, source, size = (
+            "emdiffuse-n",
+            truth + random.integers(0, 30, truth.shape, np.uint8),
+            (10, 10, 10),
+        )
+        noisy = {"degrade": {"dataset": "whole"}, "images": True}
+        config = {
+            "datasets": CONFIG["datasets"] | {"thin": noisy, "pairs": {"degrade": {"dataset": "train"}}},
+            "models": {"net": {"task": task, "datasets": ["pairs"]}, "old": {"task": task, "weights": task}},
+        }
+    write(results / "registered/whole.ome.zarr", truth)
+    write(results / "registered/thin.ome.zarr", source, size)
+    for model, error in (("net", ours), ("old", theirs)):
+        values = (truth + random.integers(-error, error + 1, truth.shape)).astype(np.uint8)
+        restored = layout.restored(results, "thin", model)
+        write(restored, values, dataset="thin", model=model, task=task)
+        stores = (results / f"registered/{name}.ome.zarr" for name in ("thin", "whole"))
+        evaluate(restored, *stores, layout.evaluation(results, "thin", model))
+    return report(
+        folder, config | {"restorations": [{"dataset": "thin", "model": m} for m in ("net", "old")]}
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("ours", "count", "images", "words"),
+    [
+        (8, 21, False, "dB better"),
+        (12, 21, False, "Worse"),
+        (10, 1, True, "No better"),
+        (8, 1, True, "dB better"),
+    ],
+)
+def test_trained_model_is_compared_with_the_shipped_one(tmp_path, ours, count, images, words):
+    text = beside_shipped(tmp_path, ours, 10, count, images)
+    assert text[: text.index("</table>")].count(f"{words} than the shipped model") == 1
+    assert ("use the shipped model" in text) == (ours >= 10)
+    (gain,) = json.loads((tmp_path / "report.json").read_text())["against_shipped"]
+    expected = 10 * np.log10(10 * 11 / (ours * (ours + 1)))  # the ratio of the variances of uniform errors
+    assert gain["model"] == "net" and gain["low"] < gain["mean"] < gain["high"]
+    assert gain["mean"] == pytest.approx(expected, abs=0.25)
 
 
 def test_tables_are_written_beside_the_report(made):
@@ -410,15 +469,15 @@ def compared(**gains_by_measure) -> dict:
             "Worse",
             "worse than the best classical method in PSNR and",
         ),
-        ((0.5, -0.1, 0.9), (0.01, -0.01, 0.02), "No clear difference", "not clearly better or worse"),
+        ((0.5, -0.1, 0.9), (0.01, -0.01, 0.02), "No clear difference", "not clearly different"),
         (
             (0.5, 0.4, 0.6),
             (0.01, -0.01, 0.02),
             "Better in PSNR, no clear difference in SSIM",
-            "better than the best classical method in PSNR, and not clearly better or worse than",
+            "better than the best classical method in PSNR, and not clearly different from it in SSIM",
         ),
-        ((0.5, 0.4, 0.6), (-0.01, -0.02, -0.001), "Better in PSNR, worse in SSIM", "and worse than"),
-        ((3.0, None, None), (0.2, None, None), "Too little data to tell", "no verdict"),
+        ((0.5, 0.4, 0.6), (-0.01, -0.02, -0.001), "Better in PSNR, worse in SSIM", "but worse than"),
+        ((3.0, None, None), (0.2, None, None), "Too little data to tell", "too little data"),
         (
             (None, None, None),
             (0.1, 0.05, 0.2),
@@ -434,10 +493,7 @@ def test_verdict_follows_the_confidence_interval(psnr, ssim, short, full):
     message = verdict(result)
     assert full in message
     if psnr[1] is not None:
-        assert (
-            f"PSNR: {psnr[0]:+.2f} dB (95 % interval {psnr[1]:+.2f} to {psnr[2]:+.2f}) against linear"
-            in message
-        )
+        assert f"PSNR: {psnr[0]:+.2f} dB ({psnr[1]:+.2f} to {psnr[2]:+.2f}) against linear" in message
 
 
 def test_first_screen_has_a_row_for_every_restoration(tmp_path):
@@ -466,13 +522,13 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     ]
     rows = [overview_row(config, items[0], 1, None, test) for test in tests]
     assert [row["verdict"] for row in rows] == [
-        "Worse on left-out slices",
+        "Worse (on left-out slices)",
         "Fine structure keeps 92 % of its contrast",
         "Not measured: too little to test on",
     ]
-    assert rows[0]["gains"][0].mean == "-0.4 dB" and rows[0]["gains"][0].interval == "-0.6 to -0.2"
+    assert rows[0]["gains"][0].amount == "-0.42 dB" and rows[0]["gains"][0].interval == "-0.60 to -0.20"
     assert (
-        "1 worse than interpolation on left-out slices, 1 denoised and checked without a warning, 1 "
+        "1 worse in a test without ground truth, 1 denoised and checked without a warning, 1 "
         "without" in summary(rows)
     )
 
@@ -481,9 +537,9 @@ def test_pictures_say_what_is_simulated(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", np.zeros((8, 8), np.uint8), extratags=[simulation_tag([SPECIMEN])])
     sample = CONFIG["datasets"]["train"] | {"source": str(tmp_path / "a.tif")}
     config = parse(Config, CONFIG | {"datasets": CONFIG["datasets"] | {"train": sample}})
-    assert nature(config, ["whole"]) == "Real specimen, real degradation"
+    assert nature(config, ["whole"]) == "Real specimen, as acquired"
     assert nature(config, ["thin"]) == "Real specimen, simulated degradation"
-    assert nature(config, ["train"]) == "Simulated specimen, real degradation"
+    assert nature(config, ["train"]) == "Simulated specimen, as acquired"
     assert nature(config, ["train", "whole"], True) == "Real and simulated specimen, simulated degradation"
 
 
@@ -509,7 +565,7 @@ def test_details_are_folded_and_warnings_and_models_are_named(tmp_path):
         assert not page.locator("details.restoration[open]").count()
         assert "b, restored by emdiffuse-n. Invents detail" in page.get_by_role("alert").inner_text()
         assert page.locator(".overview .alarm").all_inner_texts() == ["Invents detail in pure noise"]
-        assert page.locator(".gallery figcaption", has_text="Real specimen, real degradation").count() == 2
+        assert page.locator(".gallery figcaption", has_text="Real specimen, as acquired").count() == 2
         page.get_by_role("alert").get_by_role("link").click()
         page.locator('#restoration-2 .viewer[aria-busy="false"]').wait_for()
         for link in page.locator("nav a").all():

@@ -1,0 +1,75 @@
+"""What the answers of all checks have in common: a verdict, the figures behind it, and advice."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import asdict
+from typing import Any, Self
+
+from emdiffuse.evaluation.verdict import Gain, against_shipped
+
+
+class Answer(ABC):
+    """The result of a check; as text, it is the answer.
+
+    A model that the user trained has the result of the `shipped` model on the same regions.
+    """
+
+    model: str
+    shipped: Self | None
+
+    @property
+    @abstractmethod
+    def comparisons(self) -> list[Gain]:
+        """The gains over the classical method, from which the conclusion follows."""
+
+    @property
+    @abstractmethod
+    def conclusion(self) -> str:
+        """The first sentence of the answer."""
+
+    @property
+    @abstractmethod
+    def sentence(self) -> str:
+        """What was measured."""
+
+    @property
+    @abstractmethod
+    def remarks(self) -> list[str]:
+        """What else the user should know, one sentence each."""
+
+    @property
+    @abstractmethod
+    def advice(self) -> str:
+        """What to do next."""
+
+    @abstractmethod
+    def gain_over(self, other: Self, rival: str) -> Gain:
+        """Return the gain over another model that was tested on the same regions."""
+
+    @property
+    def over_shipped(self) -> Gain | None:
+        """The gain of a trained model over the shipped one."""
+        return self.shipped and self.gain_over(self.shipped, "the shipped model")
+
+    @property
+    def _switch_to_shipped(self) -> str | None:
+        """The advice for a trained model that is no better than the shipped one."""
+        if self.shipped and self.over_shipped and self.over_shipped.outcome in ("worse", "same"):
+            return f"Restore it with `--model {self.shipped.model}`."
+        return None
+
+    def __str__(self) -> str:
+        shipped = [f"{against_shipped(self.over_shipped)}."] if self.over_shipped else []
+        figures = [f"  {gain}" for gain in self.comparisons]
+        return "\n".join([self.conclusion, *figures, *shipped, self.sentence, *self.remarks, self.advice])
+
+    def _common_json(self) -> dict[str, Any]:
+        return {
+            "conclusion": self.conclusion,
+            "comparisons": [asdict(gain) for gain in self.comparisons],
+            "over_shipped": self.over_shipped and asdict(self.over_shipped),
+            "sentence": self.sentence,
+            "remarks": self.remarks,
+            "advice": self.advice,
+        }

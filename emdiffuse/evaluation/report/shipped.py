@@ -1,0 +1,87 @@
+"""Compare each trained model with the shipped model of its task, which the user would otherwise have taken.
+
+With ground truth, a restoration is paired with the shipped model's restoration of the same dataset, if the
+configuration lists one. Without it, `check` has run both models. Validation during training never counts.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from emdiffuse.config import Config, Model, Restoration
+from emdiffuse.config.shipped import SHIPPED, shipped_model_for
+from emdiffuse.evaluation.evaluate import scores_from_json
+from emdiffuse.evaluation.report.files import read_evaluation
+from emdiffuse.evaluation.tables import summary
+from emdiffuse.evaluation.verdict import Gain
+
+RIVAL = "the shipped model"
+MISSING = Gain("PSNR", RIVAL, None)
+
+
+def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gain]]:
+    """Return the gain of each trained model over the shipped one, by dataset with a ground truth."""
+    gains: dict[str, dict[str, Gain]] = {
+        name: {} for name, model in config.models.items() if _weights(model) not in SHIPPED
+    }
+    for item in config.restorations:
+        if item.model in gains and (gain := _gain(config, item, results)):
+            gains[item.model][item.dataset] = gain
+    return gains
+
+
+def gain_of(item: Restoration, tested: dict[str, Gain], check: dict[str, Any] | None) -> Gain:
+    """Return the best evidence on a restoration by a trained model.
+
+    Its own ground truth comes first, then a clear result of its `check`, and then the other test data of the
+    model, which are `tested`.
+    """
+    checked = Gain(**check["over_shipped"]) if check and check.get("over_shipped") else MISSING
+    checked = replace(checked, rival=f"{RIVAL} in a test without ground truth")
+    if item.dataset in tested:
+        return tested[item.dataset]
+    if checked.outcome in ("better", "worse"):
+        return checked
+    return next(iter(with_datasets(tested)), checked)
+
+
+def with_datasets(tested: dict[str, Gain]) -> list[Gain]:
+    """Return the gains of a model, each naming the dataset on which it was measured."""
+    return [replace(gain, rival=f"{RIVAL} on {dataset}") for dataset, gain in tested.items()]
+
+
+def _weights(model: Model) -> str:
+    return str(model.weights).partition("@")[0]
+
+
+def _gain(config: Config, item: Restoration, results: Path) -> Gain | None:
+    """Return the gain over a restoration by the shipped model that was measured on the same voxels."""
+    shipped = shipped_model_for(config.models[item.model].task)
+    for other in config.beside(item):
+        if _weights(config.models[other.model]) == shipped:
+            ours, theirs = read_evaluation(results, item), read_evaluation(results, other)
+            if ours and theirs and ours.get("ground") and ours["ground"] == theirs.get("ground"):
+                return paired(ours, theirs)
+    return None
+
+
+def paired(ours: dict[str, Any], theirs: dict[str, Any]) -> Gain | None:
+    """Return the difference in PSNR of two evaluations, with the interval of their paired differences."""
+    means = [one["methods"]["restored"]["xy"]["psnr"]["mean"] for one in (ours, theirs)]
+    if None in means:  # equal to the ground truth
+        return None
+    gain = Gain("PSNR", RIVAL, mean := means[0] - means[1])
+    if "parts" not in ours or "parts" not in theirs:  # of an earlier version
+        return gain
+    with np.errstate(invalid="ignore"):
+        differences = np.subtract(*(scores_from_json(one["parts"]["psnr"]) for one in (ours, theirs)))
+    spread = summary(differences, np.array(ours["parts"]["groups"]))
+    centre, low, high = (spread[key] for key in ("mean", "low", "high"))
+    if centre is None or low is None or high is None:
+        return gain
+    # the mean over tiles differs a little from that over whole images, which the tables show
+    return replace(gain, low=mean + low - centre, high=mean + high - centre)
