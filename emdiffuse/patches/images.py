@@ -6,7 +6,8 @@ Conventions
   applied.
 * The condition is the moving image (noisy, or of low resolution and then enlarged to the pixel grid of the
   other), the target the fixed one. Sizes and origins are in pixels of the fixed image.
-* For repeated scans, which are all noisy, each image of a field is once the condition and once the target.
+* For repeated scans, which are all noisy, each image of a field is once the condition and once the target,
+  unless registration has interpolated one of them.
 * For noisy images alone (separate ones, or the slices of a volume), condition and target are the same image:
   the target pixels are hidden from the network in training (`training.blind_spot`).
 * A volume denoiser also sees the slices before and after (`patches.context`), in the order before, the slice
@@ -92,8 +93,6 @@ class FieldSource(ABC):
     count: int
     scale = 1
     validation_only = False
-    directions: tuple[int, ...] = (0,)
-    """Which image of a field is the condition: 0 the moving, 1 the fixed one."""
 
     def __init__(self, path: Path, model: Model, validated: bool = True) -> None:
         self.path = path
@@ -159,7 +158,11 @@ class FieldSource(ABC):
                 step = ceil_to(step, self.scale)
                 rows = range(ceil_to(low, self.scale), high - size + 1, step)
                 columns = range(ceil_to(left, self.scale), right - size + 1, step)
-                yield Grid(field, split, rows, columns, self.directions)
+                yield Grid(field, split, rows, columns, self.directions(field))
+
+    def directions(self, field: int) -> tuple[int, ...]:
+        """Return which images of a field serve as the condition: 0 the moving, 1 the fixed one."""
+        return (0,)
 
     def box(self, origin: Origin, scale: int = 1) -> tuple[slice, slice]:
         """Return the box (y, x) of a patch, in pixels `scale` times as large as those of the target."""
@@ -187,7 +190,6 @@ class PairSource(FieldSource):
         if not self.fields:
             raise DataError(f"{path}: every field was excluded by registration; check its quality file")
         self.count = len(self.fields)
-        self.directions = (0, 1) if self.facts.scans else (0,)
         degraded = self.facts.degraded or {}
         neighbours = degraded.get("every") == 1 and len(self.fields) == len(self.pairs.fields)
         if model.patches.context and not neighbours:
@@ -205,6 +207,10 @@ class PairSource(FieldSource):
     def pixel(self) -> float:
         """Size of a pixel of the target, in nanometers."""
         return self.image(0, "fixed").voxel_size[2]
+
+    def directions(self, field: int) -> tuple[int, ...]:
+        """Return both directions for repeated scans that were not warped."""
+        return (0, 1) if self.facts.scans and not self.pairs.has_mask(self.fields[field]) else (0,)
 
     def image(self, field: int, name: str) -> Volume:
         """Open an image of a field: "moving", "fixed" or "mask"."""

@@ -2,7 +2,8 @@
 
 * A store is one folder; each field is a group in it with two OME-Zarr images, ``moving`` (noisy, or of low
   resolution) and ``fixed`` (clean, or of high resolution), (z, y, x) with one slice; after registration also
-  a ``mask`` on the pixel grid of ``fixed``, 1 where both show the field.
+  a ``mask`` on the pixel grid of ``fixed``, 1 where both show the field. Despite their names, it is ``fixed``
+  that registration warps (`register_pairs`).
 * `scale` is the number of pixels of the fixed image per pixel of the moving one, along an axis: 1 or 2.
 * A field with the key ``excluded`` is not trained on, for the reason given there.
 """

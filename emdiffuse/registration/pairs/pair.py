@@ -111,7 +111,7 @@ def register_pair(
 
     Types and ranges are arbitrary, and sizes may differ slightly. Without `flow`, only a homography is used.
     """
-    target, source = _checked(fixed, "fixed"), _checked(moving, "moving")
+    target, source = _checked(fixed), _checked(moving)
     positions = identity(target.shape)
     ncc = {"before": _correlation(target, source, positions)}
     coarse = coarse_homography(target, source)
@@ -176,7 +176,7 @@ def check_pair(
 ) -> Registered:
     """Measure a pair without warping it; raise `NotRegistered` if it is shifted or uncorrelated."""
     box = tuple(slice(0, min(a, b)) for a, b in zip(fixed.shape, moving.shape, strict=True))
-    target, source = (_checked(image[box], name) for name, image in (("fixed", fixed), ("moving", moving)))
+    target, source = _checked(fixed[box]), _checked(moving[box])
     positions = identity(target.shape)
     ncc = _correlation(target, source, positions)
     distance = float(np.hypot(*peak(correlate_patches(patch_spectra(target), patch_spectra(source)).sum(0))))
@@ -191,11 +191,11 @@ def check_pair(
     return Registered(moving, np.ones(fixed.shape, np.bool_), np.zeros_like(identity(fixed.shape)), quality)
 
 
-def _checked(image: NDArray[Any], name: str) -> Image:
+def _checked(image: NDArray[Any]) -> Image:
     """Return an image as float32, refusing blank and non-finite ones."""
     values = image.astype(np.float32)
     if not np.isfinite(values).all() or np.ptp(values) == 0:
-        raise NotRegistered(f"the {name} image is blank, or not finite")
+        raise NotRegistered("one of the images is blank, or not finite")
     return values
 
 
@@ -289,7 +289,7 @@ def _tile(fixed: Image, moving: Image, matrix: Matrix, flow: Flow) -> tuple[Map,
     positions = identity(fixed.shape)
     valid = inside(mapped(matrix, positions), moving.shape)
     if valid.mean() < MIN_OVERLAP:
-        raise NotRegistered("outside the moving image")
+        raise NotRegistered("outside the other image")
     matrix, before = _refit_homography(fixed, moving, matrix)
     warped = warp(moving, mapped(matrix, positions))
     if min(np.ptp(fixed), np.ptp(warped)) == 0:

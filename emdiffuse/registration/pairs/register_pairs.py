@@ -1,8 +1,9 @@
 """Register the image pairs of a store, and exclude from training those that fail.
 
-* The moving image keeps its pixel size; if its pixels are larger (`scale` 2), the fixed image is binned for
-  the comparison, and stays unchanged in the store.
-* All lengths are in pixels of the moving image.
+* The clean image is warped onto the noisy or coarse one, which stays as it was measured. Interpolation would
+  weaken and correlate its noise, and a model would be trained and scored on images that it never meets.
+* If the input has larger pixels (`scale` 2), the clean image is binned for the comparison.
+* All lengths are in pixels of the input.
 * A field whose images cannot be registered, or still disagree, is excluded with the reason, and copied
   unchanged.
 """
@@ -18,6 +19,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Alignment
+from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.warping import Map, identity, warp
 from emdiffuse.registration.figures import Colors, draw_field, draw_gallery, overlay
 from emdiffuse.registration.pairs.flow_weights import link_of_weights
 from emdiffuse.registration.pairs.pair import (
@@ -34,7 +37,7 @@ from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import link, write_plane
 from emdiffuse.stores.facts import PairField, VolumeFacts, require_made
-from emdiffuse.stores.intensity import to_unit
+from emdiffuse.stores.intensity import cast_to, to_unit
 from emdiffuse.stores.pairs import PairStore, finish_pairs, open_pairs
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import write_image
@@ -58,14 +61,14 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
     previews: list[tuple[float, list[tuple[str, Colors]]]] = []
     with replaced(out, [store]) as partial:
         for field in progress(pairs.fields, len(pairs.fields), "registration", "pair"):
-            moving, fixed = (pairs.image(field, role).array[:, :, :][0] for role in ("moving", "fixed"))
-            target = averaged(fixed, pairs.scale)
+            scan, clean = (pairs.image(field, role).array[:, :, :][0] for role in ("moving", "fixed"))
+            target = averaged(clean, pairs.scale)
             result = None
             try:
-                result = register(target, moving)
+                result = register(scan, target)
                 entry = field.model_copy(update={"quality": result.quality})
                 if alignment.equal_brightness:
-                    fitted = fit_intensity(target, result.moving, result.mask)
+                    fitted = fit_intensity(result.moving, scan, result.mask)
                     entry = entry.model_copy(update={"likeness": fitted})
             except NotRegistered as error:
                 entry = field.model_copy(update={"excluded": str(error)})
@@ -73,7 +76,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
             _write(partial / field.group, pairs, entry, result)
             fields.append(entry)
             pictures = _draw(
-                pairs, entry, target, moving, result, figure.with_suffix("") / f"{field.group}.png"
+                pairs, entry, target, scan, result, figure.with_suffix("") / f"{field.group}.png"
             )
             previews.append((result.quality["displacement"]["percentile_95"] if result else np.inf, pictures))
         previews.sort(key=lambda item: -item[0])
@@ -139,40 +142,44 @@ def _write(group: Path, pairs: PairStore, field: PairField, result: Registered |
     moved = result if result is not None and result.quality["changed"] else None
     for role in ("moving", "fixed"):
         image = pairs.image(field, role)
-        if moved and role == "moving":
-            write_plane(group / role / "0", moved.moving)
+        if moved and role == "fixed":
+            write_plane(group / role / "0", _warped(image.array[:, :, :][0], moved.displacement, pairs.scale))
         else:
             link(image.array.path, group / role / "0")
         facts = image.facts.model_copy(update={"stage": "register"})
         write_image(group / role, field.name, image.voxel_size, facts, image.translation)
     if moved:
         fixed = pairs.image(field, "fixed")
-        mask = np.zeros(fixed.array.shape[1:], np.uint8)
-        large = moved.mask.repeat(pairs.scale, 0).repeat(pairs.scale, 1)
-        mask[: large.shape[0], : large.shape[1]] = large
+        mask = moved.mask.repeat(pairs.scale, 0).repeat(pairs.scale, 1).astype(np.uint8)
         write_plane(group / "mask" / "0", mask)
         facts = VolumeFacts(stage="register", kind="images", dataset=pairs.facts.dataset)
         write_image(group / "mask", field.name, fixed.voxel_size, facts, fixed.translation)
 
 
+def _warped(clean: NDArray[Any], displacement: Map, scale: int) -> NDArray[Any]:
+    """Warp a clean image by a displacement (2, y, x) that is given on pixels `scale` times as large."""
+    fine = scale * enlarge(displacement, scale)
+    return cast_to(warp(clean, identity(fine.shape[1:]) + fine), clean.dtype)
+
+
 def _draw(
     pairs: PairStore,
     field: PairField,
-    fixed: NDArray[Any],
-    moving: NDArray[Any],
+    clean: NDArray[Any],
+    scan: NDArray[Any],
     result: Registered | None,
     path: Path,
 ) -> list[tuple[str, Colors]]:
     """Draw a field, and return its overlays with titles."""
     ranges = {role: pairs.image(field, role).intensity.at(0) for role in ("moving", "fixed")}
-    target = to_unit(fixed, ranges["fixed"])
-    size = [min(a, b) for a, b in zip(fixed.shape, moving.shape, strict=True)]
+    source = to_unit(scan, ranges["moving"])
+    size = [min(a, b) for a, b in zip(clean.shape, scan.shape, strict=True)]
     box = tuple(slice(0, n) for n in size)
-    before = overlay(to_unit(moving[box], ranges["moving"]), target[box])
+    before = overlay(source[box], to_unit(clean[box], ranges["fixed"]))
     if result is None:
         return [(f"{field.name}: excluded", before)] * 2
     ncc = result.quality["ncc"]
-    after = overlay(to_unit(result.moving, ranges["moving"]), target)
+    after = overlay(source, to_unit(result.moving, ranges["fixed"]))
     after[~result.mask] = 1
     caption = f"correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after"
     draw_field(f"{field.name}: {caption}", before, after[box], result.displacement[:, *box], path)

@@ -147,7 +147,7 @@ def test_sixteen_bit_image_of_other_contrast_registers_to_eight_bit(scans, flow)
 
 def test_unregistrable_pair_is_refused_with_its_reason(scans, specimen, flow):
     clean, noisy = (image[:256, :256] for image in scans)
-    with pytest.raises(NotRegistered, match="moving image is blank"):
+    with pytest.raises(NotRegistered, match="one of the images is blank"):
         register_pair(clean, np.zeros_like(noisy), flow)
     with pytest.raises(NotRegistered, match=r"not show the same field|no part can be registered .1 tile"):
         register_pair(clean[:184, :184], specimen[0], flow)
@@ -170,13 +170,15 @@ def test_bad_pairs_are_named_and_the_rest_is_registered(scans, specimen, tmp_pat
     rows = field_rows(report["fields"])
     assert [row[-1].split()[0] for row in rows] == ["warped", "its", "no"] or "field" in rows[2][-1]
     assert float(rows[0][1]) < float(rows[0][3]) and rows[1][1] == ""
-    assert "cell_1/noise_level_1/image1: the moving image is blank" in report["conclusion"]
+    assert "cell_1/noise_level_1/image1: one of the images is blank" in report["conclusion"]
     store = open_pairs(tmp_path / "out")
-    image, mask = (store.image(good, name).array[:, :, :][0] for name in ("moving", "mask"))
-    np.testing.assert_array_equal(store.image(good, "fixed").array[:, :, :][0], clean)
+    image, mask = (store.image(good, name).array[:, :, :][0] for name in ("fixed", "mask"))
+    np.testing.assert_array_equal(
+        store.image(good, "moving").array[:, :, :][0], shifted
+    )  # with its own noise
     inner = np.s_[16:-16, 16:-16]
-    assert mask[inner].all() and not mask[:5].any()
-    assert np.corrcoef(image[inner].ravel(), noisy[inner].ravel())[0, 1] > 0.9
+    assert mask[inner].all() and not mask[-5:].any()
+    assert np.corrcoef(image[inner].ravel(), shifted[inner].ravel())[0, 1] > 0.9
     np.testing.assert_array_equal(store.image(black, "moving").array[:, :, :][0], 0)
     assert not store.has_mask(black)
     for picture in (tmp_path / "q.png", tmp_path / "q" / "0000.png"):
@@ -184,20 +186,18 @@ def test_bad_pairs_are_named_and_the_rest_is_registered(scans, specimen, tmp_pat
 
 
 @pytest.mark.slow
-def test_coarse_image_is_warped_on_its_own_grid(scans, tmp_path):
+def test_fine_image_is_warped_onto_the_coarse_one(scans, tmp_path):
     clean, noisy = scans
     moved = warp(noisy, identity((320, 352)) + np.array([9.0, -7.0], np.float32)[:, None, None])
     coarse = uint8(moved.reshape(160, 2, 176, 2).mean((1, 3)))
     run(write_pairs(tmp_path / "a.ome.zarr", [(coarse, uint8(clean))], scale=2), tmp_path)
     store = open_pairs(tmp_path / "out")
     (field,) = store.fields
-    image, mask = (store.image(field, name).array[:, :, :][0] for name in ("moving", "mask"))
-    assert image.shape == (160, 176) and mask.shape == (320, 352)
+    image, mask = (store.image(field, name).array[:, :, :][0] for name in ("fixed", "mask"))
+    assert image.shape == mask.shape == (320, 352)
+    np.testing.assert_array_equal(store.image(field, "moving").array[:, :, :][0], coarse)
     assert field.quality["displacement"]["median"] == pytest.approx(np.hypot(4.5, 3.5), abs=0.2)
-    target = clean.reshape(160, 2, 176, 2).mean((1, 3))
-    inner = np.s_[12:-12, 12:-12]
-    registered = np.corrcoef(image[inner].ravel(), target[inner].ravel())[0, 1]
-    assert registered > 0.95 > np.corrcoef(coarse[inner].ravel(), target[inner].ravel())[0, 1]
+    assert np.std((image[12:-12, 12:-12] - clean[21:-3, 5:-19])) < 2
 
 
 @pytest.mark.parametrize("scale", [1, 2])
