@@ -6,6 +6,7 @@ from typing import Annotated
 
 from pydantic import Field, model_validator
 
+from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.settings import Section, added_field
 
 
@@ -61,10 +62,11 @@ class Augmentation(Section):
     brightness_jump: float = Field(
         0.0, ge=0, description="Largest shift of the intensity of one real slice of a gap (range [-1, 1])."
     )
-    disturbances: bool = added_field(
+    disturbances: bool | Disturbances = added_field(
         False,
         description="Give the real slices of a gap the noise, flicker, warps and changes of contrast of real "
-        "stacks, so that the model learns to remove them. `emdiffuse init` switches this on.",
+        "stacks, so that the model learns to remove them. `true` covers all kinds of stacks. Stating "
+        "those of your own gains more; `emdiffuse init` measures their noise.",
     )
     scan_noise: ScanNoise | None = added_field(
         None,

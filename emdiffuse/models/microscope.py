@@ -74,16 +74,39 @@ def disturbed_slice(
     return _disturb(slices, strengths, Draws(seed, 1))[0, 0].numpy()
 
 
-def disturbed_gaps(condition: Tensor, thickness: Tensor, draws: Draws) -> Tensor:
+def disturbed_gaps(
+    condition: Tensor, thickness: Tensor, draws: Draws, stated: Disturbances | None = None
+) -> Tensor:
     """Return the slices (N, 4, H, W) around gaps, in network units, with random disturbances.
 
-    An outer slice that repeats the inner one, as at the end of a volume, still does so afterwards.
+    They are about as strong as `stated`, or else like those of any stack. An outer slice that repeats the
+    inner one, as at the end of a volume, still does so afterwards.
     """
-    slices = _disturb(condition, _random_strengths(draws, thickness > 0), draws)
+    strengths = _strengths_around(stated, draws) if stated else _random_strengths(draws, thickness > 0)
+    slices = _disturb(condition, strengths, draws)
     for outer, inner in ((0, 1), (3, 2)):
         repeated = (condition[:, outer] == condition[:, inner]).all((1, 2), keepdim=True)
         slices[:, outer] = torch.where(repeated, slices[:, inner], slices[:, outer])
     return slices
+
+
+def _strengths_around(stated: Disturbances, draws: Draws) -> Strengths:
+    """Draw disturbances in network units, from 0.7 to 1.3 times as strong as those of a stack."""
+
+    def around(strength: float) -> Tensor:
+        return strength * (0.7 + 0.6 * draws.uniform())
+
+    return Strengths(
+        noise=around(2 * stated.noise),
+        correlation_y=around(0),
+        correlation_x=around(stated.correlation).clamp(max=0.7),
+        jump=around(0),
+        flicker=around(2 * stated.flicker),
+        flicker_width=around(FLICKER_WIDTH),
+        contrast=around(stated.contrast),
+        warp=around(stated.warp),
+        warp_width=around(WARP_WIDTH),
+    )
 
 
 def _random_strengths(draws: Draws, thick: Tensor) -> Strengths:

@@ -116,7 +116,8 @@ def _recorded(batch: Batch, clean: Tensor, settings: Augmentation, draws: Draws)
     """Return a batch with the disturbances of gaps, or with scan noise in the images that are `clean`."""
     condition = batch.condition
     if settings.disturbances:
-        condition = disturbed_gaps(condition, batch.thickness, draws)
+        stated = None if settings.disturbances is True else settings.disturbances
+        condition = disturbed_gaps(condition, batch.thickness, draws, stated)
     if settings.scan_noise is not None:
         condition = torch.where(clean, add_scan_noise(condition, settings.scan_noise, draws), condition)
     return batch._replace(condition=condition)
