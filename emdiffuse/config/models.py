@@ -174,7 +174,9 @@ class Training(Section):
         0.5,
         gt=0,
         le=1,
-        description="Fraction of a batch at pure noise, where a native network learns the posterior mean.",
+        description="Fraction of a batch at pure noise, where a native network learns the posterior mean. "
+        "The rest trains the sampler. With 1, training is fastest, but the model draws no samples, unless "
+        "it has a separate mean network and keeps the sampler of its starting model.",
     )
     blind_spot: tuple[Reach, Reach] | None = Field(
         None,
@@ -196,7 +198,7 @@ class Training(Section):
         None,
         description="The model to fine-tune: another model of the configuration, a shipped model, or a "
         "model folder. Its network must be the same, except that a native one may have fewer `blocks`. It "
-        "is scored first, and is kept if training does not improve on it.",
+        "is kept unless the trained model restores held-out data clearly better.",
     )
     seed: int = Field(0, ge=0, description="Random seed of weights, data order and noise.")
     optimizer: Literal["adamw", "muon"] = added_field(

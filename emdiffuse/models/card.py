@@ -75,6 +75,8 @@ def _usage(description: Description) -> list[str]:
     factor_option = "--factor N " if TASKS[description.task].volumetric else ""
     calls = plural(description.sampler.steps, "network evaluation")
     sampling = f"A sample takes {calls} ({description.sampler.name}) by default."
+    if description.mean_only:
+        sampling = "It gives the mean, and draws no samples."
     if isinstance(description.network, PluginSpec):
         sampling = f"Its plug-in must be installed, or named in the variable {PLUGINS_VARIABLE}."
     return [
@@ -100,7 +102,7 @@ def _quality(description: Description, metrics: dict[str, Any] | None) -> list[s
         return ["Not measured here: the weights were imported."]
     if "validation_psnr" not in metrics["history"][-1]:
         return _quality_without_truth(description, metrics)
-    entry = max(metrics["history"], key=lambda e: e["validation_psnr"])
+    entry = _kept(metrics) or max(metrics["history"], key=lambda e: e["validation_psnr"])
     baseline = "linear interpolation" if TASKS[description.task].volumetric else "the (enlarged) input"
     first, outlook = metrics["history"][0], metrics.get("outlook")
     initial = [first] if first["step"] == 0 else []
@@ -121,9 +123,15 @@ def _quality(description: Description, metrics: dict[str, Any] | None) -> list[s
     ]
 
 
+def _kept(metrics: dict[str, Any]) -> dict[str, float] | None:
+    """Return the validation of the weights that were kept, if the model records them."""
+    step = metrics.get("outlook", {}).get("kept_step")
+    return next((entry for entry in metrics["history"] if entry["step"] == step), None)
+
+
 def _quality_without_truth(description: Description, metrics: dict[str, Any]) -> list[str]:
     """Return the error against noisy pixels, the only available reference."""
-    entry = min(metrics["history"], key=lambda e: e["validation_loss"])
+    entry = _kept(metrics) or min(metrics["history"], key=lambda e: e["validation_loss"])
     hidden, outlook = description.learned_from == "hidden pixels", metrics.get("outlook")
     noisy, baseline = (
         ("hidden noisy pixels", "the pixels around them") if hidden else ("the second scan", "the first")

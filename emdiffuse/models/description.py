@@ -93,6 +93,7 @@ class Description(Record):
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
+    * untrained_sampler: whether only the mean was trained, so that samples would be meaningless.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
     * made: provenance; None for models of earlier versions.
     """
@@ -117,6 +118,7 @@ class Description(Record):
     corrects_slices: bool = added_field(False)
     neighbours: bool = added_field(False)
     student: bool = added_field(False)
+    untrained_sampler: bool = added_field(False)
 
     @model_validator(mode="after")
     def _network_of_the_task(self) -> Description:
@@ -143,7 +145,8 @@ class Description(Record):
     @property
     def mean_only(self) -> bool:
         """Whether the model cannot draw samples."""
-        return bool(self.learned_from) or isinstance(self.network, PluginSpec | LinearSpec)
+        plain = isinstance(self.network, PluginSpec | LinearSpec)
+        return plain or self.untrained_sampler or bool(self.learned_from)
 
     @property
     def context(self) -> int:
@@ -157,6 +160,7 @@ class Description(Record):
         """
         if self.mean_only and sampler.draws:
             reason = "learned from noisy images alone" if self.learned_from else "has a plug-in network"
+            reason = "was trained with `mean_share: 1`" if self.untrained_sampler else reason
             reason = "only interpolates" if isinstance(self.network, LinearSpec) else reason
             raise ConfigError(
                 f"sampler: {self.name or 'this model'} {reason}, so it gives the mean "

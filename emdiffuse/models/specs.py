@@ -18,7 +18,7 @@ Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
 Blocks = Annotated[int, Field(ge=1, le=16)]
 TrainedFactor = Annotated[float, Field(ge=1, le=MAXIMUM_FACTOR)]
 FILTERS = {"keep_periodic", "drop_faint"}
-"""The fields of `MeanSpec` that switch on filters of its result. A fine-tuned model inherits them."""
+"""The fields of `MeanSpec` that switch on filters of its result."""
 
 
 class MeanSpec(Record):

@@ -9,7 +9,8 @@ Conventions
   are NaN. See `patches.gaps`, and `patches.images` for patches of image pairs, with a single target image.
 * Patches are drawn from each dataset and factor in proportion to the square root of the number of positions,
   so that small volumes and large factors, with fewer gaps per volume, are not underrepresented.
-* Validation patches never share a voxel with training patches; both are cut on regular grids.
+* Validation patches never share a voxel with training patches; both are cut on regular grids. The store
+  also holds larger regions of the validation part (`held_out`).
 * A patch whose standard deviation is below `origins.BLANK` is blank, and is discarded, as is one that
   reaches beyond a tissue mask.
 """
@@ -28,6 +29,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.patches.correlation import noise_correlation
 from emdiffuse.patches.gaps import GapSource
+from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import NoisySource, PairSource
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION, Origin, PatchSource
 from emdiffuse.patches.provenance import patches_link, validated
@@ -91,6 +93,7 @@ def cut_patches(
     )
     with replaced(out, stores) as partial:
         _write_patches(partial, sources, chosen)
+        write_regions(partial, sources, chosen)
         facts = PatchFacts(
             made=provenance,
             task=model.task,

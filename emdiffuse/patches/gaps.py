@@ -35,6 +35,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
+from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.slabs import slab_weights, window
 from emdiffuse.patches.origins import (
     BLANK,
@@ -111,6 +112,11 @@ class GapSource:
         if self.stretch > 1:
             sides[0] = ceil((size - 1) / self.stretch) + 1
         return sides[0], sides[1], sides[2]
+
+    def box(self, origin: Origin) -> Box:
+        """Return the box (z, y, x) of a patch, which may extend beyond the last slice of a short volume."""
+        corner = (origin.z, origin.y, origin.x)
+        return tuple(slice(start, start + n) for start, n in zip(corner, self.extent(origin), strict=True))
 
     def length(self, factor: int) -> int:
         """Return the number of isotropic slices needed for a gap with the thickest slices."""
@@ -227,9 +233,7 @@ class GapSource:
 
     def usable(self, origin: Origin) -> bool:
         """Return whether a gap lies in the tissue and has contrast."""
-        corner = (origin.z, origin.y, origin.x)
-        box = tuple(slice(start, start + n) for start, n in zip(corner, self.extent(origin), strict=True))
-        return self.volume.is_tissue(box) and bool(self.stack(origin).std() >= BLANK)
+        return self.volume.is_tissue(self.box(origin)) and bool(self.stack(origin).std() >= BLANK)
 
     def cut(self, origin: Origin) -> Cut:
         """Return condition (4, H, W), target (D, H, W) and positions (D,); D is that of the deepest gap."""

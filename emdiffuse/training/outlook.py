@@ -4,8 +4,8 @@ Conventions
 -----------
 * A *history* lists the validations in order: `step`, `seconds`, `validation_psnr` (dB), ... Without clean
   images it has `validation_loss` instead, the squared error against noisy pixels: see `score`. An entry of
-  step 0 is the score of the starting model before training. The best entry is kept, the first of equals, so
-  the starting model is kept unless something is better.
+  step 0 is the score of the starting model before training. The best of the other entries is the candidate,
+  the first of equals.
 * The *slope* of the curve is that of a least-squares line through its last third, with its standard error
   from the residuals. Because the learning rate falls towards the end, a flat curve shows that more steps of
   this schedule would not help, not that nothing more could be learned.
@@ -16,13 +16,13 @@ from __future__ import annotations
 import math
 import time
 from operator import itemgetter
-from typing import Literal
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 from pydantic import Field, JsonValue
 
 from emdiffuse.config import Training
-from emdiffuse.config.settings import Record
+from emdiffuse.config.settings import Record, added_field
 from emdiffuse.runtime.progress import clock
 
 History = list[dict[str, float]]
@@ -40,12 +40,23 @@ TIMED_SECONDS = 10.0
 """Seconds of training after which its total time is estimated."""
 
 
+class Choice(NamedTuple):
+    """Whether the `trained` weights replace the starting model, and their gain in dB on some `data`."""
+
+    trained: bool
+    gain: float
+    error: float
+    data: str
+    worse_samples: bool = False
+
+
 class Outlook(Record):
     """Assessment of a training curve, for ``metrics.json``, the card and the report.
 
     * ended: why the training stopped.
     * kept_step: step of the saved weights; 0 is the starting model.
-    * gain: validation gain over the starting model, in dB.
+    * gain: gain of the saved weights over the starting model, in dB.
+    * choice: the comparison on which that rests.
     * rise, error: rise of the last third of the curve in dB, and its standard error.
     """
 
@@ -55,6 +66,7 @@ class Outlook(Record):
     rise: float | None = None
     error: float | None = None
     verdict: Verdict = "unclear"
+    choice: Choice | None = added_field(None)
 
     @property
     def sentences(self) -> list[str]:
@@ -63,22 +75,19 @@ class Outlook(Record):
 
     def as_json(self) -> dict[str, JsonValue]:
         """Return the assessment for ``metrics.json``, with its sentences."""
-        return {**self.model_dump(mode="json"), "sentences": list(self.sentences)}
+        return {**self.model_dump(mode="json", exclude={"choice"}), "sentences": list(self.sentences)}
 
     @property
     def kept(self) -> str:
-        """Return which state was kept, in words that are stored with a model and must not change."""
-        if self.gain is None:
+        """Return which weights were kept, and why."""
+        if (choice := self.choice) is None:
             return f"kept: the state after step {self.kept_step}, the best on the held-out part"
-        if self.kept_step == 0:
-            return (
-                "no state was better on the held-out part than the starting model, whose weights are kept "
-                "unchanged"
-            )
-        return (
-            f"kept: the state after step {self.kept_step}, on the held-out part {self.gain:.2f} dB better "
-            "than the starting model"
-        )
+        direction = "better" if choice.gain > 0 else "worse"
+        measured = f"{abs(choice.gain):.2f} ± {choice.error:.2f} dB {direction}"
+        if choice.trained:
+            return f"kept: step {self.kept_step}, {measured} than the starting model on {choice.data}"
+        reason = "but its samples were worse" if choice.worse_samples else "which is no clear gain"
+        return f"kept: the starting model, unchanged; the best step was {measured} on {choice.data}, {reason}"
 
     @property
     def sentence(self) -> str:
@@ -92,7 +101,7 @@ class Outlook(Record):
             return f"the last third of the curve rose by only {measured}: more steps would hardly help"
         if self.verdict == "past":
             return (
-                f"the last third of the curve rose by {measured}, but stayed below step {self.kept_step}: "
+                f"the last third of the curve rose by {measured}, but stayed below an earlier state: "
                 "more steps would hardly help"
             )
         if self.verdict == "enough":
@@ -101,12 +110,12 @@ class Outlook(Record):
         return f"the last third is flat within its error ({signed}): more steps would hardly help"
 
 
-def outlook(history: History, ended: str) -> Outlook:
-    """Assess a training curve."""
-    best = max(history, key=score)
-    gain = score(best) - score(history[0]) if has_starting_score(history) else None
-    trend = slope(history)
-    fields = {"ended": ended, "kept_step": int(best["step"]), "gain": gain}
+def outlook(history: History, ended: str, choice: Choice | None = None) -> Outlook:
+    """Assess a training curve; `choice` is the outcome of the comparison with a starting model."""
+    best, trend = max((entry for entry in history if entry["step"]), key=score), slope(history)
+    fields: dict[str, Any] = {"ended": ended, "kept_step": int(best["step"]), "choice": choice}
+    if choice:
+        fields |= {"gain": choice.gain} if choice.trained else {"gain": 0.0, "kept_step": 0}
     if trend is None:
         return Outlook(**fields)
     rise, error = trend
@@ -126,11 +135,6 @@ def score(entry: dict[str, float]) -> float:
     if "validation_psnr" in entry:
         return entry["validation_psnr"]
     return 10 * math.log10(4 / max(entry["validation_loss"], 1e-12))
-
-
-def has_starting_score(history: History) -> bool:
-    """Return whether the first entry is that of a starting model."""
-    return bool(history) and history[0]["step"] == 0
 
 
 def slope(history: History) -> tuple[float, float] | None:

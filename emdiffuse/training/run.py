@@ -40,9 +40,9 @@ from emdiffuse.training.feed import batch_rows, batches, draw_batch
 from emdiffuse.training.outlook import Timing
 from emdiffuse.training.parallel import Ranks, process_group
 from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
+from emdiffuse.training.result import finish
 from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps
-from emdiffuse.training.starting_model import with_range_of
-from emdiffuse.training.state import TrainingState, finish, new_state, resume, save
+from emdiffuse.training.state import TrainingState, new_state, resume, save
 from emdiffuse.training.validation import batch_picture, validate
 
 if TYPE_CHECKING:  # only installed for training
@@ -131,8 +131,7 @@ class Run:
         state = self.state
         if state.start and state.step == 0:
             state.history.clear()
-            with with_range_of(state.average, state.start.spec):
-                self.validate()  # the score to beat
+            self.validate()
         for number in range(self.round, len(self.rounds)):
             self.round = number
             if number == len(state.round_starts):
@@ -169,7 +168,7 @@ class Run:
         """Validate, and share the number of validations without improvement with all processes."""
         state = self.state
         if self.board:
-            validate(state, self.patches, self.folder, self.board, self.ranks.device, self.model.augmentation)
+            validate(state, self.patches, self.model.augmentation, self.folder, self.board)
         state.losses.clear()
         state.stale = int(self.ranks.gather(state.stale)[0][0])
 

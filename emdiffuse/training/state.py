@@ -1,4 +1,4 @@
-"""The state of a training at a step: its creation, saving and resuming, and the final model.
+"""The state of a training at a step: its creation, saving and resuming.
 
 Conventions
 -----------
@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
-import numpy as np
 import torch
 from torch import nn
 
@@ -26,23 +25,12 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Reach
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.process import Process
-from emdiffuse.imaging.noise import haar_noise_ratio
-from emdiffuse.models.backups import keep_model
-from emdiffuse.models.card import write_card
-from emdiffuse.models.description import (
-    CORRECTING,
-    PUBLISHED_SAMPLER,
-    DefaultSampler,
-    Description,
-    Objective,
-    read_description,
-    training_sources,
-)
-from emdiffuse.models.networks.build import build_network, load_network
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.growth import grow
 from emdiffuse.models.networks.plugin import plugin_spec
 from emdiffuse.models.networks.precision import autocast_for
-from emdiffuse.models.networks.weights import load_weights, save_model
+from emdiffuse.models.networks.weights import load_weights
 from emdiffuse.models.processes import Loss, loss_function, new_process
 from emdiffuse.models.specs import (
     FILTERS,
@@ -55,21 +43,10 @@ from emdiffuse.models.specs import (
 )
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
-from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import Link, SourceFile
 from emdiffuse.training import checkpoints
 from emdiffuse.training.blind_spot import blind_spot_of, residual_scale, self_supervision_summary
 from emdiffuse.training.optimizers import new_optimizer
-from emdiffuse.training.outlook import outlook
-from emdiffuse.training.starting_model import StartingModel, starting_model
-from emdiffuse.version import __version__
-
-NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
-"""Default sampler of a native model: see ``benchmarks/README.md``."""
-
-NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
-"""Number of training images whose noise is measured, and the quantile that the model records."""
 
 PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history")
 STATEFUL = ("network", "average", "optimizer", "scaler")
@@ -81,7 +58,7 @@ class TrainingState:
 
     `best` is the highest validation score, `stale` the number of validations since then, and `losses` those
     of the steps since the last validation. `round_starts` holds the step and the seconds at which each round
-    began (see `training.rounds`).
+    began (see `training.rounds`). `start` is the starting model, if it can be compared with this one.
     """
 
     process: Process
@@ -92,7 +69,7 @@ class TrainingState:
     optimizer: torch.optim.Optimizer
     autocast: torch.autocast
     scaler: torch.amp.GradScaler
-    start: StartingModel | None = None
+    start: RestorationModel | None = None
     step: int = 0
     seconds: float = 0.0
     best: float = -math.inf
@@ -111,9 +88,10 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
     scale = patches.facts.residual_scale if spot is None else residual_scale(patches, spot)
     if (noise := model.augmentation.scan_noise) is not None:
         scale = math.hypot(scale, 2 * math.sqrt(math.prod(noise.level)))  # what a typical example adds
-    init_from = training.init_from and model_folder(training.init_from)
-    initial_description = read_description(init_from) if init_from else None
-    initial = initial_description.network if initial_description else None
+    start = None
+    if training.init_from:
+        start = RestorationModel.load(model_folder(training.init_from), str(device), training.precision)
+    initial = start.description.network if start else None
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
     for message in self_supervision_summary(patches, training).values():
@@ -122,8 +100,11 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
         raise ConfigError("network.architecture: learning from noisy images alone needs the native network")
     spec = network_spec(model, scale, initial, spot)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
-    if init_from:
-        _load_initial_weights(network, spec, init_from, initial)
+    if start:
+        _load_initial_weights(network, spec, start)
+    if start and getattr(initial, "blind_spot", None) != spot:
+        logger.info("the starting model sees pixels that are hidden here, so the two cannot be compared")
+        start = None
     network, average = network.to(device), average.to(device)
     average.load_state_dict(network.state_dict())
     average.eval().requires_grad_(False)
@@ -139,30 +120,34 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
         optimizer,
         autocast,
         scaler,
-        starting_model(initial_description, spec),
+        start,
     )
 
 
-def _load_initial_weights(
-    network: nn.Module, spec: NetworkSpec, folder: Path, initial: NetworkSpec | None
-) -> None:
+def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: RestorationModel) -> None:
     """Initialize a network with the weights of a model, which may have fewer blocks."""
+    initial, name = start.description.network, start.directory.name
     if isinstance(spec, PluginSpec) != isinstance(initial, PluginSpec):
         raise ConfigError(
-            f"training.init_from: '{folder.name}' has another architecture, so its weights do not fit; "
+            f"training.init_from: '{name}' has another architecture, so its weights do not fit; "
             "remove this key to train from scratch"
         )
-    if isinstance(spec, NativeSpec) and isinstance(initial, NativeSpec):
-        shape = {"conditions", "channels", "multipliers"}
-        same = spec.model_dump(include=shape) == initial.model_dump(include=shape)
-        if same and initial.blocks != spec.blocks:
-            small = load_network(folder)
-            assert isinstance(small, NativeNetwork)
-            assert isinstance(network, NativeNetwork)
-            grow(small, network)
-            return
-    same_mean = getattr(spec, "mean", None) == getattr(initial, "mean", None)
-    load_weights(folder, network, "" if same_mean else "mean.")
+    if not (isinstance(spec, NativeSpec) and isinstance(initial, NativeSpec)):
+        load_weights(start.directory, network)
+        return
+    new, old = (each.mean and each.mean.model_dump(exclude=FILTERS) for each in (spec, initial))
+    if new and old and new != old:
+        logger.warning(
+            "network.mean: it differs from that of '%s', so the mean is trained from scratch; remove this "
+            "key to fine-tune it",
+            name,
+        )
+    shape = {"conditions", "channels", "multipliers"}
+    if spec.model_dump(include=shape) == initial.model_dump(include=shape) and initial.blocks != spec.blocks:
+        assert isinstance(start.network, NativeNetwork) and isinstance(network, NativeNetwork)
+        grow(start.network, network, with_mean=new == old)
+    else:
+        load_weights(start.directory, network, "" if new == old else "mean.")
 
 
 def network_spec(
@@ -172,7 +157,8 @@ def network_spec(
 
     A fine-tuned network keeps the residual scale of its starting model, in whose units it predicts, and
     covers the factors and thicknesses of both. It has at least as many blocks. It also keeps a separate
-    network for the mean, unless it can no longer see the whole image.
+    network for the mean, unless it can no longer see the whole image. That is trained without the filter that
+    keeps periodic structure, which would put back an interference that it learns to remove (see `result`).
     """
     settings, volumetric = model.network, TASKS[model.task].volumetric
     if settings.kind is PLUGIN:
@@ -186,9 +172,9 @@ def network_spec(
         mean = None if settings.mean is None else MeanSpec(**dict(settings.mean))
         if isinstance(initial, NativeSpec):
             sees_whole_image = blind_spot is None and not model.patches.context
-            if mean and initial.mean:
-                mean = mean.model_copy(update=initial.mean.model_dump(include=FILTERS))
             mean = mean or (initial.mean if sees_whole_image else None)
+            if mean and initial.mean:
+                mean = mean.model_copy(update={"drop_faint": initial.mean.drop_faint, "keep_periodic": False})
             residual_scale = initial.residual_scale
             factors, thickness = [*factors, *initial.factors], [*thickness, *initial.thickness]
         spec = NativeSpec(
@@ -225,43 +211,6 @@ def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:
     return spec.model_copy(update={"blocks": deepest[0] if len(set(deepest)) == 1 else deepest})
 
 
-def _pixel_range(patches: PatchStore, model: Model) -> tuple[float, float] | None:
-    """Return the range of pixels that the model and its starting model learned from, if known."""
-    init_from = model.training.init_from
-    inherited = [read_description(model_folder(init_from)).pixels] if init_from else []
-    ranges = [patches.facts.pixels, *inherited]
-    ends = [end for pixels in ranges if pixels is not None for end in pixels]
-    return None if None in ranges else (min(ends), max(ends))
-
-
-def _corrects_slices(model: Model) -> bool:
-    """Return whether a model or its starting model was trained on disturbed slices."""
-    init_from = model.training.init_from
-    inherited = init_from is not None and read_description(model_folder(init_from)).corrects_slices
-    return model.augmentation.disturbances or inherited
-
-
-def _noise_level(patches: PatchStore, model: Model) -> float | None:
-    """Return the noise level of a volume model's training slices, including its starting model's."""
-    if not TASKS[model.task].volumetric:
-        return None
-    init_from = model.training.init_from
-    inherited = read_description(model_folder(init_from)).noise if init_from else 0.0
-    if inherited is None:
-        return None
-    rows = patches.training[:: -(-len(patches.training) // NOISE_SAMPLES)]
-    # one at a time: large patches would fill the memory
-    slices = (patches.condition[row : row + 1, 1:2, :, :][0] for row in rows)
-    levels = np.concatenate([haar_noise_ratio(image) for image in slices])
-    return max(inherited, float(np.quantile(levels, NOISE_QUANTILE)) if levels.size else 0.0)
-
-
-def _inherited_sources(model: Model) -> tuple[SourceFile, ...]:
-    """Return the training sources of the starting model."""
-    init_from = model.training.init_from
-    return training_sources(model_folder(init_from)) if init_from else ()
-
-
 def save(run: Path, identity: str, state: TrainingState) -> None:
     """Save everything needed to resume."""
     content = {name: getattr(state, name) for name in (*PROGRESS_FIELDS, "round_starts")}
@@ -292,58 +241,3 @@ def resume(run: Path, identity: str, state: TrainingState) -> None:
         setattr(state, name, saved[name])
     state.round_starts = saved.get("round_starts", state.round_starts)  # earlier versions had one round
     logger.info("the training resumes from step %d", state.step)
-
-
-def finish(
-    experiment: Path,
-    provenance: Link,
-    model: Model,
-    patches: PatchStore,
-    state: TrainingState,
-    device: torch.device,
-    stop_reason: str,
-) -> None:
-    """Write the best weights, their description and history; log the assessment of the training."""
-    weights = torch.load(experiment / "run" / "best.pt", map_location="cpu", weights_only=True)
-    state.average.load_state_dict(weights)
-    if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
-        raise DataError(f"{experiment}: the weights are not finite; lower `training.learning_rate`")
-    assessment = outlook(state.history, stop_reason)
-    unchanged = state.start if assessment.kept_step == 0 else None
-    best, native = experiment / "best", isinstance(state.network, NativeNetwork)
-    objective = Objective(prediction="flow" if native else "epsilon")
-    save_model(
-        best,
-        state.average,
-        Description(
-            name=provenance.name,
-            made=provenance,
-            task=model.task,
-            factors=unchanged.factors if unchanged else model.factors,
-            network=unchanged.spec if unchanged else state.spec,
-            learned_from=patches.facts.noisy,
-            objective=None if isinstance(state.spec, PluginSpec) else objective,
-            sampler=NATIVE_SAMPLER if native else PUBLISHED_SAMPLER,
-            training={**model.training.model_dump(mode="json"), "ended": assessment.ended},
-            augmentation=model.augmentation.model_dump(mode="json"),
-            sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
-            emdiffuse=__version__,
-            pixels=_pixel_range(patches, model),
-            **(CORRECTING if _corrects_slices(model) else {"noise": _noise_level(patches, model)}),
-        ),
-    )
-    metrics = {
-        "steps": state.step,
-        "seconds": round(state.seconds, 1),
-        "device": str(device),
-        **self_supervision_summary(patches, model.training),
-        "outlook": assessment.as_json(),
-        "history": state.history,
-    }
-    write_json(best / "metrics.json", metrics)
-    write_card(best)
-    keep_model(best)
-    for message in assessment.sentences:
-        logger.info("%s: %s", provenance.name, message)
-    if assessment.verdict == "more":
-        logger.info("%s: to continue this training in a project, add `training.extra_steps`", provenance.name)

@@ -1,4 +1,6 @@
-"""Validation: restoration of held-out patches, in numbers and images.
+"""Validation: the curve of a training run, from held-out patches.
+
+It selects the best state. Whether that is better than the starting model is decided by `comparison`.
 
 Conventions
 -----------
@@ -12,21 +14,24 @@ Conventions
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
-from torch import Tensor
+from torch import Tensor, nn
 
 from emdiffuse.config import Augmentation, Sampler
 from emdiffuse.core.batch import Batch, plain_estimate
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.process import Draws
+from emdiffuse.core.process import Draws, Process
+from emdiffuse.core.published import PublishedProcess
 from emdiffuse.evaluation.metrics import psnr, ssim
-from emdiffuse.models.description import PUBLISHED_SAMPLER, DefaultSampler
-from emdiffuse.models.specs import PublishedSpec
+from emdiffuse.models.description import PUBLISHED_SAMPLER
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.files.atomic import as_json_line, write_atomically
 from emdiffuse.runtime.progress import clock, logger
@@ -48,25 +53,35 @@ PREVIEWS = 6
 """Number of examples in an image."""
 
 Picture = NDArray[np.uint8]
+Images = NDArray[np.float32]
+
+
+class Restored(NamedTuple):
+    """A validation patch: the input (H, W), and its estimates and target (D, H, W), NaN where it has none."""
+
+    source: Images
+    plain: Images
+    restored: Images
+    target: Images
+
+    def error(self, estimate: Images) -> float:
+        """Return the mean squared error of one of the estimates."""
+        return float(np.nanmean(np.square(estimate - self.target)))
 
 
 def validate(
-    state: TrainingState,
-    patches: PatchStore,
-    run: Path,
-    board: SummaryWriter,
-    device: torch.device,
-    augmentation: Augmentation | None = None,
+    state: TrainingState, patches: PatchStore, augmentation: Augmentation, run: Path, board: SummaryWriter
 ) -> None:
     """Restore validation patches, record the results, and keep the best weights.
 
-    Updates `history`, `best` and `stale` of the state, and writes ``stats.jsonl`` and ``best.pt`` into `run`.
+    Before the first step, the starting model is scored instead. Updates `history`, `best` and `stale` of the
+    state, and writes ``stats.jsonl`` and ``best.pt`` into `run`.
     """
-    metrics, picture = (
-        _measure_truth(state, patches, device, augmentation)
-        if patches.facts.measured
-        else _measure_noisy(state, patches, device)
-    )
+    model = state.start if state.start and state.step == 0 else None
+    network, process = (model.network, model.process) if model else (state.average, state.process)
+    with state.autocast:
+        examples = list(restored_patches(network, process, patches, augmentation))
+    metrics = _scores(examples, patches.facts.measured)
     entry: dict[str, float] = {"step": state.step, "seconds": round(state.seconds, 1)}
     if state.losses:
         entry["loss"] = float(np.mean(state.losses))
@@ -75,90 +90,67 @@ def validate(
     write_atomically(run / STATS_FILE, "".join(map(as_json_line, state.history)))
     for name, value in metrics.items():
         board.add_scalar(name, value, state.step)
-    board.add_image(
-        "validation: input, plain estimate, restored, target", picture, state.step, dataformats="HW"
-    )
+    title = "validation: input, plain estimate, restored, target"
+    board.add_image(title, _preview(examples), state.step, dataformats="HW")
     board.flush()
     logger.info("step %d (%s): %s", state.step, clock(state.seconds), describe_validation(entry))
-    state.stale += 1
-    if score(entry) > state.best:
-        state.best, state.stale = score(entry), 0
-        checkpoints.write(run / "best.pt", state.average.state_dict())
+    if model is None:
+        state.stale += 1
+        if score(entry) > state.best:
+            state.best, state.stale = score(entry), 0
+            checkpoints.write(run / "best.pt", state.average.state_dict())
 
 
-@torch.inference_mode()
-def _measure_noisy(
-    state: TrainingState, patches: PatchStore, device: torch.device
-) -> tuple[dict[str, float], Picture]:
-    """Return the mean squared error against noisy pixels of the restoration and the plain estimate."""
-    assert isinstance(state.process, NativeProcess)
-    spot = state.process.blind_spot
-    rows = patches.validation[:: max(len(patches.validation) // PATCHES, 1)][:PATCHES]
-    errors: dict[str, list[float]] = {"validation_loss": [], "plain_loss": []}
-    previews: list[list[NDArray[np.float32]]] = []
-    for row in rows:
-        batch, target = read_batch(patches, int(row))
-        noisy = target[0, 0].numpy()
-        if spot is not None:
-            hiding = Draws(seed_of(int(row), 0, MASKING), 1)
-            condition, target = hide(batch.condition, target, spot, hiding.uniform)
+def restored_patches(
+    network: nn.Module, process: Process, patches: PatchStore, augmentation: Augmentation
+) -> Iterator[Restored]:
+    """Restore an even choice of the validation patches, with hidden pixels if there is no other truth."""
+    steps = PUBLISHED_SAMPLER.steps if isinstance(process, PublishedProcess) else 1
+    sampler, count = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps), PATCHES // steps
+    spot = process.blind_spot if isinstance(process, NativeProcess) else None
+    device = next(network.parameters()).device
+    for row in patches.validation[:: max(len(patches.validation) // count, 1)][:count].tolist():
+        batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
+        if spot is not None and not patches.facts.measured:
+            condition, target = hide(
+                batch.condition, target, spot, Draws(seed_of(row, 0, MASKING), 1).uniform
+            )
             batch = batch._replace(condition=condition)
-        batch, hidden = batch.to(device), ~target.isnan()
-        with state.autocast:
-            restored = state.process.sample(state.average, batch, Sampler(steps=1), _no_noise)
-        images = {"plain": state.process.plain(batch), "validation": restored}
-        images = {name: image.float().cpu() for name, image in images.items()}
-        for name, image in images.items():
-            errors[f"{name}_loss"].append(float((image - target)[hidden].square().mean()))
-        if len(previews) < PREVIEWS:
-            source = batch.condition[0, batch.condition.shape[1] // 2].cpu().numpy()
-            previews.append([source, *(image[0, 0].numpy() for image in images.values()), noisy])
-    return {name: float(np.mean(values)) for name, values in errors.items()}, montage(previews)
-
-
-def _no_noise(step: int) -> Tensor:
-    raise AssertionError("the posterior mean in one evaluation draws no noise")
-
-
-@torch.inference_mode()
-def _measure_truth(
-    state: TrainingState, patches: PatchStore, device: torch.device, augmentation: Augmentation | None
-) -> tuple[dict[str, float], Picture]:
-    """Return mean PSNR and SSIM of the restoration and the plain estimate, and an image of the former."""
-    published = isinstance(state.spec, PublishedSpec)
-    default = PUBLISHED_SAMPLER if published else DefaultSampler(name="dpm++", steps=1)
-    sampler = Sampler(name=default.name, steps=default.steps)
-    assert sampler.steps is not None
-    count = PATCHES // sampler.steps
-    rows = patches.validation[:: max(len(patches.validation) // count, 1)][:count]
-    metrics: dict[str, list[float]] = {
-        k: [] for k in ("validation_psnr", "validation_ssim", "plain_psnr", "plain_ssim")
-    }
-    previews: list[list[NDArray[np.float32]]] = []
-    for row in rows:
-        batch, target = read_batch(patches, int(row), augmentation)
-        batch = batch.to(device)
-
-        def white(step: int, row: int = int(row), shape: tuple[int, ...] = batch.shape) -> Tensor:
-            generator = torch.Generator().manual_seed(seed_of(row, step, VALIDATION))
-            return torch.randn(shape, generator=generator).to(device)
-
-        with state.autocast:
-            restored = state.process.sample(state.average, batch, sampler, white)
-        present = ~torch.isnan(target[0, :, 0, 0])
-        truth = target[0][present].numpy()
-        spot = state.process.blind_spot if isinstance(state.process, NativeProcess) else None
+        with torch.inference_mode():
+            restored = process.sample(network, batch.to(device), sampler, partial(_noise, row, batch, device))
+        present = ~batch.positions[0].isnan()
         plain = plain_estimate(batch.condition, batch.positions, spot)
-        outputs = {"plain": plain, "validation": restored}
-        images = {name: image[0].float().cpu()[present].numpy() for name, image in outputs.items()}
-        for name, values in images.items():
-            metrics[f"{name}_psnr"].append(min(psnr(values, truth, 2.0), MAX_PSNR))
-            metrics[f"{name}_ssim"] += [ssim(a, b, 2.0) for a, b in zip(values, truth, strict=True)]
-        if len(previews) < PREVIEWS:
-            middle = len(truth) // 2
-            source = batch.condition[0, len(batch.condition[0]) // 2].cpu().numpy()
-            previews.append([source, *(values[middle] for values in images.values()), truth[middle]])
-    return {name: float(np.mean(values)) for name, values in metrics.items()}, montage(previews)
+        images = (image[0].float().cpu()[present].numpy() for image in (plain, restored, target))
+        yield Restored(batch.condition[0, batch.condition.shape[1] // 2].numpy(), *images)
+
+
+def _noise(row: int, batch: Batch, device: torch.device, step: int) -> Tensor:
+    generator = torch.Generator().manual_seed(seed_of(row, step, VALIDATION))
+    return torch.randn(batch.shape, generator=generator).to(device)
+
+
+def _scores(examples: Sequence[Restored], measured: bool) -> dict[str, float]:
+    """Return PSNR and SSIM of both estimates if the targets are `measured`, and else their squared errors."""
+    scores: dict[str, list[float]] = defaultdict(list)
+    for example in examples:
+        for name, image in (("validation", example.restored), ("plain", example.plain)):
+            if measured:
+                scores[f"{name}_psnr"].append(min(psnr(image, example.target, 2.0), MAX_PSNR))
+                scores[f"{name}_ssim"] += [
+                    ssim(a, b, 2.0) for a, b in zip(image, example.target, strict=True)
+                ]
+            else:
+                scores[f"{name}_loss"].append(example.error(image))
+    return {name: float(np.mean(values)) for name, values in scores.items()}
+
+
+def _preview(examples: Sequence[Restored]) -> Picture:
+    """Draw the first examples; where a target has only hidden pixels, the input stands in for the others."""
+    rows = []
+    for source, *stacks in examples[:PREVIEWS]:
+        images = [stack[len(stack) // 2] for stack in stacks]
+        rows.append([source, *(np.where(np.isnan(image), source, image) for image in images)])
+    return montage(rows)
 
 
 def batch_picture(batch: Batch, target: Tensor) -> Picture:

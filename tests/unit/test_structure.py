@@ -70,7 +70,9 @@ def test_no_stage_imports_a_later_one():
     for index, stage in enumerate(STAGES):
         modules = imports_of(stage)
         if stage == "training":
-            modules = {name for name in modules if not name.startswith("evaluation.metrics.")}
+            modules = {
+                name for name in modules if not name.startswith(("evaluation.metrics.", "restoration."))
+            }
         assert not packages_of(modules) & set(STAGES[index + 1 :]), stage
 
 

@@ -13,14 +13,14 @@ from emdiffuse.core.networks.native import NativeNetwork
 
 
 @torch.no_grad()
-def grow(small: NativeNetwork, large: NativeNetwork) -> None:
+def grow(small: NativeNetwork, large: NativeNetwork, with_mean: bool = True) -> None:
     """Copy the weights of a network into one with more blocks per level, which then gives the same output.
 
-    Both must have the same channels and levels; `large` is modified in place.
+    Both must have the same channels and levels; `large` is modified in place. Their separate networks for the
+    mean must be alike too, unless these are left out.
     """
-    shared = {
-        name: tensor for name, tensor in small.state_dict().items() if not name.startswith(("down.", "up."))
-    }
+    others = ("down.", "up.") if with_mean else ("down.", "up.", "mean.")
+    shared = {name: tensor for name, tensor in small.state_dict().items() if not name.startswith(others)}
     large.load_state_dict(shared, strict=False)
     for shallow, deep in ((small.down, large.down), (small.up, large.up)):
         for source, target in zip(_samplers(shallow), _samplers(deep), strict=True):

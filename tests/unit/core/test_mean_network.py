@@ -80,9 +80,10 @@ def test_mean_and_samples_come_from_separate_networks(network, tmp_path):
 def test_fine_tuned_model_keeps_its_network_for_the_mean():
     begun = NativeSpec(conditions=1, mean={**SMALL, "keep_periodic": True, "drop_faint": True})
     explicit = Model(task="emdiffuse-n", datasets=("a",), network={"mean": SMALL})
-    assert network_spec(explicit, 1.0, begun).mean == begun.mean
+    in_training = begun.mean.model_copy(update={"keep_periodic": False})
+    assert network_spec(explicit, 1.0, begun).mean == in_training
     model = Model(task="emdiffuse-n", datasets=("a",))
-    assert network_spec(model, 1.0, begun).mean == begun.mean
+    assert network_spec(model, 1.0, begun).mean == in_training
     assert network_spec(model, 1.0, begun, blind_spot=(0, 0)).mean is None  # it would see the hidden pixels
     assert network_spec(model, 1.0).mean is None
 

@@ -7,7 +7,7 @@ import pytest
 from learning import model_settings
 
 from emdiffuse.config import Training
-from emdiffuse.training.outlook import SIGNIFICANCE, expected, outlook, slope
+from emdiffuse.training.outlook import SIGNIFICANCE, Choice, expected, outlook, slope
 from emdiffuse.training.train import train
 
 
@@ -37,7 +37,11 @@ def test_slope_error_matches_repeated_curves():
         (np.arange(30) + 0.01 * (np.arange(30) % 2), "more", "more steps would help"),
         (10 - np.arange(30) + 0.01 * (np.arange(30) % 2), "enough", "more steps would not help"),
         (20 + 1e-3 * np.arange(30), "little", "rose by only 0.01 ± 0.00 dB: more steps would hardly help"),
-        ([30, *(20 + np.arange(29))[:9], *(20 + 0.1 * np.arange(20))], "past", "stayed below step 100: more"),
+        (
+            [30, *(20 + np.arange(29))[:9], *(20 + 0.1 * np.arange(20))],
+            "past",
+            "stayed below an earlier state: more",
+        ),
         (20 + 0.1 * np.cos(np.arange(30) * 2.4), "unclear", "is flat within its error"),
         ([20, 21, 22], "unclear", "too few validations to tell"),
     ],
@@ -50,9 +54,10 @@ def test_outlook_reports_whether_more_steps_would_help(values, verdict, sentence
 
 
 def test_earliest_best_step_is_kept_and_gain_is_relative_to_the_start():
-    better = outlook(curve([20, 20.5, 20.2], begun=True), "")
-    assert (better.kept_step, better.gain) == (100, pytest.approx(0.5)) and "0.50 dB better" in better.kept
-    same = outlook(curve([20, 20, 19], begun=True), "")
+    history = curve([21, 20.5, 20.5], begun=True)  # the comparison decides, not these patches
+    better = outlook(history, "", Choice(True, 0.3, 0.1, "held-out regions"))
+    assert (better.kept_step, better.gain) == (100, 0.3) and "0.30 ± 0.10 dB better" in better.kept
+    same = outlook(history, "", Choice(False, 0.3, 0.4, "held-out regions"))
     assert (same.kept_step, same.gain) == (0, 0) and "unchanged" in same.kept
     assert outlook(curve([20, 21]), "").gain is None
 

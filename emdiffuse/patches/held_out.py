@@ -1,0 +1,124 @@
+"""Whole regions of the held-out data, on which a trained model is compared with its starting model.
+
+Patches are too small for that: their borders count too much, and a restoration prepares its input from more
+than a patch. A region is the group ``held_out/N`` of a patch store, with images in their raw intensities:
+
+* ``truth``: the clean image of a pair, NaN where the pair does not overlap; or a box of a volume.
+* ``input``: for pairs, the noisy or coarse image, with the intensity range of its whole field.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise, product
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import Box, hull, intersect, overlaps
+from emdiffuse.patches.gaps import GapSource
+from emdiffuse.patches.images import PairSource
+from emdiffuse.patches.origins import VALIDATION, Origin, PatchSource
+from emdiffuse.stores.array import create_image_array
+from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.intensity import Intensity
+from emdiffuse.stores.provenance import made_by
+from emdiffuse.stores.volume import Volume, open_volume, write_image
+
+FOLDER = "held_out"
+MOST_IMAGES, MOST_VOLUMES = 16, 6
+SIDE = 192
+"""Largest height and width of a region, in input pixels."""
+GAPS = 8
+"""Largest depth of a region, in gaps."""
+
+
+@dataclass(frozen=True)
+class Region:
+    """A held-out region; a volume has no `input`, because that is made by leaving out slices."""
+
+    truth: Volume
+    input: Volume | None
+
+
+def read_regions(store: Path) -> list[Region]:
+    """Return the regions of a patch store; single noisy images have none, nor have earlier versions."""
+    return [
+        Region(
+            open_volume(group / "truth"), open_volume(scan) if (scan := group / "input").exists() else None
+        )
+        for group in sorted((store / FOLDER).glob("[0-9]*"))
+    ]
+
+
+def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[Origin]) -> None:
+    """Write regions that are spread evenly over the validation patches."""
+    regions = list(_candidates(sources, patches))
+    most = MOST_VOLUMES if isinstance(sources[0], GapSource) else MOST_IMAGES
+    for number, index in enumerate(np.linspace(0, len(regions) - 1, min(len(regions), most)).astype(int)):
+        (source, field, box), group = regions[index], store / FOLDER / f"{number:02d}"
+        if isinstance(source, PairSource):
+            _write_pair(group, source, field, box)
+        else:
+            _write(group / "truth", source.volume.array[box], source.volume, box[0].start)
+
+
+def _candidates(
+    sources: Sequence[PatchSource], patches: Sequence[Origin]
+) -> Iterator[tuple[PairSource | GapSource, int, Box]]:
+    """Divide the validation part of each field or volume into boxes, and yield those that hold a patch."""
+    boxes: dict[tuple[int, int], list[Box]] = defaultdict(list)
+    for origin in (patch for patch in patches if patch.split == VALIDATION):
+        source = sources[origin.dataset]
+        if isinstance(source, PairSource) and not source.model.patches.context:
+            boxes[origin.dataset, origin.axis].append((slice(0, 1), *source.box(origin, source.scale)))
+        elif isinstance(source, GapSource):
+            whole = tuple(slice(0, length) for length in source.volume.array.shape)
+            boxes[origin.dataset, 0].append(intersect(source.box(origin), whole))
+    for (number, field), usable in boxes.items():
+        source = sources[number]
+        assert isinstance(source, PairSource | GapSource)
+        depth = GAPS * (max(source.model.factors) if source.model.task == "vemdiffuse-i" else 2) + 1
+        missing = source.facts.missing if isinstance(source, GapSource) else ()
+        for box in product(*map(_divided, hull(usable), (depth, SIDE, SIDE))):
+            intact = not any(box[0].start <= z < box[0].stop for z in missing)
+            if intact and any(overlaps(box, patch) for patch in usable):
+                yield source, field, box
+
+
+def _divided(side: slice, longest: int) -> list[slice]:
+    """Divide a range into as few equal parts as are no longer than `longest`."""
+    edges = np.linspace(side.start, side.stop, -((side.start - side.stop) // longest) + 1).astype(int)
+    return [slice(begin, end) for begin, end in pairwise(edges.tolist())]
+
+
+def _write_pair(group: Path, source: PairSource, field: int, box: Box) -> None:
+    """Write a box of the input of a field, and its target."""
+    scan, clean = source.image(field, "moving"), source.image(field, "fixed")
+    fine = (box[0], *(slice(side.start * source.scale, side.stop * source.scale) for side in box[1:]))
+    contrast, brightness = source.fields[field].likeness or (1.0, 0.0)
+    truth = contrast * clean.array[fine].astype(np.float32) + brightness
+    if source.pairs.has_mask(source.fields[field]):
+        truth[source.image(field, "mask").array[fine] == 0] = np.nan
+    _write(group / "input", scan.array[box], scan, 0)
+    _write(group / "truth", truth, clean, 0)
+
+
+def _write(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:
+    """Write a part of an image or a volume, with the intensity range of its slice `z`."""
+    array = create_image_array(path / "0", values.shape, values.dtype)
+    for box in array.boxes():
+        array[box] = values[box]
+    scaling = whole.intensity.at(z)
+    facts = VolumeFacts(
+        stage="register",
+        kind=whole.facts.kind,
+        made=made_by("patches", FOLDER, {"region": path.parent.name}),
+        intensity=Intensity(low=scaling.low.item(), high=scaling.high.item(), invert=whole.intensity.invert),
+        thickness=whole.facts.thickness,
+    )
+    write_image(path, path.name, whole.voxel_size, facts)

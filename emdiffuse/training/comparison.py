@@ -1,0 +1,181 @@
+"""Compare a trained model with its starting model, on held-out data that are restored as a user's would be.
+
+Conventions
+-----------
+* Both models restore the regions of `patches.held_out` with the code of the stage `restore`, and thus with
+  its scaling, its corrections and its rounding.
+* An isotropic region is first turned into slices of a factor and a thickness that the model is trained for,
+  with the disturbances that its configuration states, or with typical ones for `disturbances: true`.
+* An anisotropic region has no truth between its slices, so every second slice is left out and predicted. That
+  is the only test along z, and a strict one: the gaps are twice as wide, and the noise of the slices hides a
+  part of any gain.
+* Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from fractions import Fraction
+from functools import partial
+from math import ceil, log, sqrt
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+from scipy.special import stdtrit
+
+from emdiffuse.acquisition.acquire import keep_every
+from emdiffuse.config import Model, Restoration, Sampler, Tiling
+from emdiffuse.config.datasets import Disturbances
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.imaging.slabs import window
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.patches.held_out import Region
+from emdiffuse.restoration.output.assembly import assemble, blend
+from emdiffuse.restoration.planning.planner import prepare
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.skipping import needed_tiles
+from emdiffuse.stores.placement import UNKNOWN_PIXEL
+from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.training.recipes import TYPICAL_SECTIONS
+
+Errors = NDArray[np.float64]
+
+BLOCK = 32
+"""Side of the blocks whose errors count as independent, in pixels."""
+CONFIDENCE = 0.95
+SMALLEST_GAIN = 0.02
+"""Gain in dB below which a model is not replaced, however certain the gain is."""
+SAMPLED_REGIONS = 1
+"""Number of regions in which samples are drawn, which takes 16 times as long as the mean."""
+WIDEST_GAP = 12
+"""Largest factor of the gaps around a left-out slice; wider ones are presented to a model as this."""
+
+
+class Gain(NamedTuple):
+    """By how many dB one model is better than another, and the half width of the 95 % interval."""
+
+    decibels: float
+    error: float
+
+    @classmethod
+    def of(cls, errors: Errors, others: Errors) -> Gain:
+        """Return the gain of a model over another, from their squared errors on the same blocks."""
+        errors, others = (np.maximum(each, np.finfo(np.float32).tiny) for each in (errors, others))
+        decibels = 10 * float(np.log10(others.mean() / errors.mean()))
+        if len(errors) < 2:
+            return cls(decibels, abs(decibels))
+        spread = np.std(others / others.mean() - errors / errors.mean(), ddof=1) / sqrt(len(errors))
+        return cls(decibels, 10 / log(10) * float(stdtrit(len(errors) - 1, (1 + CONFIDENCE) / 2) * spread))
+
+    @property
+    def clear(self) -> bool:
+        """Whether the gain exceeds its uncertainty, and is worth having."""
+        return self.decibels > max(self.error, SMALLEST_GAIN)
+
+
+@dataclass(frozen=True)
+class Trial:
+    """An input, and the truth (n, y, x) of n weighted sums of its restored slices, with `weights` (n, z)."""
+
+    input: Volume
+    truth: NDArray[Any]
+    weights: NDArray[np.float64]
+
+    def restore(self, model: RestorationModel, sampler: Sampler) -> NDArray[np.float64]:
+        """Return what a model makes of the input, in the form of the truth."""
+        volume = self.input
+        settings = Restoration(dataset="held_out", model="m", sampler=sampler, tiling=Tiling(fit=True))
+        plan = prepare(volume, model.directory, settings)
+        box = tuple(slice(0, length) for length in plan.shape)
+        tiles = needed_tiles(plan, volume, box)
+        parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))
+        sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
+        restored = assemble(plan, volume, sums, "restored", box)[: self.weights.shape[1]]
+        return np.tensordot(self.weights, restored, 1)
+
+    def in_blocks(self, errors: NDArray[np.float64]) -> Errors:
+        """Return the means of errors (n, y, x) in the blocks that have a truth."""
+        rows, columns = (max(length // BLOCK, 1) for length in errors.shape[1:])
+        blocks = (
+            part for strip in np.array_split(errors, rows, 1) for part in np.array_split(strip, columns, 2)
+        )
+        return np.array([np.nanmean(block) for block in blocks if np.isfinite(block).any()])
+
+
+def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator[Trial]:
+    """Yield a trial for each region that is deep enough; thinned volumes are written into a folder."""
+    for number, region in enumerate(regions):
+        volume, path = region.truth, folder / f"{number}.ome.zarr"
+        depth = volume.array.shape[0]
+        if region.input is not None:
+            yield Trial(_without_size(region.input, 1), volume.array[:, :, :], np.ones((1, 1)))
+        elif model.task == "vemdiffuse-a":
+            if depth > 2:
+                yield _leaving_out(volume, path)
+        elif factors := [factor for factor in model.factors if 3 * factor < depth]:
+            yield _thinned(volume, path, model, factors[-1 - number % len(factors)], number)
+
+
+def squared_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
+    """Return the squared error of a model's default restoration in each block, in units of the range."""
+    errors = [
+        trial.in_blocks(
+            np.square((trial.restore(model, Sampler()) - trial.truth) / trial.input.intensity.span)
+        )
+        for trial in trials
+    ]
+    return np.concatenate(errors)
+
+
+def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
+    """Return the squared continuous ranked probability score of a model's samples in each block.
+
+    It is lowest for samples that are distributed like the truth, so it punishes too little spread as well as
+    too much (Gneiting and Raftery 2007, doi 10.1198/016214506000001437).
+    """
+    scores = []
+    for trial in trials[:SAMPLED_REGIONS]:
+        first, second = (trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1))
+        score = (abs(first - trial.truth) + abs(second - trial.truth) - abs(first - second)) / 2
+        scores.append(trial.in_blocks(score / trial.input.intensity.span))
+    return np.square(np.concatenate(scores))
+
+
+def _thinned(volume: Volume, path: Path, model: Model, factor: int, number: int) -> Trial:
+    """Return the trial of an isotropic volume, as `keep_every` would turn it into a dataset."""
+    thickness, stated = model.thicknesses[-1 - number % 2], model.augmentation.disturbances
+    typical = TYPICAL_SECTIONS if stated and window(factor, thickness) > 1 else None
+    disturbances = stated if isinstance(stated, Disturbances) else typical
+    keep_every(volume.path, factor, path, "held_out", thickness, disturbances=disturbances)
+    slices = open_volume(path)
+    grid = SliceGrid(slices.array.shape[0], Fraction(factor), thickness=_thickness(slices))
+    generated = [z for z in range(grid.length) if grid.real(z) is None]
+    return Trial(
+        _without_size(slices, factor), volume.array[:, :, :][generated], np.eye(grid.length)[generated]
+    )
+
+
+def _leaving_out(volume: Volume, path: Path) -> Trial:
+    """Return the trial of an anisotropic volume: its even slices, from which the odd ones are predicted."""
+    factor = min(ceil(volume.voxel_size[0] / volume.voxel_size[2]), WIDEST_GAP // 2)
+    keep_every(volume.path, 2, path, "held_out")
+    kept = open_volume(path)
+    kept = replace(kept, facts=kept.facts.model_copy(update={"thickness": volume.facts.thickness / 2}))
+    grid = SliceGrid(2 * kept.array.shape[0] - 1, Fraction(factor), thickness=_thickness(volume))
+    left_out = list(range(1, grid.slices, 2))
+    weights = np.zeros((len(left_out), (grid.slices - 1) * factor))
+    for row, (first, shares) in zip(weights, map(grid.integrated, left_out), strict=True):
+        row[first : first + len(shares)] = shares
+    return Trial(_without_size(kept, 2 * factor), volume.array[:, :, :][left_out], weights)
+
+
+def _thickness(volume: Volume) -> Fraction:
+    return Fraction(volume.facts.thickness).limit_denominator(1000)
+
+
+def _without_size(volume: Volume, factor: int) -> Volume:
+    """Return a volume of an anisotropy factor, whose pixel size no model warns of."""
+    return replace(volume, voxel_size=(factor * UNKNOWN_PIXEL, UNKNOWN_PIXEL, UNKNOWN_PIXEL))

@@ -1,0 +1,232 @@
+"""The model that a training run leaves: its best state, or the starting model unless that is beaten.
+
+New weights are kept only if their gain exceeds its own uncertainty (`comparison`). If the sampler was trained
+too, its samples must not be clearly worse than those of the starting model.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import nn
+
+from emdiffuse.config import Model, Training
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.imaging.noise import haar_noise_ratio
+from emdiffuse.models.backups import keep_model
+from emdiffuse.models.card import write_card
+from emdiffuse.models.description import (
+    CORRECTING,
+    PUBLISHED_SAMPLER,
+    DefaultSampler,
+    Description,
+    Objective,
+    read_description,
+    training_sources,
+)
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.models.specs import (
+    PluginSpec,
+)
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.held_out import read_regions
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.mentions import with_user_paths
+from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.provenance import Link, SourceFile
+from emdiffuse.training.blind_spot import self_supervision_summary
+from emdiffuse.training.comparison import Errors, Gain, sample_errors, squared_errors, trials_of
+from emdiffuse.training.outlook import Choice, outlook
+from emdiffuse.training.state import TrainingState
+from emdiffuse.training.validation import restored_patches
+from emdiffuse.version import __version__
+
+NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
+"""Default sampler of a native model: see ``benchmarks/README.md``."""
+
+
+FILTER_COST = 0.1
+"""Loss in dB from which a denoiser gives up the filter that keeps lattices."""
+
+NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
+"""Number of training images whose noise is measured, and the quantile that the model records."""
+
+
+def finish(
+    experiment: Path,
+    provenance: Link,
+    model: Model,
+    patches: PatchStore,
+    state: TrainingState,
+    device: torch.device,
+    stop_reason: str,
+) -> None:
+    """Write the chosen weights with their description, history and card, and log the assessment."""
+    weights = torch.load(experiment / "run" / "best.pt", map_location="cpu", weights_only=True)
+    state.average.load_state_dict(weights)
+    if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
+        raise DataError(f"{experiment}: the weights are not finite; lower `training.learning_rate`")
+    best, network = experiment / "best", state.average
+    description, choice = _description(provenance, model, patches, state, stop_reason), None
+    if start := state.start:
+        logger.info("%s: comparing it with the starting model on the held-out data", provenance.name)
+        work = experiment / "run" / "comparison"
+        remove(work)  # of a run that was killed here
+        with with_user_paths({}, quiet=True):
+            description, choice = _Comparison(start, model, patches, work).choose(network, description)
+        remove(work)
+        if not choice.trained:
+            network, description = start.network, _as_starting_model(description, start.description)
+    save_model(best, network, description)
+    assessment = outlook(state.history, stop_reason, choice)
+    metrics = {
+        "steps": state.step,
+        "seconds": round(state.seconds, 1),
+        "device": str(device),
+        **self_supervision_summary(patches, model.training),
+        "outlook": assessment.as_json(),
+        "history": state.history,
+    }
+    write_json(best / "metrics.json", metrics)
+    write_card(best)
+    keep_model(best)
+    for message in assessment.sentences:
+        logger.info("%s: %s", provenance.name, message)
+    if assessment.verdict == "more":
+        logger.info("%s: to continue this training in a project, add `training.extra_steps`", provenance.name)
+
+
+class _Comparison:
+    """Compares trained weights with their starting model, and keeps its files in the folder `work`."""
+
+    def __init__(self, start: RestorationModel, model: Model, patches: PatchStore, work: Path) -> None:
+        self.start, self.model, self.patches, self.work = start, model, patches, work
+        regions = read_regions(patches.path) if start.description.native else []
+        self.trials = list(trials_of(regions, model, work))
+
+    def choose(self, network: nn.Module, description: Description) -> tuple[Description, Choice]:
+        """Return the better description of a network, with or without its filter, and whether to keep it."""
+        trained = self._loaded(network, description, "trained")
+        errors = self._errors(trained)
+        if with_filter := _with_periodic_filter(description, self.start.description):
+            filtered = self._loaded(network, with_filter, "filtered")
+            filtered_errors = self._errors(filtered)
+            if (cost := Gain.of(errors, filtered_errors)).decibels - cost.error < FILTER_COST:
+                trained, errors = filtered, filtered_errors
+        gain = Gain.of(errors, self._errors(self.start))
+        worse_samples = gain.clear and self._has_worse_samples(trained)
+        data = "left-out slices" if self.model.task == "vemdiffuse-a" else "held-out regions"
+        data = data if self.trials else "held-out patches"
+        return trained.description, Choice(gain.clear and not worse_samples, *gain, data, worse_samples)
+
+    def _loaded(self, network: nn.Module, description: Description, name: str) -> RestorationModel:
+        save_model(self.work / name, network, description)
+        return RestorationModel.load(self.work / name, str(self.start.device), self.start.precision)
+
+    def _errors(self, model: RestorationModel) -> Errors:
+        """Return the squared errors of a model in blocks of the regions or, without any, in patches."""
+        if self.trials:
+            return squared_errors(model, self.trials)
+        examples = restored_patches(model.network, model.process, self.patches, self.model.augmentation)
+        return np.array([example.error(example.restored) for example in examples])
+
+    def _has_worse_samples(self, trained: RestorationModel) -> bool:
+        comparable = not (trained.description.mean_only or self.start.description.mean_only)
+        if not (self.trials and comparable and _trains_sampler(self.model.training)):
+            return False
+        return Gain.of(sample_errors(self.start, self.trials), sample_errors(trained, self.trials)).clear
+
+
+def _with_periodic_filter(trained: Description, start: Description) -> Description | None:
+    """Return a description with the filter that keeps lattices, if the starting model has it."""
+    mean, inherited = (getattr(each.network, "mean", None) for each in (trained, start))
+    if not (mean and inherited and inherited.keep_periodic):
+        return None
+    network = trained.network.model_copy(update={"mean": mean.model_copy(update={"keep_periodic": True})})
+    return trained.model_copy(update={"network": network})
+
+
+def _as_starting_model(trained: Description, start: Description) -> Description:
+    """Return the description of the starting model, with the name and the history of a trained one."""
+    own = ("name", "made", "task", "training", "augmentation", "sources", "emdiffuse")
+    return start.model_copy(update={key: getattr(trained, key) for key in own})
+
+
+def _description(
+    provenance: Link, model: Model, patches: PatchStore, state: TrainingState, stop_reason: str
+) -> Description:
+    """Return the description of the trained weights."""
+    native = isinstance(state.network, NativeNetwork)
+    objective = Objective(prediction="flow" if native else "epsilon")
+    return Description(
+        name=provenance.name,
+        made=provenance,
+        task=model.task,
+        factors=model.factors,
+        network=state.spec,
+        learned_from=patches.facts.noisy,
+        objective=None if isinstance(state.spec, PluginSpec) else objective,
+        sampler=NATIVE_SAMPLER if native else PUBLISHED_SAMPLER,
+        untrained_sampler=native and not patches.facts.noisy and not _has_sampler(model.training, state),
+        training={**model.training.model_dump(mode="json"), "ended": stop_reason},
+        augmentation=model.augmentation.model_dump(mode="json"),
+        sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
+        emdiffuse=__version__,
+        pixels=_pixel_range(patches, model),
+        **(CORRECTING if _corrects_slices(model) else {"noise": _noise_level(patches, model)}),
+    )
+
+
+def _trains_sampler(training: Training) -> bool:
+    """Return whether a batch holds any example that is not at pure noise."""
+    return round(training.mean_share * training.batch) < training.batch
+
+
+def _has_sampler(training: Training, state: TrainingState) -> bool:
+    """Return whether the sampler was trained, or is that of the starting model and shares no weights."""
+    inherited = state.start is not None and not state.start.description.mean_only
+    return _trains_sampler(training) or (inherited and getattr(state.spec, "mean", None) is not None)
+
+
+def _pixel_range(patches: PatchStore, model: Model) -> tuple[float, float] | None:
+    """Return the range of pixels that the model and its starting model learned from, if known."""
+    init_from = model.training.init_from
+    inherited = [read_description(model_folder(init_from)).pixels] if init_from else []
+    ranges = [patches.facts.pixels, *inherited]
+    ends = [end for pixels in ranges if pixels is not None for end in pixels]
+    return None if None in ranges else (min(ends), max(ends))
+
+
+def _corrects_slices(model: Model) -> bool:
+    """Return whether a model or its starting model was trained on disturbed slices."""
+    init_from = model.training.init_from
+    inherited = init_from is not None and read_description(model_folder(init_from)).corrects_slices
+    return bool(model.augmentation.disturbances) or inherited
+
+
+def _noise_level(patches: PatchStore, model: Model) -> float | None:
+    """Return the noise level of a volume model's training slices, including its starting model's."""
+    if not TASKS[model.task].volumetric:
+        return None
+    init_from = model.training.init_from
+    inherited = read_description(model_folder(init_from)).noise if init_from else 0.0
+    if inherited is None:
+        return None
+    rows = patches.training[:: -(-len(patches.training) // NOISE_SAMPLES)]
+    # one at a time: large patches would fill the memory
+    slices = (patches.condition[row : row + 1, 1:2, :, :][0] for row in rows)
+    levels = np.concatenate([haar_noise_ratio(image) for image in slices])
+    return max(inherited, float(np.quantile(levels, NOISE_QUANTILE)) if levels.size else 0.0)
+
+
+def _inherited_sources(model: Model) -> tuple[SourceFile, ...]:
+    """Return the training sources of the starting model."""
+    init_from = model.training.init_from
+    return training_sources(model_folder(init_from)) if init_from else ()
