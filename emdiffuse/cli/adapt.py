@@ -21,7 +21,9 @@ def adapt(
     volume: Annotated[
         str,
         typer.Argument(
-            metavar="VOLUME", parser=source_text, help="A file, a folder of numbered slices, or a store."
+            metavar="DATA",
+            parser=source_text,
+            help="A folder of noisy (or coarse) and clean images, or a volume.",
         ),
     ],
     out: Annotated[Path, typer.Option(metavar="MODEL", help="Folder for the adapted model.")],
@@ -32,9 +34,9 @@ def adapt(
     seed: Annotated[int, typer.Option(min=0, help="Random seed of the training.")] = 0,
     overwrite: Overwrite = False,
 ) -> None:
-    """Fine-tune a model on your own volume, without ground truth.
+    """Fine-tune a model on your own image pairs, or on a volume without ground truth.
 
-    On a held-out part of the volume, the result never scores worse than the starting model.
+    The starting model is kept unless the new one is clearly better on a held-out part of the data.
     """
     from emdiffuse.enhance.adapt import adapt as run
     from emdiffuse.runtime.allocator import keep_freed_memory

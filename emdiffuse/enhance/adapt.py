@@ -1,12 +1,13 @@
-"""Fine-tune a model on the user's own volume, without ground truth: acquire, cut, train, keep the best.
+"""Fine-tune a model on the user's own pairs or volume in one call: acquire, cut, train, keep the best.
 
 Conventions
 -----------
-* The model learns in two ways (`patches.gaps`): from the lateral planes, like vemdiffuse-a, and from the
+* Pairs are registered, and the model of their task is trained by the recipe that `init` proposes.
+* Gaps are learned in two ways (`patches.gaps`): from the lateral planes, like vemdiffuse-a, and from the
   volume's slices, of which every second one is left out and predicted from its neighbours. Thick slices allow
   only the first way. A model that was trained on disturbed slices sees such slices here too.
-* The far end of the volume along y is held out. The starting model is scored on it first, and the state with
-  the best score is kept, which is the starting model itself if nothing is better (`training.outlook`).
+* The far end of the volume along y is held out. The starting model is kept unless the trained one is clearly
+  better on it (`training.result`).
 * The stages work in a folder beside the model (``.NAME.adapting``), which remains after an interruption or a
   kill, so that the same command resumes. It is removed when the model is complete.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
@@ -19,15 +20,20 @@ Conventions
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from fractions import Fraction
 from math import ceil
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.acquisition.image_pairs import acquire_pairs
+from emdiffuse.acquisition.layouts import Pair, find_pairs
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import (
     MINIMUM_FACTOR,
+    Alignment,
     Augmentation,
     Model,
     Network,
@@ -40,6 +46,7 @@ from emdiffuse.config.datasets import training_factors
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance import DEFAULT_MODEL
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
@@ -61,22 +68,36 @@ from emdiffuse.models.description import (
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import require_model_folder
-from emdiffuse.models.specs import FILTERS, FirstNativeSpec, LinearSpec, NativeSpec, NetworkSpec, PluginSpec
+from emdiffuse.models.specs import (
+    FILTERS,
+    FirstNativeSpec,
+    LinearSpec,
+    NativeSpec,
+    NetworkSpec,
+    PluginSpec,
+    Unet3dSpec,
+    UnetSpec,
+)
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.gaps import left_out_factor
 from emdiffuse.patches.origins import training_length
+from emdiffuse.readers import open_source
 from emdiffuse.readers.tissue import masked
+from emdiffuse.registration.register import register
 from emdiffuse.restoration.corrections.trust import denoising
 from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
+from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import is_own_file
 from emdiffuse.runtime.files.work_folders import resumed, work_folder
 from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
+from emdiffuse.training.recipes import recipe
 
 SIDES = (64, 48, 32, 16)
 """Candidate patch sizes; the largest that fits is used."""
@@ -97,16 +118,67 @@ def adapt(
     seed: int = 0,
     overwrite: bool = False,
 ) -> None:
-    """Fine-tune a model on the user's own volume, without ground truth.
+    """Fine-tune a model on a folder of image pairs, or on a volume without ground truth.
 
     `minutes` is the wall time of the training, without reading and cutting. An interrupted call resumes.
     """
+    require("tensorboard", "workflow", "Training")
+    resolve_device(settings.device)  # check before the work begins
+    if pairs := _pairs_in(Path(source)):
+        _adapt_to_pairs(Path(source), pairs, out, settings, minutes, seed, overwrite)
+    else:
+        _adapt_to_volume(source, out, settings, minutes, seed, overwrite)
+    logger.info("%s: use it with `--model %s`", out, out)
+
+
+def _pairs_in(folder: Path) -> list[Pair]:
+    """Return the image pairs in a folder; none if it is something else, such as the slices of a volume."""
+    if not folder.is_dir() or parse_source(str(folder)).kind != "image":
+        return []
+    try:
+        return list(find_pairs(folder).pairs)
+    except DataError:
+        return []
+
+
+def _adapt_to_pairs(
+    folder: Path,
+    pairs: list[Pair],
+    out: Path,
+    requested: Enhancement,
+    minutes: float,
+    seed: int,
+    overwrite: bool,
+) -> None:
+    """Register pairs, and fine-tune the model of their task on them."""
+    require_torchvision("Registering image pairs")
+    scan, clean = (open_source(str(path)) for path in (pairs[0].moving, pairs[0].fixed))
+    task = "emdiffuse-r" if round(clean.shape[1] / scan.shape[1]) == 2 else "emdiffuse-n"
+    if not requested.model_named:
+        requested = replace(requested, model=model_folder(task))
+    settings = resumed_adaptation(requested, out)
+    model = _settings_for_pairs(task, settings, min(clean.shape[1:]), minutes, seed)
+    pixel = (settings.voxel_size or clean.voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
+    _require_free(out, [folder], overwrite)
+    with _adapting(out, ResolvedSettings.of(requested, settings), model, settings.device) as job:
+        acquired, registered = (job.store.with_name(name) for name in ("input.ome.zarr", "pairs.zarr"))
+        with with_user_paths({acquired: folder, registered: folder}):
+            acquire_pairs(str(folder), (pixel,) * 3, acquired, "pairs", override=settings.override)
+            reports = (job.store.with_name(f"registration.{kind}") for kind in ("json", "png"))
+            register(acquired, Alignment(equal_brightness=True), registered, *reports)
+            cut_patches([registered], model, job.store)
+            train_locally(job)
+
+
+def _adapt_to_volume(
+    source: Path | str, out: Path, settings: Enhancement, minutes: float, seed: int, overwrite: bool
+) -> None:
+    """Fine-tune a model on a volume alone."""
     requested = with_model(source, settings) if settings.instrument else _with_default_model(source, settings)
     settings = resumed_adaptation(requested, out)
     record = ResolvedSettings.of(requested, settings)
     description = read_description(settings.model)
     _require_adaptable(settings.model, description)
-    resolve_device(settings.device)  # check before the work begins
     warn_of_ignored(settings)
     if not TASKS[description.task].volumetric:
         settings = replace(settings, thickness=0.0)
@@ -120,23 +192,55 @@ def adapt(
         )
     factor = anisotropy_factor(data.size, str(source)) if TASKS[description.task].volumetric else None
     model = settings_for(description, factor, data.source.shape, settings, minutes, seed)
-    with resumed(out, "adapting") as work:
-        state, volume, store = work / STATE, work / "input.ome.zarr", work / "patches.zarr"
-        write_json(state, numbered("adaptation", {"settings": record.as_json()}))
+    with _adapting(out, record, model, settings.device) as job:
+        volume = job.store.with_name("input.ome.zarr")
         with with_user_paths({volume: str(source)}):
             data.acquire(volume)
-            job = TrainingJob(store, model, plain_name(out.name, "adapted"), work / "model", settings.device)
             if _distils(description):
                 logger.info("%s: %s", out, _distil(volume, job, settings))
             else:
                 _warn_of_noise(source, volume, description, settings.thickness)
-                cut_patches([volume], model, store, dict.fromkeys(model.datasets, settings.tissue_mask))
+                cut_patches([volume], model, job.store, dict.fromkeys(model.datasets, settings.tissue_mask))
                 train_locally(job)
+
+
+@contextmanager
+def _adapting(out: Path, record: ResolvedSettings, model: Model, device: str) -> Iterator[TrainingJob]:
+    """Yield a training job in the work folder, and afterwards move its model into place."""
+    with resumed(out, "adapting") as work:
+        write_json(work / STATE, numbered("adaptation", {"settings": record.as_json()}))
+        yield TrainingJob(
+            work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", device
+        )
         if out.exists():
             remove(work / "earlier")  # of a run killed below
             move(out, work / "earlier", output=out)
         move(work / "model" / "best", out)
-    logger.info("%s: use it with `--model %s`", out, out)
+
+
+def _settings_for_pairs(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> Model:
+    """Return the recipe for fine-tuning on pairs whose clean images are at least `side` pixels wide."""
+    description = read_description(settings.model)
+    spec = description.network
+    if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
+        raise ConfigError(f"--model {settings.model}: it cannot learn from these pairs; use `--model {task}`")
+    gpu = resolve_device(settings.device).startswith("cuda")
+    sections = recipe(task, str(settings.model), gpu, side)
+    sections["training"] |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
+    if spec.mean is None:  # the same weights draw the samples, and would forget how
+        sections["training"]["mean_share"] = min(sections["training"]["mean_share"], 0.75)
+    return parse(Model, {**sections, "task": task, "datasets": ("pairs",), "network": _network_like(spec)})
+
+
+def _network_like(spec: NativeSpec | UnetSpec | Unet3dSpec) -> Network:
+    """Return the settings of a network that can take the weights of another."""
+    return Network(
+        architecture=spec.architecture,
+        channels=spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
+        multipliers=spec.multipliers,
+        blocks=spec.blocks,
+        mean=spec.model_dump(exclude={"mean": FILTERS}).get("mean"),
+    )
 
 
 def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
@@ -225,8 +329,8 @@ def _require_adaptable(folder: Path, description: Description) -> None:
     ):
         return
     raise ConfigError(
-        f"--model {folder}: {description.task} cannot be adapted without ground truth; fine-tune it on pairs "
-        "(`init_from` in a configuration)"
+        f"--model {folder}: {description.task} cannot be adapted without ground truth; give a folder of "
+        "image pairs"
     )
 
 
@@ -257,13 +361,6 @@ def settings_for(
         disturbances = description.corrects_slices
         keys["augmentation"] = Augmentation(gain=0.3, brightness_jump=0.03, disturbances=disturbances)
         learning = {"mean_share": 0.75}
-    network = Network(
-        architecture=spec.architecture,
-        channels=spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
-        multipliers=spec.multipliers,
-        blocks=spec.blocks,
-        mean=spec.model_dump(exclude={"mean": FILTERS}).get("mean"),
-    )
     training = Training(
         steps=MAX_STEPS,
         minutes=minutes,
@@ -277,7 +374,9 @@ def settings_for(
         seed=seed,
         **learning,
     )
-    return parse(Model, {**keys, "datasets": ("volume",), "network": network, "training": training})
+    return parse(
+        Model, {**keys, "datasets": ("volume",), "network": _network_like(spec), "training": training}
+    )
 
 
 def _gap_settings(

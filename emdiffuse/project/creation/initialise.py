@@ -21,7 +21,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
-from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for
+from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for, with_recipe
 from emdiffuse.project.creation.survey import Kind, RawData, survey, with_unique_names
 from emdiffuse.project.creation.write import (
     MAX_INLINE_DATASETS,
@@ -79,6 +79,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     few = sum(data.kind == "volume" for data in datasets) <= MAX_CHECKED
     datasets = [_with_alignment(data, few) if data.kind == "volume" else data for data in datasets]
     proposal = propose(datasets, options.model or (None if options.train else shipped_for(datasets)))
+    proposal = with_recipe(proposal, gpu=bool(machine.gpus() or options.cluster.gpu_partition))
     logger.info("%s", proposal.reason)
     for data in datasets:
         if data not in (*proposal.restored, *proposal.training, *proposal.thinned):

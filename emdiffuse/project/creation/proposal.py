@@ -5,7 +5,7 @@ Conventions
 * Anisotropic volumes get their gaps filled. Isotropic volumes are training data for that; one on its own is
   denoised. Images are restored.
 * Pairs are training data, except for a few that are held out to evaluate the model.
-* With little training data, a shipped model is fine-tuned.
+* A shipped model is fine-tuned, unless there are much training data and a GPU to train from scratch.
 * Images alone are assumed to be noisy, and the shipped denoiser restores them. On request, a denoiser learns
   from them instead.
 * A *given* model is used unchanged: its folder, or the name of a shipped one. If none is named and the data
@@ -15,20 +15,24 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from math import ceil, prod
+from typing import Any
 
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
 from emdiffuse.config.instruments import model_for
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.survey import RawData
+from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.training.recipes import disturbances_of, recipe
+from emdiffuse.writers.from_source import voxels_of
 
 PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
 FROM_SCRATCH = 50_000_000
-"""Number of pixels from which a model is trained from scratch: about twelve images of 2048 x 2048."""
+"""Number of pixels from which a GPU trains from scratch: about twelve images of 2048 x 2048."""
 HELD_OUT_FRACTION, MAX_HELD_OUT = 1 / 8, 5
 """Fraction and largest number of the specimens or fields of pairs that are held out."""
 
@@ -45,7 +49,7 @@ class GivenModel:
 class ModelToTrain:
     """A model to train. `factors` is empty for images; a `noisy` model learns without clean images.
 
-    `init_from` is the shipped model to fine-tune, if any.
+    `settings` holds its remaining keys in the configuration; see `with_recipe`.
     """
 
     name: str
@@ -53,7 +57,7 @@ class ModelToTrain:
     datasets: tuple[str, ...]
     factors: tuple[int, ...] = ()
     noisy: bool = False
-    init_from: str | None = None
+    settings: dict[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -83,9 +87,12 @@ class Proposal:
 
     @property
     def uses_neighbours(self) -> bool:
-        """Whether the shipped denoiser restores a volume; trained ones expect single slices."""
-        shipped = isinstance(self.model, GivenModel) and self.model.weights.partition("@")[0] == "emdiffuse-n"
-        return shipped and any(data.kind == "volume" for data in self.restored)
+        """Whether a volume is restored by the shipped denoiser, or by one that is trained on pairs."""
+        if isinstance(self.model, GivenModel):
+            denoiser = self.model.weights.partition("@")[0] == "emdiffuse-n"
+        else:
+            denoiser = self.model.task == "emdiffuse-n" and not self.model.noisy
+        return denoiser and any(data.kind == "volume" for data in self.restored)
 
 
 def held_out(data: RawData) -> list[str]:
@@ -97,10 +104,26 @@ def held_out(data: RawData) -> list[str]:
 def _supervised(
     name: str, task: str, training: Sequence[RawData], factors: tuple[int, ...] = ()
 ) -> ModelToTrain:
-    """Return a model that is trained on some data, starting from a shipped model if they are few."""
-    shipped = "vemdiffuse" if TASKS[task].volumetric else task
-    init_from = shipped if sum(prod(data.shape) for data in training) < FROM_SCRATCH else None
-    return ModelToTrain(name, task, tuple(data.name for data in training), factors, init_from=init_from)
+    return ModelToTrain(name, task, tuple(data.name for data in training), factors)
+
+
+def with_recipe(proposal: Proposal, gpu: bool) -> Proposal:
+    """Add the settings for training on the proposed data; gaps are trained like those that will be filled."""
+    model = proposal.model
+    if isinstance(model, GivenModel) or model.noisy:
+        return proposal
+    volumetric, training = TASKS[model.task].volumetric, proposal.training or proposal.restored
+    from_scratch = gpu and sum(prod(data.shape) for data in training) >= FROM_SCRATCH
+    init_from = None if from_scratch else "vemdiffuse" if volumetric else model.task
+    keys: dict[str, Any] = recipe(model.task, init_from, gpu, min(min(data.shape[1:]) for data in training))
+    if volumetric and proposal.restored:
+        thicknesses = [data.slice_thickness for data in proposal.restored]
+        thin, thick = min(thicknesses), max(thicknesses)
+        source = open_source(proposal.restored[0].typed_path)
+        keys["augmentation"]["disturbances"] = disturbances_of(voxels_of(source), thick > 0)
+        keys = {"thickness": thick if thin == thick else [thin, thick], **keys}
+    settings = {key: value for key, value in keys.items() if value}
+    return replace(proposal, model=replace(model, settings=settings))
 
 
 def propose(datasets: Sequence[RawData], given: GivenModel | None = None, factor: int = 6) -> Proposal:

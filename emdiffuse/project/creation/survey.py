@@ -78,6 +78,13 @@ class RawData:
         return z / y
 
     @property
+    def slice_thickness(self) -> float:
+        """The stated thickness, or else that of the instrument; slices of an unknown one count as thin."""
+        if self.thickness is not None:
+            return self.thickness
+        return self.instrument.thickness if self.instrument else 0
+
+    @property
     def isotropic(self) -> bool:
         """Whether voxels are cubes, or nearly so."""
         return 1 / ISOTROPIC <= self.ratio <= ISOTROPIC

@@ -61,6 +61,7 @@ def _render(template: str, **values: object) -> str:
     environment.filters["number"] = lambda value: f"{value:g}"
     environment.filters["name"] = _yaml_name
     environment.filters["quoted"] = _yaml_string
+    environment.filters["flow"] = _yaml_line
     environment.filters["held_out"] = held_out
     environment.filters["resource"] = _resource_value
     return environment.get_template(template).render(values)
@@ -94,7 +95,7 @@ def config_text(proposal: Proposal, sheet: bool) -> str:
         title=TASKS[model.task].title,
         names=[*restored, *(f"{data.name}_thin" for data in proposal.thinned)],
         pretrained=isinstance(model, GivenModel),
-        thin=bool(proposal.thinned) or any(map(_is_thin, proposal.restored)),
+        thin=bool(proposal.thinned) or any(data.slice_thickness < 1 for data in proposal.restored),
         neighbours=proposal.uses_neighbours,
         noisy=isinstance(model, ModelToTrain) and model.noisy,
         title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
@@ -104,6 +105,11 @@ def config_text(proposal: Proposal, sheet: bool) -> str:
 def _yaml_name(text: str) -> str:
     """Return a name for YAML, quoted if it would be read as a number, a truth value or a comment."""
     return yaml.safe_dump(text, allow_unicode=True, width=10**6).splitlines()[0]
+
+
+def _yaml_line(value: object) -> str:
+    """Return a number, a list or a mapping as one line of YAML."""
+    return yaml.safe_dump(value, default_flow_style=True, sort_keys=False, width=10**6).splitlines()[0]
 
 
 def _yaml_string(text: str) -> str:
@@ -150,12 +156,6 @@ def _sheet_row(data: RawData) -> dict[str, str]:
         "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
         "alignment": data.alignment or "",
     }
-
-
-def _is_thin(data: RawData) -> bool:
-    """Return whether the measured slices of a volume may remain in its restoration."""
-    default = data.instrument.thickness if data.instrument else 0
-    return (default if data.thickness is None else data.thickness) < 1
 
 
 def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:

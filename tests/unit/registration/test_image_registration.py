@@ -197,7 +197,7 @@ def test_fine_image_is_warped_onto_the_coarse_one(scans, tmp_path):
     assert image.shape == mask.shape == (320, 352)
     np.testing.assert_array_equal(store.image(field, "moving").array[:, :, :][0], coarse)
     assert field.quality["displacement"]["median"] == pytest.approx(np.hypot(4.5, 3.5), abs=0.2)
-    assert np.std((image[12:-12, 12:-12] - clean[21:-3, 5:-19])) < 2
+    assert np.std(image[12:-12, 12:-12] - clean[21:-3, 5:-19]) < 2
 
 
 @pytest.mark.parametrize("scale", [1, 2])
