@@ -96,7 +96,7 @@ def best_interpolation(slices: Images, grid: SliceGrid, truth: Images) -> NDArra
 
 
 def acquired(
-    values: Images, path: Path, voxel_size: tuple[float, float, float], images: bool = False
+    values: Images, path: Path, voxel_size: tuple[float, float, float], images: bool = False, **keys: Any
 ) -> Path:
     """Convert an array to the store `path` by way of a TIFF beside it, as the pipeline would."""
     import tifffile
@@ -106,7 +106,7 @@ def acquired(
     name = path.name.partition(".")[0]
     path.parent.mkdir(parents=True, exist_ok=True)
     tifffile.imwrite(path.with_name(f"{name}.tif"), values, photometric="minisblack")
-    acquire(str(path.with_name(f"{name}.tif")), voxel_size, path, name, images=images)
+    acquire(str(path.with_name(f"{name}.tif")), voxel_size, path, name, images=images, **keys)
     return path
 
 

@@ -1,0 +1,223 @@
+"""What training on your own data gains, for all four tasks, beside the shipped models and a plain U-Net.
+
+The first 60 % of an isotropic volume are the training data, and the last third is the test data. The volume
+is the simulated specimen, which no shipped model has seen, unless one is given. Denoising meets streaky noise
+that is unlike that of any training; the other tasks get noisy, coarse pixels and thick, noisy slices. The
+times are CPU seconds of training on one thread. "Stated" is the gain over the shipped model that the
+training run reports.
+"""
+
+import json
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from fractions import Fraction
+from functools import cached_property
+from itertools import product
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Annotated, Any, Literal
+
+import numpy as np
+import tifffile
+import torch
+from scipy.ndimage import gaussian_filter
+from scipy.signal import lfilter
+
+import emdiffuse
+from benchmarks.support.data import (
+    SIGMAS,
+    Images,
+    acquired,
+    smoothed_interpolations,
+    temporary_folder,
+    thick_slices,
+    to_uint8,
+)
+from benchmarks.support.tables import Table
+from benchmarks.support.textbook_unet import TextbookUNet, train_unet
+from emdiffuse.acquisition.image_pairs import acquire_pairs
+from emdiffuse.config import Model
+from emdiffuse.config.datasets import Disturbances
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.specimen import simulate_specimen
+from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.runtime.allocator import keep_freed_memory
+from emdiffuse.training import run as bookkeeping
+from emdiffuse.training.feed import read_batch
+from emdiffuse.training.recipes import disturbances_of, recipe
+from emdiffuse.training.train import train
+
+Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
+Method = Literal["fine-tuned", "scratch", "unet"]
+FACTOR, PIXEL = 6, 10
+SLICE_NOISE = 0.15
+"""Noise of the thick slices, relative to the contrast of the tissue."""
+IMAGE_SPACING = 6
+"""Distance between the slices that serve as separate images."""
+UNET_PATCHES = 2000
+
+
+@dataclass
+class Problem:
+    """The data of a task, in a folder."""
+
+    task: Task
+    volume: Images
+    folder: Path
+
+    @property
+    def gaps(self) -> bool:
+        return TASKS[self.task].volumetric
+
+    @property
+    def shipped(self) -> str:
+        return "vemdiffuse" if self.gaps else self.task
+
+    def measured(self, tissue: Images, seed: int) -> Images:
+        """Return what the microscope records of some tissue."""
+        if self.gaps:
+            return thick_slices(tissue, FACTOR, Disturbances(noise=SLICE_NOISE, seed=seed))
+        random, contrast = np.random.default_rng(seed), self.volume.std()
+        if self.task == "emdiffuse-r":
+            binned = tissue.reshape(len(tissue), tissue.shape[1] // 2, 2, -1, 2).mean((2, 4))
+            return to_uint8(binned + random.normal(0, 0.3 * contrast, binned.shape))
+        streaks = lfilter([0.6], [1, -0.8], random.standard_normal(tissue.shape))
+        return to_uint8(tissue + 0.5 * contrast * streaks + random.normal(0, 0.2 * contrast, tissue.shape))
+
+    @cached_property
+    def truth(self) -> Images:
+        test = self.volume[-(len(self.volume) // 3 // FACTOR * FACTOR) :]
+        return test if self.gaps else test[::IMAGE_SPACING]
+
+    @cached_property
+    def test(self) -> Images:
+        return self.measured(self.truth, 1)
+
+    @cached_property
+    def dataset(self) -> Path:
+        """The store of the training data."""
+        tissue, store = self.volume[: len(self.volume) * 3 // 5], self.folder / "data.ome.zarr"
+        if self.task == "vemdiffuse-i":
+            return acquired(tissue, store, (PIXEL, PIXEL, PIXEL))
+        if self.task == "vemdiffuse-a":
+            return acquired(self.measured(tissue, 0), store, (FACTOR * PIXEL, PIXEL, PIXEL), thickness=1)
+        clean = tissue[::IMAGE_SPACING]
+        for role, images in (("noisy", self.measured(clean, 0)), ("clean", clean)):
+            (self.folder / "pairs" / role).mkdir(parents=True)
+            for number, image in enumerate(images):
+                tifffile.imwrite(self.folder / "pairs" / role / f"{number}.tif", image)
+        acquire_pairs(str(self.folder / "pairs"), (PIXEL,) * 3, store, "data", scale=TASKS[self.task].scale)
+        return store
+
+    def model(self, init_from: str | None, changes: dict[str, Any]) -> Model:
+        """Return the model that `init` would propose, with some changes."""
+        keys: dict[str, Any] = {"task": self.task, "datasets": ["data"]}
+        sections = recipe(self.task, init_from)
+        if self.gaps:
+            keys |= {"factor": FACTOR, "thickness": 1}
+            sections["augmentation"]["disturbances"] = disturbances_of(self.test, thick=True)
+        return Model.model_validate(
+            keys | {key: part | changes.get(key, {}) for key, part in sections.items()}
+        )
+
+    def patches(self, model: Model) -> Path:
+        cut_patches([self.dataset], model, self.folder / "patches.zarr")
+        return self.folder / "patches.zarr"
+
+    def psnr(self, restored: Images) -> float:
+        """Return the PSNR on the test data; for gaps, between the outermost slices."""
+        inner = slice(FACTOR // 2, -FACTOR // 2) if self.gaps else slice(None)
+        errors = np.clip(restored[inner], 0, 255).astype(np.float32) - self.truth[inner]
+        return float(10 * np.log10(255**2 / np.mean(errors**2)))
+
+    def classical(self) -> Iterator[Images]:
+        """Yield smoothed interpolations, or Gaussian filters of every width along each axis."""
+        if self.gaps:
+            yield from smoothed_interpolations(self.test, self.grid)
+            return
+        images = enlarge(self.test, TASKS[self.task].scale)
+        yield from (gaussian_filter(images, (0, y, x)) for y, x in product(SIGMAS[::2], repeat=2))
+
+    @property
+    def grid(self) -> SliceGrid:
+        return SliceGrid(len(self.test), Fraction(FACTOR), thickness=Fraction(1))
+
+    def restored(self, model: str | Path) -> Images:
+        if self.gaps:
+            return np.asarray(emdiffuse.restore(self.test, model, factor=FACTOR, thickness=1))
+        return np.stack([np.asarray(emdiffuse.restore(image, model)) for image in self.test])
+
+    @torch.no_grad()
+    def restored_by_unet(self, network: TextbookUNet) -> Images:
+        low, high = np.percentile(self.test, (0.5, 99.5))
+        images = torch.from_numpy(enlarge(2 * (self.test - low) / (high - low) - 1, TASKS[self.task].scale))
+        if self.gaps:
+            inner = [network(images[None, self.grid.around(gap)])[0] for gap in range(self.grid.gaps)]
+            restored = np.pad(torch.cat(inner), [(FACTOR // 2,) * 2, (0, 0), (0, 0)], "edge")
+        else:
+            restored = network(images[:, None])[:, 0].numpy()
+        return np.asarray((restored + 1) / 2 * (high - low) + low)
+
+
+def by_unet(problem: Problem, seconds: float, seed: int) -> float:
+    """Train the plain U-Net on the patches of our own recipe, and return its PSNR."""
+    model = problem.model(None, {})
+    store = PatchStore(problem.patches(model))
+    inner = store.training[store.positions[store.training, 0] > 0]  # not the first gaps of volumes
+    rows = np.random.default_rng(seed).permutation(inner)[:UNET_PATCHES].tolist()
+    batches, targets = zip(*(read_batch(store, row, model.augmentation) for row in rows), strict=True)
+    present = ~batches[0].positions[0].isnan()
+    inputs, positions = torch.cat([batch.condition for batch in batches]), batches[0].positions[0, present]
+    network = train_unet(inputs, torch.cat(targets)[:, present], positions, seconds, seed)
+    return problem.psnr(problem.restored_by_unet(network))
+
+
+def by_recipe(problem: Problem, model: Model, seconds: float, seed: int) -> tuple[float, dict[str, Any]]:
+    """Train a model for a CPU time, and return its PSNR and its ``metrics.json``."""
+    limits = {"steps": 10**6, "minutes": seconds / 60, "patience": None, "seed": seed}
+    model = model.model_copy(update={"training": model.training.model_copy(update=limits)})
+    bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
+    with temporary_folder() as folder:
+        train(problem.patches(model), model, "mine", folder, "cpu")
+        metrics = json.loads((folder / "best" / "metrics.json").read_text(encoding="utf-8"))
+        return problem.psnr(problem.restored(folder / "best")), metrics
+
+
+def main(
+    volume: Annotated[Path | None, "an isotropic TIFF volume of 8 bits"] = None,
+    *,
+    tasks: Sequence[Task] = ("emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"),
+    methods: Sequence[Method] = ("fine-tuned", "scratch", "unet"),
+    seconds: Sequence[float] = (40, 300),
+    seeds: Sequence[int] = (0, 1),
+    variants: Annotated[Sequence[str], "changes to the recipe to try, each as JSON"] = ("{}",),
+) -> None:
+    torch.set_num_threads(1)
+    keep_freed_memory()
+    tissue = tifffile.imread(volume) if volume else simulate_specimen((188, 160, 160), seed=5).image[4:-4]
+    tissue = tissue[:, : tissue.shape[1] // 16 * 16, : tissue.shape[2] // 16 * 16]
+    table = Table(
+        "task", "method", "seconds", "seed", "steps", "PSNR", "gain over shipped", "stated", "variant"
+    )
+    for task in tasks:
+        with temporary_folder() as folder:
+            problem = Problem(task, tissue, folder)
+            shipped = problem.psnr(problem.restored(problem.shipped))
+            classical = max(map(problem.psnr, problem.classical()))
+            table.row(task, "best classical", None, None, None, classical, classical - shipped)
+            table.row(task, "shipped", None, None, None, shipped)
+            for method, limit, seed in product(methods, seconds, seeds):
+                if method == "unet":
+                    score = by_unet(problem, limit, seed)
+                    table.row(task, "plain U-Net", f"{limit:g}", seed, None, score, score - shipped)
+                    continue
+                for variant in variants:
+                    model = problem.model(
+                        problem.shipped if method == "fine-tuned" else None, json.loads(variant)
+                    )
+                    score, metrics = by_recipe(problem, model, limit, seed)
+                    figures = (metrics["steps"], score, score - shipped, metrics["outlook"]["gain"])
+                    table.row(task, method, f"{limit:g}", seed, *figures, variant.strip("{}"))
