@@ -1,5 +1,4 @@
-# Version 2 of the super-resolution model, from which fine_tune.py starts. Its inputs are slices that are blurred, binned and
-# made noisy like a coarse scan.
+# The super-resolution model, from scratch; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/emdiffuse-r.yaml
 datasets:
   medulla_1: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
@@ -10,105 +9,65 @@ datasets:
   liver: {source: raw/mouse_liver_2x256.tif, images: true, voxel_size: {z: 8, y: 8, x: 8}}
   cortex: {source: raw/cortex.tif, images: true, voxel_size: {z: 30, y: 6, x: 6}}
   axons: {source: raw/axon_sem_rat7_1024.tif, images: true, voxel_size: {z: 130, y: 130, x: 130}}
+  hela: {source: raw/hela.tif, images: true, voxel_size: {z: 50, y: 20, x: 20}}
+  islet: {source: raw/islet.tif, images: true, voxel_size: {z: 50, y: 5, x: 5}}
 
-  # Both images come from the same slice, so no registration is needed. Every fourth slice of the medulla is enough; the
-  # small volumes are degraded several times, so that their tissue makes up half of the training data.
-  medulla_1_coarse:
+  # Pairs whose input is blurred, binned and noisy like a coarse scan. Both images come from the same slice, so they need
+  # no registration.
+  medulla_1_pairs:
     degrade: &coarse
-      {dataset: medulla_1, every: 4, bin: 2, blur: [0, 0.7], noise: {electrons: [30, 800], gaussian: [0, 0.06], correlation: [0, 0.3]}}
+      {dataset: medulla_1, every: 6, bin: 2, blur: [0, 0.7], noise: {electrons: [30, 800], gaussian: [0, 0.06], correlation: [0, 0.3]}}
     alignment: &aligned {method: check, tolerance: 10, least_correlation: 0}
-  medulla_2_coarse: {degrade: {<<: *coarse, dataset: medulla_2}, alignment: *aligned}
-  hemibrain_coarse: {degrade: {<<: *coarse, dataset: hemibrain, every: 1}, alignment: *aligned}
-  hemibrain_coarse_2: {degrade: {<<: *coarse, dataset: hemibrain, every: 1, seed: 1}, alignment: *aligned}
-  hemibrain_coarse_3: {degrade: {<<: *coarse, dataset: hemibrain, every: 1, seed: 2}, alignment: *aligned}
-  gala_coarse: {degrade: {<<: *coarse, dataset: gala, every: 1}, alignment: *aligned}
-  gala_coarse_2: {degrade: {<<: *coarse, dataset: gala, every: 1, seed: 1}, alignment: *aligned}
-  gala_coarse_3: {degrade: {<<: *coarse, dataset: gala, every: 1, seed: 2}, alignment: *aligned}
-  gala_coarse_4: {degrade: {<<: *coarse, dataset: gala, every: 1, seed: 3}, alignment: *aligned}
-  gala_coarse_5: {degrade: {<<: *coarse, dataset: gala, every: 1, seed: 4}, alignment: *aligned}
-  celegans_coarse: {degrade: {<<: *coarse, dataset: celegans, every: 1}, alignment: *aligned}
-  celegans_coarse_2: {degrade: {<<: *coarse, dataset: celegans, every: 1, seed: 1}, alignment: *aligned}
-  celegans_coarse_3: {degrade: {<<: *coarse, dataset: celegans, every: 1, seed: 2}, alignment: *aligned}
-  celegans_coarse_4: {degrade: {<<: *coarse, dataset: celegans, every: 1, seed: 3}, alignment: *aligned}
-  celegans_coarse_5: {degrade: {<<: *coarse, dataset: celegans, every: 1, seed: 4}, alignment: *aligned}
-  liver_coarse: {degrade: {<<: *coarse, dataset: liver, every: 1}, alignment: *aligned}
-  liver_coarse_2: {degrade: {<<: *coarse, dataset: liver, every: 1, seed: 1}, alignment: *aligned}
-  liver_coarse_3: {degrade: {<<: *coarse, dataset: liver, every: 1, seed: 2}, alignment: *aligned}
-  liver_coarse_4: {degrade: {<<: *coarse, dataset: liver, every: 1, seed: 3}, alignment: *aligned}
-  liver_coarse_5: {degrade: {<<: *coarse, dataset: liver, every: 1, seed: 4}, alignment: *aligned}
-  liver_coarse_6: {degrade: {<<: *coarse, dataset: liver, every: 1, seed: 5}, alignment: *aligned}
-  axons_coarse: {degrade: {<<: *coarse, dataset: axons, every: 1}, alignment: *aligned}
-  axons_coarse_2: {degrade: {<<: *coarse, dataset: axons, every: 1, seed: 1}, alignment: *aligned}
-  cortex_coarse: {degrade: {<<: *coarse, dataset: cortex, every: 1}, alignment: *aligned}
-  cortex_coarse_2: {degrade: {<<: *coarse, dataset: cortex, every: 1, seed: 1}, alignment: *aligned}
-  cortex_coarse_3: {degrade: {<<: *coarse, dataset: cortex, every: 1, seed: 2}, alignment: *aligned}
+  medulla_2_pairs: {degrade: {<<: *coarse, dataset: medulla_2}, alignment: *aligned}
+  hemibrain_pairs: {degrade: {<<: *coarse, dataset: hemibrain, every: 2}, alignment: *aligned}
+  gala_pairs: {degrade: {<<: *coarse, dataset: gala, every: 1}, alignment: *aligned}
+  celegans_pairs: {degrade: {<<: *coarse, dataset: celegans, every: 1}, alignment: *aligned}
+  liver_pairs: {degrade: {<<: *coarse, dataset: liver, every: 1}, alignment: *aligned}
+  cortex_pairs: {degrade: {<<: *coarse, dataset: cortex, every: 1}, alignment: *aligned}
+  axons_pairs: {degrade: {<<: *coarse, dataset: axons, every: 1}, alignment: *aligned}
+  hela_pairs: {degrade: {<<: *coarse, dataset: hela, every: 1}, alignment: *aligned}
+  islet_pairs: {degrade: {<<: *coarse, dataset: islet, every: 1}, alignment: *aligned}
 
 models:
-  # the samples
-  emdiffuse-r-samples: &first
-    task: emdiffuse-r
-    datasets: &tissue
-      - medulla_1_coarse
-      - medulla_2_coarse
-      - hemibrain_coarse
-      - hemibrain_coarse_2
-      - hemibrain_coarse_3
-      - gala_coarse
-      - gala_coarse_2
-      - gala_coarse_3
-      - gala_coarse_4
-      - gala_coarse_5
-      - celegans_coarse
-      - celegans_coarse_2
-      - celegans_coarse_3
-      - celegans_coarse_4
-      - celegans_coarse_5
-      - liver_coarse
-      - liver_coarse_2
-      - liver_coarse_3
-      - liver_coarse_4
-      - liver_coarse_5
-      - liver_coarse_6
-      - axons_coarse
-      - axons_coarse_2
-      - cortex_coarse
-      - cortex_coarse_2
-      - cortex_coarse_3
-    patches: {size: 64, overlap: 0.5, limit: 16000, validation_datasets: [medulla_2_coarse]}
-    augmentation: {gain: 0.3}
-    training: &training
-      steps: 40000
-      minutes: 17
-      batch: 8
-      learning_rate: 1.0e-3
-      warmup: 200
-      ema: 0.999
-      mean_share: 0.75
-      validate_every: 1000
-      precision: float32
-
-  emdiffuse-r-samples-longer:
-    <<: *first
-    training: {<<: *training, init_from: emdiffuse-r-samples, minutes: 20, learning_rate: 8.0e-4, mean_share: 0.875, seed: 2}
-
-  emdiffuse-r-samples-longest:
-    <<: *first
-    training: {<<: *training, init_from: emdiffuse-r-samples-longer, minutes: 45, learning_rate: 8.0e-4, mean_share: 0.875, seed: 5}
-
-  # the mean
   emdiffuse-r:
     task: emdiffuse-r
-    datasets: *tissue
-    patches: {size: 64, overlap: 0.5, limit: 20000, validation_datasets: [medulla_2_coarse, cortex_coarse]}
-    augmentation: {gain: 0.2}
+    datasets:
+      - medulla_1_pairs
+      - medulla_2_pairs
+      - hemibrain_pairs
+      - gala_pairs
+      - celegans_pairs
+      - liver_pairs
+      - cortex_pairs
+      - axons_pairs
+      - hela_pairs
+      - islet_pairs
+    examples:
+      simulated:
+        medulla_1_pairs: 11
+        medulla_2_pairs: 11
+        hemibrain_pairs: 8
+        gala_pairs: 10
+        celegans_pairs: 10
+        liver_pairs: 3
+        cortex_pairs: 16
+        axons_pairs: 4
+        hela_pairs: 8
+        islet_pairs: 4
+      recorded: {medulla_1_pairs: 4, medulla_2_pairs: 4, cortex_pairs: 7}
+    # this overlap gives a stride of 22, so the patches meet the network's grid in every phase
+    patches: {size: 64, overlap: 0.66, limit: 30000, validation_datasets: [medulla_2_pairs, cortex_pairs]}
+    augmentation: {gain: 0.3, inversion: 0.1}
     network: {mean: {channels: 32, multipliers: [1, 2, 4], blocks: 2}}
     training:
-      <<: *training
-      init_from: emdiffuse-r-samples-longest
-      minutes: 80
-      learning_rate: 1.0e-3
-      optimizer: muon
-      weight_decay: 0.5
+      steps: 24000
+      batch: 12
+      mean_share: 0.83  # ten examples train the mean network, and two the sampler
       loss: even
-      mean_share: 1
+      optimizer: muon
+      learning_rate: 1.0e-3
+      warmup: 200
+      weight_decay: 0.2
       ema: 0.998
+      validate_every: 1000
+      patience: null

@@ -4,9 +4,11 @@
 
 DATA is a folder with the files listed in `config/pretrained/README.md`. The script writes these folders:
 
-* ``tissue`` and ``cells``: clean images, to which training adds noise. They are included at several pixel
-  sizes, because binning removes most of their own grain. Photographs add further textures.
-* ``scans``, ``brain`` and ``spheres``: pairs of real scans, and tissue with the noise of real scans.
+* ``tissue`` and ``cells``: clean images, from which training simulates scans. They are included at several
+  pixel sizes, because binning removes most of their own grain. Photographs add further textures.
+* ``sections``: cortex with all of its own grain, which a denoiser must learn to keep.
+* ``brain``, ``spheres`` and ``scans``: pairs of real scans. ``transplanted``: tissue with their noise.
+* ``validation``: other slices of the training tissue, with noise.
 * ``held_out`` and ``last_look``: images for measuring, on which no model is trained.
 
 The two scans of a pair are up to 5 pixels apart. In training pairs, the clean image is registered to the
@@ -16,7 +18,6 @@ noisy one, so that the noise is never interpolated. Held-out pairs are left unch
 from __future__ import annotations
 
 import argparse
-import shutil
 from pathlib import Path
 
 import numpy as np
@@ -32,12 +33,6 @@ MARGIN = 8
 """Pixels cut from the edges of a registered pair, where only one image has data."""
 PATCH = 64
 """Side of a training patch, in pixels."""
-CELLS = (
-    *("hela_sbfsem_a_5x2000.tif", "mouse_islet_sem_1024.tif", "mouse_liver_2x256.tif"),
-    *("neubias_fibsem_slice_517x360.tif", "mef_hsv1_fibsem_26x94x302.tif"),
-)
-CONTRAST = 40
-"""Standard deviation of the images of cells, in grey levels."""
 PHOTOGRAPHS = (
     *("astronaut", "brick", "camera", "chelsea", "coffee", "coins", "grass", "gravel"),
     *("immunohistochemistry", "moon", "rocket"),
@@ -59,7 +54,7 @@ def lay_out(data: Path, raw: Path) -> None:
     more = data / "more"
     for name in ("medulla_training1_250", "medulla_training2_250"):
         write(raw / f"{name}.tif", tifffile.imread(data / f"{name}.tif"))
-    for name in ("mouse_liver_2x256", "neubias_fibsem_slice_517x360", "axon_sem_rat7_1024"):
+    for name in ("mouse_liver_2x256", "axon_sem_rat7_1024"):
         write(raw / f"{name}.tif", tifffile.imread(more / f"{name}.tif"))
     write(raw / "held_out" / "medulla_far.tif", tifffile.imread(more / "medulla_validation_far_250.tif"))
     write(raw / "held_out" / "cortex_30nm.tif", tifffile.imread(more / "mouse_cortex_atum_30nm_63x204.tif"))
@@ -79,6 +74,7 @@ def lay_out(data: Path, raw: Path) -> None:
     tissues = tissues_of(data, raw)
     write_tissues(tissues, raw)
     write_cells(more, raw)
+    write_validation(data, raw)
     plain = [binned(tissues[name]) for name in ("cortex_nw", "medulla_1", "cortex_se", "medulla_2", "liver")]
     images = [image for stack in plain for image in stack]
     write_scans(data, raw, images, np.subtract(*brain, dtype=np.float32), flow)
@@ -125,21 +121,20 @@ def write_tissues(tissues: dict[str, NDArray[np.uint8]], raw: Path) -> None:
         kinds = {"": images, "_binned": half, "_coarse": binned(images, 3)}
         kinds["_smooth"] = zoom(half[::3], (1, 1.5, 1.5), order=3)
         if name.startswith("cortex"):
-            noisier(kinds.pop("")[::2], raw / "scans", name)
+            for number, section in enumerate(kinds.pop("")):
+                pair(raw / "sections", f"{name}_{number}", section, section)
         for kind, stack in kinds.items():
             for number, image in enumerate(stack if min(stack.shape[1:]) >= PATCH else ()):
                 pair(raw / "tissue", f"{name}{kind}_{number}", image, image)
 
 
 def write_cells(more: Path, raw: Path) -> None:
-    """Write granular cytoplasm and nuclei, at a contrast like that of the other tissue."""
-    originals = (
-        raw / "cells" / "originals"
-    )  # a model lists their checksums, so that it is not evaluated on them
-    originals.mkdir(parents=True, exist_ok=True)
-    hela, islet, liver, cell, fibroblast = (
-        tifffile.imread(shutil.copyfile(more / name, originals / name)) for name in CELLS
-    )
+    """Write granular cytoplasm and nuclei."""
+    hela = tifffile.imread(more / "hela_sbfsem_a_5x2000.tif")
+    islet = tifffile.imread(more / "mouse_islet_sem_1024.tif")
+    liver = tifffile.imread(more / "mouse_liver_2x256.tif")
+    cell = tifffile.imread(more / "neubias_fibsem_slice_517x360.tif")
+    fibroblast = tifffile.imread(more / "mef_hsv1_fibsem_26x94x302.tif")
     write(raw / "held_out" / "hela.tif", hela[[2, 4]])
     write(raw / "held_out" / "islet.tif", islet[None, 704:])
     stacks = {f"hela_{size}": binned(hela[[0, 1, 3]], size) for size in (2, 3, 4)}
@@ -147,8 +142,9 @@ def write_cells(more: Path, raw: Path) -> None:
     stacks |= {"liver": liver, "cell": binned(cell[None]), "fibroblast": fibroblast[::6]}
     for name, stack in stacks.items():
         for number, image in enumerate(stack):
-            scaled = ((image - image.mean()) * CONTRAST / image.std()).astype(np.float32)
-            pair(raw / "cells", f"{name}_{number}", scaled, scaled)
+            pair(raw / "cells", f"{name}_{number}", image, image)
+    write(raw / "hela.tif", stacks["hela_2"])
+    write(raw / "islet.tif", stacks["islet_1"])
 
 
 def write_scans(
@@ -166,15 +162,18 @@ def write_scans(
             scans = registered(mussels[f"{name}_{source_scan}"], mussels[f"{name}_{target_scan}"], flow)
             pair(raw / "scans", f"mussel_{name}_{source_scan}", *scans)
     for name, noise in (("cortex", first[:672].astype(np.float32) - second[:672]), ("brain", brain_noise)):
-        transplant(noise, clean, raw / "scans", name)
+        transplant(noise, clean, raw / "transplanted", name)
 
 
-def noisier(images: NDArray[np.uint8], folder: Path, name: str) -> None:
-    """Write pairs of fast scans and the same with more noise: alone, they would teach to keep theirs."""
+def write_validation(data: Path, raw: Path) -> None:
+    """Write noisy pairs of slices that lie halfway between those in ``tissue``."""
+    medulla = tifffile.imread(data / "medulla_training2_250.tif")[4::64]
+    cortex = tifffile.imread(data / "more" / "mouse_cortex_atum_se_63x480.tif")[2::16, :320]
     random = np.random.default_rng(0)
-    for number, (image, level) in enumerate(zip(images, np.geomspace(10, 75, len(images)), strict=True)):
-        noisy = image + level * random.standard_normal(image.shape)
-        pair(folder, f"{name}_{number}", np.clip(np.rint(noisy), 0, 255).astype(np.uint8), image)
+    for name, images in (("medulla", medulla), ("cortex", cortex)):
+        for number, (image, level) in enumerate(zip(images, (8, 12, 18, 27), strict=True)):
+            noisy = np.clip(np.rint(image + level * random.standard_normal(image.shape)), 0, 255)
+            pair(raw / "validation", f"{number}_{name}", noisy.astype(np.uint8), image)
 
 
 def binned(images: NDArray[np.generic], size: int = 2) -> NDArray[np.uint8]:

@@ -60,6 +60,21 @@ class Patches(Section):
     limit: int = Field(20000, ge=1, description="Maximum number of patches, drawn evenly from all patches.")
 
 
+Shares = dict[Name, Annotated[float, Field(gt=0)]]
+
+
+class Examples(Section):
+    """The mixture of training examples, as relative shares of datasets. Other datasets only validate."""
+
+    simulated: Shares = Field(
+        {},
+        description="Datasets from which new examples are simulated at every step, such as `{cortex: 3, "
+        "liver: 1}`. The clean images of pairs get noise of many kinds, and isotropic volumes are rotated "
+        "and scaled. Some examples show particles, lattices or random fields instead.",
+    )
+    recorded: Shares = Field({}, description="Datasets whose patches are used as they are.")
+
+
 class MeanNetwork(Section):
     """A separate network for the posterior mean, without biases and norms."""
 
@@ -247,6 +262,11 @@ class Model(Section):
         "or a range from which it is drawn.",
     )
     patches: Patches = Field(default_factory=Patches, description="The patch store.")
+    examples: Examples | None = added_field(
+        None,
+        description="Simulated examples, and the share of each dataset, for a model that must work on many "
+        "kinds of data. By default, training goes through the patches.",
+    )
     augmentation: Augmentation = Field(
         default_factory=Augmentation, description="Random changes to the training examples."
     )
@@ -308,6 +328,21 @@ class Model(Section):
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
         if self.network.mean and (TASKS[self.task].volumetric or self.patches.context):
             raise ValueError("`network.mean` is for single images; remove it")
+        return self
+
+    @model_validator(mode="after")
+    def _check_examples(self) -> Model:
+        if self.examples is None:
+            return self
+        named = {*self.examples.simulated, *self.examples.recorded}
+        if not named:
+            raise ValueError("`examples` names no dataset; give `simulated` or `recorded`, or remove it")
+        if unknown := named - set(self.datasets):
+            raise ValueError(f"`examples` names {min(unknown)}, which is not in `datasets`")
+        if self.examples.simulated and (self.task == "vemdiffuse-a" or self.patches.context):
+            raise ValueError("`examples.simulated` is for single images and isotropic volumes; remove it")
+        if self.training.feed == "device":
+            raise ValueError("`examples` are drawn on the CPU; remove `training.feed`")
         return self
 
     @model_validator(mode="after")

@@ -13,11 +13,14 @@ Conventions
   also holds larger regions of the validation part (`held_out`).
 * A patch whose standard deviation is below `origins.BLANK` is blank, and is discarded, as is one that
   reaches beyond a tissue mask.
+* Gaps that are simulated during training (`training.examples`) need whole blocks of a volume. Those of
+  dataset n are in the array ``blocks_n``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal
 
@@ -28,11 +31,11 @@ from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.patches.correlation import noise_correlation
-from emdiffuse.patches.gaps import GapSource
+from emdiffuse.patches.gaps import BLOCK_SCALES, GapSource
 from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import NoisySource, PairSource
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION, Origin, PatchSource
-from emdiffuse.patches.provenance import patches_link, validated
+from emdiffuse.patches.provenance import datasets_with_blocks, patches_link, validated
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced
 from emdiffuse.runtime.paths import local_path
@@ -94,6 +97,7 @@ def cut_patches(
     with replaced(out, stores) as partial:
         _write_patches(partial, sources, chosen)
         write_regions(partial, sources, chosen)
+        _write_blocks(partial, sources, model)
         facts = PatchFacts(
             made=provenance,
             task=model.task,
@@ -105,7 +109,7 @@ def cut_patches(
             noisy=noisy,
             measured=not noisy or any(isinstance(s, PairSource) and s.validation_only for s in sources),
             noise=_correlation(sources) if noisy == "hidden pixels" else None,
-            pixels=_pixel_range(sources),
+            pixels=_pixel_range(sources, model),
         )
         write_group(partial, {"emdiffuse": facts.as_json()})
 
@@ -135,6 +139,18 @@ def _write_patches(store: Path, sources: list[PatchSource], chosen: list[Origin]
     table: NDArray[Any]
     for name, table in (("origin", np.array(chosen, np.int64)), ("positions", positions)):
         create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
+
+
+def _write_blocks(store: Path, sources: list[PatchSource], model: Model) -> None:
+    """Write the blocks of the volumes in which gaps are simulated."""
+    for number in datasets_with_blocks(model):
+        source = sources[number]
+        assert isinstance(source, GapSource)
+        blocks = source.blocks()
+        array = create_array(
+            store / f"blocks_{number}", blocks.shape, np.float16, chunk=(1, *blocks.shape[1:])
+        )
+        array[:, :, :, :] = blocks
 
 
 def _source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> PatchSource:
@@ -177,9 +193,10 @@ def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[So
     return tuple(files)
 
 
-def _pixel_range(sources: list[PatchSource]) -> tuple[float, float]:
+def _pixel_range(sources: list[PatchSource], model: Model) -> tuple[float, float]:
     """Return the smallest and the largest pixel of the images, in nanometers."""
     sizes = [source.pixel for source in sources]
+    sizes += [sizes[number] * scale for number in datasets_with_blocks(model) for scale in BLOCK_SCALES]
     return min(sizes), max(sizes)
 
 
@@ -283,6 +300,12 @@ class PatchStore:
         self.factor, self.thickness = factor.astype(np.float32), (permille / 1000).astype(np.float32)
         self.training = np.flatnonzero(split == TRAINING)
         self.validation = np.flatnonzero(split == VALIDATION)
+
+    @cached_property
+    def blocks(self) -> dict[int, NDArray[np.float32]]:
+        """The blocks (N, z, y, x) that the store has of some volumes, by the number of the dataset."""
+        paths = enumerate(self.path / f"blocks_{number}" for number in range(len(self.facts.datasets)))
+        return {number: Array(path)[:, :, :, :].astype(np.float32) for number, path in paths if path.exists()}
 
     def read(self, rows: NDArray[np.int64]) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Return the condition and target of rows, (N, C, H, W) and (N, D, H, W), float32."""

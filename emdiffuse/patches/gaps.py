@@ -60,6 +60,10 @@ ISOTROPIC = 1.05
 """Largest ratio of the sides of a voxel that counts as isotropic."""
 END_FRACTION = 0.15
 """Fraction of the gaps of thick slices that represent the first of a volume."""
+BLOCK_SIDE, MAX_BLOCKS = 256, 8
+"""Largest side and number of the blocks that are kept of a volume; training holds them in memory."""
+BLOCK_SCALES = (0.55, 3.2)
+"""Range of the voxel sizes to which blocks are resampled, relative to their own."""
 
 
 class GapSource:
@@ -130,7 +134,7 @@ class GapSource:
             for factor in self.model.factors:
                 for origin in self._grid(number, factor, split):
                     complete = True
-                    permille, end = self._thickness(factor, random)
+                    permille, end = draw_thickness(self.model, factor, random)
                     yield origin._replace(permille=permille, end=end)
             if complete and self.left_out is not None:
                 yield from self._grid(number, self.left_out, split, left_out=True)
@@ -146,20 +150,37 @@ class GapSource:
                     "or a smaller `patches.size` or `factor`"
                 )
 
-    def _thickness(self, factor: int, random: np.random.Generator) -> tuple[int, int]:
-        """Draw a thickness in thousandths, a third at each end of its range, and whether to cut an end."""
-        low, high = self.model.thicknesses
-        thickness = low + (high - low) * float(np.clip(3 * random.random() - 1, 0, 1))
-        end = random.random() < END_FRACTION
-        if window(factor, thickness) == 1:
-            return 0, 0
-        return round(1000 * thickness), int(end)
+    def blocks(self) -> NDArray[np.float16]:
+        """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
+        ranges = self._region(TRAINING)
+        sides = [(high - low) // ceil((high - low) / BLOCK_SIDE) for low, high in ranges]
+        zs, ys, xs = (range(low, high - n + 1, n) for (low, high), n in zip(ranges, sides, strict=True))
+        intact = [z for z in zs if not self._overlaps_missing(z, z + sides[0])]
+        blocks = []
+        for corner in np.random.default_rng(0).permutation(list(_sample_grid(intact, ys, xs, [0]))).tolist():
+            box = tuple(slice(start, start + n) for start, n in zip(corner, sides, strict=True))
+            if self.volume.is_tissue(box) and (block := self._read(box)).std() >= BLANK:
+                blocks.append(block.astype(np.float16))
+            if len(blocks) == MAX_BLOCKS:
+                break
+        if not blocks:
+            raise DataError(
+                f"{self.path}: no block of {' x '.join(map(str, sides))} voxels is all tissue without "
+                "missing slices; `crop` the volume, or move it to `examples.recorded`"
+            )
+        return np.stack(blocks)
+
+    def _read(self, box: tuple[slice, ...]) -> NDArray[np.float32]:
+        return network_input(
+            self.volume.array[box], self.volume.intensity.at(range(box[0].start, box[0].stop))
+        )
 
     def _leaves_out(self, origin: Origin) -> bool:
         """Return whether the target of a patch is a left-out real slice."""
         return self.stretch > 1 and origin.axis == 0
 
-    def _grid(self, number: int, factor: int, split: int, left_out: bool = False) -> Iterator[Origin]:
+    def _region(self, split: int) -> list[tuple[int, int]]:
+        """Return start and stop of the region of a split, along z, y and x."""
         settings = self.model.patches
         ranges = [tissue_range(self.volume, axis) for axis in range(3)]
         lateral = self.stretch > 1
@@ -171,6 +192,10 @@ class GapSource:
             fraction = validation_length(self.volume, split_axis, settings.validation)
             end, begin = training_length(high - low, fraction, min_length, max(self.model.factors))
             ranges[split_axis] = (low, low + end) if split == TRAINING else (low + begin, high)
+        return ranges
+
+    def _grid(self, number: int, factor: int, split: int, left_out: bool = False) -> Iterator[Origin]:
+        settings, ranges, lateral = self.model.patches, self._region(split), self.stretch > 1
         chosen = ["zyx".index(axis) for axis in settings.axes]
         axes = (1, 2) if lateral else chosen if split == TRAINING else (0,)
         axes = (0,) if left_out else axes
@@ -206,9 +231,7 @@ class GapSource:
         shape = self.volume.array.shape
         ends = [min(s + e, n) for s, e, n in zip(start, self.extent(origin), shape, strict=True)]
         box = tuple(slice(s, e) for s, e in zip(start, ends, strict=True))
-        values = network_input(
-            self.volume.array[box], self.volume.intensity.at(range(box[0].start, box[0].stop))
-        )
+        values = self._read(box)
         if self.stretch > 1:
             missing = self.extent(origin)[0] - len(values)
             values = np.pad(values, [(0, missing), (0, 0), (0, 0)], mode="symmetric")
@@ -247,6 +270,16 @@ class GapSource:
             target[0], positions[0] = stack[3], 0.5
             return Cut(stack[::2], target, positions)
         return cut_gap(stack, factor, window(factor, origin.permille / 1000), bool(origin.end), depth)
+
+
+def draw_thickness(model: Model, factor: int, random: np.random.Generator) -> tuple[int, int]:
+    """Draw a thickness in thousandths, a third at each end of its range, and whether to cut an end."""
+    low, high = model.thicknesses
+    thickness = low + (high - low) * float(np.clip(3 * random.random() - 1, 0, 1))
+    end = random.random() < END_FRACTION
+    if window(factor, thickness) == 1:
+        return 0, 0
+    return round(1000 * thickness), int(end)
 
 
 def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, depth: int) -> Cut:

@@ -13,6 +13,12 @@ def validated(model: Model) -> list[bool]:
     return [name in (model.patches.validation_datasets or model.datasets) for name in model.datasets]
 
 
+def datasets_with_blocks(model: Model) -> list[int]:
+    """Return the numbers of the volumes in which gaps are simulated, of which the store keeps blocks."""
+    simulated = model.examples.simulated if model.examples and model.task == "vemdiffuse-i" else {}
+    return [number for number, name in enumerate(model.datasets) if name in simulated]
+
+
 def patches_link(model: Model, datasets: Sequence[Link]) -> Link:
     """Return the provenance of a model's patches; datasets are identified by content, not by name."""
     settings = {
@@ -22,4 +28,6 @@ def patches_link(model: Model, datasets: Sequence[Link]) -> Link:
         "validated": validated(model),
         **model.patches.model_dump(mode="json", exclude={"validation_datasets"}),
     }
+    if blocks := datasets_with_blocks(model):
+        settings["blocks"] = blocks
     return made_by("patches", " and ".join(model.datasets), settings, *datasets)

@@ -7,6 +7,7 @@ Conventions
 * A store that fits into a GPU's memory is kept there, and examples are drawn and augmented there, because a
   GPU consumes many times more patches per second than threads can read. Otherwise threads read ahead. Only
   the noise of augmentation differs between the two, because of the device's generator.
+* With the key `examples`, they are drawn by `training.examples` instead, always in threads.
 """
 
 from __future__ import annotations
@@ -32,12 +33,15 @@ from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array
 from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment
 from emdiffuse.training.blind_spot import blind_spot_of, hide, preserve_scan_axes
+from emdiffuse.training.examples.mixture import draw_examples
 
 MAX_WORKERS = 16
 """Largest number of threads that each read and augment a batch while the network works."""
 DIFFUSION, AUGMENTATION, DROPOUT, VALIDATION, ADDED_NOISE, MASKING, MICROSCOPE = 1, 5, 3, 2, 4, 6, 7
 """Streams of random numbers: levels and noise, augmentation, dropout, validation samples,
 augmentation noise, hidden pixels, and what a microscope adds."""
+EXAMPLES = 20
+"""The stream of `training.examples`."""
 TRANSFER_SIZE = 256
 """Number of patches copied to a device at once."""
 RESIDENT = 0.5
@@ -93,8 +97,13 @@ def draw_batch(
 ) -> tuple[Batch, Tensor]:
     """Return the augmented batch and target (N, D, H, W) of a step, for these `slots` of the whole batch."""
     training = model.training
-    rows = batch_rows(patches, training, step)[slots]
-    condition, target = resident.read(rows) if resident else map(torch.from_numpy, patches.read(rows))
+    if model.examples:
+        batch, target = draw_examples(patches, model, seed_of(training.seed, step, EXAMPLES), slots)
+    else:
+        rows = batch_rows(patches, training, step)[slots]
+        condition, target = resident.read(rows) if resident else map(torch.from_numpy, patches.read(rows))
+        batch = _batch(patches, rows, condition)
+    condition = batch.condition
     indices, device = torch.from_numpy(slots), condition.device
     choices = Draws(seed_of(training.seed, step, AUGMENTATION), training.batch, indices).uniform(CHOICES)
 
@@ -105,11 +114,10 @@ def draw_batch(
     if (spot := blind_spot_of(patches, training)) is not None:
         hiding = Draws(seed_of(training.seed, step, MASKING), training.batch, indices, device)
         condition, target = hide(condition, target, spot, hiding.uniform)
-    positions = upload(patches.positions[rows], device)
     settings, clean = preserve_scan_axes(model.augmentation, patches, training), _is_target(condition, target)
-    condition, target, positions = augment(condition, target, positions, settings, choices, noise)
+    condition, target, positions = augment(condition, target, batch.positions, settings, choices, noise)
     draws = Draws(seed_of(training.seed, step, MICROSCOPE), training.batch, indices, device)
-    return _recorded(_batch(patches, rows, condition, positions), clean, settings, draws), target
+    return _recorded(batch._replace(condition=condition, positions=positions), clean, settings, draws), target
 
 
 def _recorded(batch: Batch, clean: Tensor, settings: Augmentation, draws: Draws) -> Batch:
@@ -136,19 +144,17 @@ def read_batch(patches: PatchStore, row: int, settings: Augmentation | None = No
     """
     rows = np.array([row])
     condition, target = (torch.from_numpy(values) for values in patches.read(rows))
-    batch = _batch(patches, rows, condition, torch.from_numpy(patches.positions[rows]))
+    batch = _batch(patches, rows, condition)
     if settings is not None:
         draws = Draws(seed_of(row, 0, MICROSCOPE), 1)
         batch = _recorded(batch, _is_target(condition, target), settings, draws)
     return batch, target
 
 
-def _batch(patches: PatchStore, rows: NDArray[np.int64], condition: Tensor, positions: Tensor) -> Batch:
-    """Return the batch of rows, with their conditions and positions."""
-    factor, thickness = (
-        upload(values[rows], condition.device) for values in (patches.factor, patches.thickness)
-    )
-    return Batch(condition, positions, factor, thickness)
+def _batch(patches: PatchStore, rows: NDArray[np.int64], condition: Tensor) -> Batch:
+    """Return the batch of rows, with their conditions."""
+    columns = (patches.positions, patches.factor, patches.thickness)
+    return Batch(condition, *(upload(values[rows], condition.device) for values in columns))
 
 
 def batches(
@@ -160,7 +166,7 @@ def batches(
 ) -> Iterator[tuple[Batch, Tensor]]:
     """Yield the examples of a process from a step on, prepared as set by `training.feed`."""
     target_device = torch.device(device)
-    if _keep_on_device(patches, model.training, target_device):
+    if not model.examples and _keep_on_device(patches, model.training, target_device):
         resident = ResidentPatches(patches, target_device)
         for number in count(step):
             yield draw_batch(patches, model, number, slots, resident)

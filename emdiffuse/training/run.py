@@ -236,6 +236,7 @@ class Run:
         state, patches, batch = self.state, self.patches, self.folder / "failed_batch.json"
         if self.ranks.first:
             self._save()
+        if self.ranks.first and not self.model.examples:
             rows = patches.origins[batch_rows(patches, self.model.training, state.step)]
             names = [patches.facts.datasets[row[0]] for row in rows.tolist()]
             origins = [
@@ -244,9 +245,14 @@ class Run:
             ]
             write_json(batch, {"step": state.step, "loss": str(loss), "patches": origins})
         self.ranks.wait()  # until it is saved
+        check = (
+            ""
+            if self.model.examples
+            else f", or check the patches of this batch, whose origins are in {batch}"
+        )
         raise EmdiffuseError(
             f"{self.folder}: the loss is {loss} at step {state.step}; the state before it is saved; lower "
-            f"`learning_rate`, or check the patches of this batch, whose origins are in {batch}"
+            f"`learning_rate`{check}"
         )
 
 

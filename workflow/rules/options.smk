@@ -63,7 +63,7 @@ def registered_store(wildcards):
 def patch_settings(wildcards):
     """Return the settings of the patch store, which depends on neither network nor training."""
     model = CONFIG.models[wildcards.model]
-    keys = {"task", "datasets", "factor", "thickness", "patches"}
+    keys = {"task", "datasets", "factor", "thickness", "patches", "examples"}
     return as_argument(model.canonical(keys))
 
 

@@ -1,4 +1,4 @@
-"""The training examples of `fine_tune_gaps.py`: gaps in varied tissue, as a microscope would record them.
+"""Simulated gaps for vemdiffuse-i: varied tissue, made from blocks of isotropic volumes.
 
 There are only a few isotropic volumes, so blocks are rotated freely, scaled, and given other tone curves and
 grain. Some get particles or lattices, which a network must not take for noise, and some are replaced by
@@ -8,11 +8,9 @@ Gaussian noise with their spectrum, in which it must not find structure. Values 
 from __future__ import annotations
 
 from math import ceil
-from pathlib import Path
 from typing import Any
 
 import numpy as np
-import tifffile
 import torch
 import torch.nn.functional as F
 from numpy.typing import NDArray
@@ -20,82 +18,38 @@ from scipy import fft
 from scipy.spatial.transform import Rotation
 from torch import Tensor
 
-from emdiffuse.core.batch import Batch
-from emdiffuse.core.process import Draws
+from emdiffuse.config import Model
 from emdiffuse.imaging.slabs import window
-from emdiffuse.models.microscope import disturbed_gaps
-from emdiffuse.patches.gaps import END_FRACTION, cut_gap, target_slices
+from emdiffuse.patches.gaps import BLOCK_SCALES, cut_gap, draw_thickness
 from emdiffuse.patches.origins import Cut
-from emdiffuse.training.augmentation import MISSING
+from emdiffuse.training.examples.images import choose
 
-VOLUMES = {
-    "medulla_training1_250.tif": 0.29,
-    "medulla_training2_250.tif": 0.29,
-    "hemibrain.tif": 0.14,
-    "gala.tif": 0.14,
-    "celegans.tif": 0.09,
-    "fibroblast.tif": 0.05,
-}
-"""The share of the examples that comes from each file."""
-FACTORS = (2, 3, 3, 4, 4, 4, 5, 5, 6, 6, 6, 7, 8, 8, 9, 10, 11, 12)
-DEPTH = len(target_slices(max(FACTORS), max(FACTORS), end=True))
-SIDE = 64
-THIN, FULL_THICKNESS = 0.42, 0.48
-"""Shares of thin slices and of slices as thick as their spacing; the rest lie in between."""
-ROTATED, SCALES = 0.5, (0.55, 3.2)
-"""Share of the blocks that are rotated freely, and the range of their voxel size."""
-PARTICLES, LATTICES, SCRAMBLED = 0.12, 0.04, 0.04
+ROTATED, PARTICLES, LATTICES, SCRAMBLED = 0.5, 0.12, 0.04, 0.04
+"""Shares of the examples that are rotated and scaled, get particles or a lattice, and are made noise."""
 
 Block = NDArray[np.floating[Any]]
 
 
-class GapExamples:
-    """Draws batches from the isotropic volumes in the folder `raw` of `prepare.py`."""
-
-    def __init__(self, raw: Path) -> None:
-        self.volumes = [_in_network_units(tifffile.imread(raw / name)) for name in VOLUMES]
-
-    def batch(self, seed: int, size: int) -> tuple[Batch, Tensor]:
-        """Return a batch and its target (N, D, H, W), which is NaN in absent slices."""
-        random = np.random.default_rng(seed)
-        factors = random.choice(FACTORS, size)
-        shares = [THIN, FULL_THICKNESS, 1 - THIN - FULL_THICKNESS]
-        drawn = [random.choice([0, 1, random.random()], p=shares) for _ in factors]
-        windows = np.array([window(*pair) for pair in zip(factors, drawn, strict=True)])
-        ends = (windows > 1) & (random.random(size) < END_FRACTION)
-        cuts = [self._gap(random, *gap) for gap in zip(factors, windows, ends, strict=True)]
-        condition, target, positions = (torch.from_numpy(np.stack(part)) for part in zip(*cuts, strict=True))
-        first, last = torch.from_numpy(random.random((2, size)) < MISSING)
-        condition[first, 0], condition[last, 3] = condition[first, 1], condition[last, 2]
-        factor, thickness = torch.from_numpy(
-            np.array([factors, np.where(windows > 1, windows / factors, 0)], np.float32)
-        )
-        condition = disturbed_gaps(condition, thickness, Draws(seed, size))
-        for n in np.flatnonzero(random.random(size) < 0.5):
-            condition[n], positions[n] = condition[n].flip(0), 1 - positions[n]
-        return Batch(condition, positions, factor, thickness), target
-
-    def _gap(self, random: np.random.Generator, factor: int, window: float, end: bool) -> Cut:
-        volume = self.volumes[random.choice(len(VOLUMES), p=list(VOLUMES.values()))]
-        shape = (3 * factor + ceil(window), SIDE, SIDE)
-        if random.random() < ROTATED:
-            block = _toned(_rotated_block(volume, shape, random), random)
-            block += random.uniform(0, 0.16) * _grain(shape, random)
-        else:
-            block = _upright_block(volume.numpy(), shape, random)
-        if random.random() < SCRAMBLED:
-            block = _scrambled(block, random)
-        if random.random() < LATTICES:
-            block = _with_lattice(block, random)
-        if random.random() < PARTICLES:
-            _add_particles(block, random)
-        block = block * random.uniform(0.7, 1.3) + random.uniform(-0.15, 0.15)
-        return cut_gap(block.astype(np.float32), factor, window, end, DEPTH)
-
-
-def _in_network_units(volume: NDArray[np.uint8]) -> Tensor:
-    low, high = np.percentile(volume, (0.5, 99.5))
-    return torch.from_numpy(np.float32(2 * (volume - low) / (high - low) - 1))
+def simulated_gap(
+    volume: NDArray[np.float32], model: Model, depth: int, random: np.random.Generator
+) -> tuple[Cut, float, float]:
+    """Return a gap with its target padded to `depth` slices, and its factor and slice thickness."""
+    factor = choose(random, {factor: factor**-0.5 for factor in model.factors})  # wide gaps are rarer
+    permille, end = draw_thickness(model, factor, random)
+    width = window(factor, permille / 1000)
+    shape = (3 * factor + ceil(width), model.patches.size, model.patches.size)
+    if random.random() < ROTATED:
+        block = _toned(_rotated_block(torch.from_numpy(volume), shape, random), random)
+        block += random.uniform(0, 0.16) * _grain(shape, random)
+    else:
+        block = _upright_block(volume, shape, random)
+    if random.random() < SCRAMBLED:
+        block = _scrambled(block, random)
+    if random.random() < LATTICES:
+        block = _with_lattice(block, random)
+    if random.random() < PARTICLES:
+        _add_particles(block, random)
+    return cut_gap(block.astype(np.float32), factor, width, bool(end), depth), factor, permille / 1000
 
 
 def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random.Generator) -> Block:
@@ -108,7 +62,7 @@ def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random
 
 def _rotated_block(volume: Tensor, shape: tuple[int, int, int], random: np.random.Generator) -> Block:
     """Sample a block in any orientation and scale; a volume that is too small is mirrored."""
-    axes = Rotation.random(rng=random).as_matrix() * np.exp(random.uniform(*np.log(SCALES)))
+    axes = Rotation.random(rng=random).as_matrix() * np.exp(random.uniform(*np.log(BLOCK_SCALES)))
     sides, halves = np.array(volume.shape), np.array(shape) // 2
     margin = np.minimum(np.abs(axes).T @ halves, (sides - 1) / 2)
     centre = np.rint(random.uniform(margin, sides - 1 - margin))

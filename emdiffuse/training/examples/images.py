@@ -1,0 +1,270 @@
+"""Simulated scans for emdiffuse-n and emdiffuse-r: a noisy image and its target, made from a clean patch.
+
+Conventions
+-----------
+* Images are simulated in grey levels of 8 bits, on a canvas that is larger than the patch, so that filtered
+  noise does not wrap around within it.
+* Noise is defined by its spectrum, unlike that of `augmentation.scan_noise`. Where the specimen is a Gaussian
+  random field, the best estimate is then known exactly: it is the Wiener filter of the scan. That is used as
+  the target, which teaches a network much faster than the field itself to stay linear where there is no
+  structure to recognise. It is no sample of the specimen, so the sampler is not trained on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+import cv2
+import numpy as np
+from numpy.typing import NDArray
+from scipy.fft import fft2, fftfreq, irfft2, rfft2, rfftfreq
+from scipy.ndimage import gaussian_filter
+
+from emdiffuse.imaging.resampling import enlarge
+
+Image = NDArray[np.floating[Any]]
+Pair = tuple[Image, Image]
+Option = TypeVar("Option")
+
+MARGIN = 16
+"""Pixels by which the canvas is larger than the patch."""
+GREY_LEVELS = 100
+"""Grey levels per network unit, at which tissue has a standard deviation of about 40."""
+MAX_CONTRAST = 45
+"""Standard deviation to which a scan is scaled down, as restoration scales an image by its range."""
+GRAIN = 0.08
+"""Share of light noise that stays in the target of a denoiser.
+
+Real specimens have a fine grain that looks like noise, which binned and synthetic targets lack. A network
+that learns to remove all noise erases it.
+"""
+INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
+
+
+class Scans:
+    """Draws an example for a denoiser from a clean patch (y, x) in network units.
+
+    `real_pair` draws a recorded scan and its target, if there are any.
+    """
+
+    scale = 1
+    """Ratio of the pixel size of the scan to that of the target."""
+
+    def __init__(
+        self, clean: Image, real_pair: Callable[[], Pair] | None, random: np.random.Generator
+    ) -> None:
+        self.clean, self.real_pair, self.random = _on_canvas(clean), real_pair, random
+        self.side = side = len(self.clean)
+        self.fy, self.fx = np.meshgrid(fftfreq(side), rfftfreq(side), indexing="ij")
+
+    def draw(self, for_mean: bool) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
+        """Return a scan and its target, in network units; only the mean learns from Wiener estimates."""
+        truths, estimates = self.kinds()
+        pair = choose(self.random, truths | estimates if for_mean else truths)()
+        scan, target = (image[: self.side - MARGIN, : self.side - MARGIN] for image in pair)
+        unit = GREY_LEVELS * max(1, scan.std() / MAX_CONTRAST)
+        return (scan / unit).astype(np.float32), (target / unit).astype(np.float32)
+
+    def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
+        """Return the percentage of each kind of example: with a true target, and with a Wiener estimate."""
+        truths = {self.specimen: 69.0, self.enlarged: 7, self.particles: 2, self.lattice: 2}
+        return truths, {self.field: 11, self.scrambled: 9}
+
+    def specimen(self) -> Pair:
+        """Return the patch with noise, which is mostly light, and sometimes heavy or strongly correlated."""
+        low, high, widest = choose(self.random, {(5, 30, 0.5): 55, (2, 75, 0.6): 30, (5, 45, 0.95): 15})
+        scan, clean = self.scan(self.clean, self.between(low, high) * self.noise_filter(widest))
+        return scan, clean + GRAIN * clean.var() / (clean.var() + np.var(scan - clean)) * (scan - clean)
+
+    def field(self) -> Pair:
+        """Return a Gaussian random field with noise, sometimes beside tissue, and its Wiener estimate."""
+        scan, estimate, noise = self.random_field()
+        if self.chance(0.9):
+            return scan, estimate
+        clean, mask = self.clean - self.clean.mean() + self.random.normal(0, 20), self.region()
+        return mask * (clean + noise) + (1 - mask) * scan, mask * clean + (1 - mask) * estimate
+
+    def scrambled(self) -> Pair:
+        """Return Gaussian noise with the spectrum of a scan, and its estimate by the scan's Wiener filter.
+
+        Some scans have the noise of one specimen on another, so that this noise suggests no structure.
+        """
+        if self.real_pair is None or self.chance(0.15):
+            noisy, clean = self.specimen()
+        else:
+            noisy, clean = map(_on_canvas, self.real_pair())
+            if self.chance(0.6):
+                noise = noisy - clean
+                clean = self.clean * self.between(0.25, 2) * noise.std() / (self.clean.std() + 1)
+                noisy = clean + noise
+        spectra = [_spectrum(noisy), _spectrum(clean)]
+        power, shared = (
+            gaussian_filter((spectra[0] * other.conj()).real, 1.5, mode="wrap")[:, : self.fx.shape[1]]
+            for other in spectra
+        )
+        scan = self.filtered(np.sqrt(power))
+        return scan, irfft2(np.clip(shared / (power + 1e-3), 0, 1) * rfft2(scan))
+
+    def particles(self) -> Pair:
+        """Return sparse particles, like ribosomes or gold labels, on a smooth background."""
+        level, radius, shape = self.between(5, 25), self.between(0.7, 2.5), self.clean.shape
+        centres = self.random.random(shape) < self.between(0.002, 0.04) / radius**2
+        dots = 2 * np.pi * radius**2 * gaussian_filter(centres * self.random.uniform(0.6, 1.4, shape), radius)
+        clean = level * (self.between(1.5, 8) * dots + self.random.random() * self.smooth_field(6))
+        return self.scan(clean, level * self.noise_filter())
+
+    def lattice(self) -> Pair:
+        """Return clearly visible fringes or a lattice: learning faint ones makes them appear in noise."""
+        level, noise_filter = self.between(5, 25), self.noise_filter()
+        period, angle = self.between(2.3, 9), self.random.uniform(0, np.pi)
+        count = self.random.choice([1, 1, 2, 2, 3])
+        bend = self.between(0.3, 4) * self.chance(0.5)
+        y, x = (axis + bend * self.smooth_field(20) for axis in np.indices(self.clean.shape))
+        pattern = np.zeros(self.clean.shape)
+        for direction in angle + np.pi * np.arange(count) / count + self.random.normal(0, 0.1, count):
+            fy, fx = np.sin(direction) / period, np.cos(direction) / period
+            density = noise_filter[round(abs(fy) * self.side), round(abs(fx) * self.side)]
+            phase = (fx * x + fy * y) / self.scale + self.random.random()
+            pattern += max(density, 0.7) * np.cos(2 * np.pi * phase)
+        if period > 5 and self.chance(0.5):
+            pattern += self.random.uniform(-0.3, 0.3) * pattern**2 / pattern.std()
+        mask = self.region() if self.chance(0.6) else 1
+        background = self.clean * max(self.random.uniform(-0.5, 1), 0)
+        return self.scan(level * self.between(0.9, 4) * pattern * mask + background, level * noise_filter)
+
+    def enlarged(self) -> Pair:
+        """Return a noisy image that was enlarged by interpolation, and its target enlarged smoothly."""
+        noisy, target = self.scan(self.clean, self.between(6, 45) * self.noise_filter(0.45))
+        factor = 2 if self.chance(0.35) else self.between(1.2, 4)
+        method = INTERPOLATIONS[self.random.integers(len(INTERPOLATIONS))]
+        smooth = cv2.INTER_LINEAR if method == cv2.INTER_LINEAR else cv2.INTER_CUBIC
+        if method == cv2.INTER_NEAREST:
+            method, smooth, factor = (cv2.INTER_NEAREST_EXACT, cv2.INTER_NEAREST_EXACT, round(max(factor, 2)))
+        y, x = self.random.integers(4, 12, 2)
+        noisy, target = (
+            cv2.resize(image, None, fx=factor, fy=factor, interpolation=interpolation)[y:, x:].astype(float)
+            for image, interpolation in ((noisy, method), (target, smooth))
+        )
+        return noisy, target
+
+    def random_field(self) -> tuple[Image, Image, Image]:
+        """Return the scan of a Gaussian random field, its Wiener estimate, and its noise."""
+        level = self.between(5, 25)
+        noise_filter = level * self.noise_filter(1.2)
+        field_filter = level * self.between(0.15, 4) * self.field_filter() * self.chance(0.88)
+        noise = self.filtered(noise_filter)
+        scan = self.filtered(field_filter) + noise
+        gain = field_filter**2 / (field_filter**2 + noise_filter**2)
+        gain[0, 0] = 1
+        return scan, irfft2(gain * rfft2(scan)), noise
+
+    def noise_filter(self, widest: float = 0.95) -> Image:
+        """Return the amplitude spectrum of noise of unit variance, blurred by up to `widest` pixels."""
+        first, second = self.random.uniform(0.3, widest, 2)
+        widths = [(0.1, 0.1), (first, 0.1), (first, first), (first, second)]
+        along, across = widths[self.random.choice(4, p=[0.4, 0.2, 0.2, 0.2])]
+        taps = np.arange(-3, 4)
+        rows, columns = (
+            np.cos(2 * np.pi * frequency[..., None] * taps) @ np.exp(-0.5 * (taps / sigma) ** 2)
+            for sigma, frequency in ((across, self.fy[:, :1]), (along, self.fx[:1]))
+        )
+        white = self.between(0.003, 0.3) * self.chance(0.5)
+        return _normalised(np.sqrt(_normalised(rows * columns) ** 2 + white))
+
+    def field_filter(self) -> Image:
+        """Return the amplitude spectrum of a field of unit variance: that of the patch, or a power law."""
+        fy, fx, side = self.fy, self.fx, self.side
+        if self.chance(0.5):
+            power = np.abs(_spectrum(self.clean)).ravel() ** 2 + 1e-3
+            rings = np.rint(np.hypot(*np.meshgrid(*[fftfreq(side)] * 2)) * side).astype(int).ravel()
+            profile = gaussian_filter(np.log(np.bincount(rings, power) / np.bincount(rings)), 1.5)
+            return _normalised(np.exp(np.interp(np.hypot(fy, fx) * side, range(len(profile)), profile) / 2))
+        angle, stretch = self.random.uniform(0, np.pi), self.between(1, 1.5)
+        along, across = fx * np.cos(angle) + fy * np.sin(angle), fy * np.cos(angle) - fx * np.sin(angle)
+        frequency = np.hypot(along * stretch, across)
+        return _normalised(np.hypot(frequency, self.between(0.01, 0.12)) ** -self.random.uniform(0.9, 2.4))
+
+    def scan(self, clean: Image, amplitude: Image) -> Pair:
+        """Add noise with an amplitude spectrum; some depends on brightness, and some shifts whole lines."""
+        noise = self.filtered(amplitude)
+        if self.chance(0.5):
+            slope = self.random.uniform(-0.5, 1) / GREY_LEVELS
+            noise *= np.sqrt(np.clip(1 + slope * (clean - clean.mean()), 0.25, 4))
+        if self.chance(0.1):
+            noise += self.random.normal(0, self.random.uniform(0, 0.4) * noise.std(), (self.side, 1))
+        return clean + noise, clean
+
+    def filtered(self, amplitude: Image) -> Image:
+        """Return Gaussian noise with an amplitude spectrum."""
+        return np.asarray(irfft2(amplitude * rfft2(self.random.standard_normal(self.clean.shape))))
+
+    def smooth_field(self, sigma: float) -> Image:
+        """Return blurred noise of unit variance."""
+        return self.filtered(_normalised(np.exp(-2 * (np.pi * sigma) ** 2 * (self.fx**2 + self.fy**2))))
+
+    def region(self) -> Image:
+        """Return a mask with a soft, winding edge that covers about half of the canvas."""
+        field = self.smooth_field(self.between(8, 20))
+        return np.asarray(gaussian_filter((field > np.median(field)).astype(float), 1))
+
+    def between(self, low: float, high: float) -> float:
+        """Return a number whose logarithm is uniformly distributed."""
+        return float(low * (high / low) ** self.random.random())
+
+    def chance(self, probability: float) -> bool:
+        """Return True with a probability."""
+        return bool(self.random.random() < probability)
+
+
+class CoarseScans(Scans):
+    """Draws an example for super-resolution: a scan with pixels twice as large, enlarged by interpolation."""
+
+    scale = 2
+
+    def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
+        """See `Scans`."""
+        return {self.specimen: 80, self.particles: 2, self.lattice: 3}, {self.field: 15}
+
+    def specimen(self) -> Pair:
+        """Return the patch with noise, which is mostly moderate and nearly white."""
+        low, high, widest = choose(self.random, {(6, 30, 0.4): 75, (4, 50, 0.95): 25})
+        return self.scan(self.clean, self.between(low, high) * self.noise_filter(widest))
+
+    def field(self) -> Pair:
+        """Return a Gaussian random field with noise, and its Wiener estimate, both enlarged."""
+        scan, estimate, _ = self.random_field()
+        return _doubled(scan), _doubled(estimate)
+
+    def scan(self, clean: Image, amplitude: Image) -> Pair:
+        """Blur and bin an image before noise is added."""
+        blurred = gaussian_filter(clean, self.random.uniform(0, 0.7))
+        coarse = blurred.reshape(self.side // 2, 2, self.side // 2, 2).mean((1, 3))
+        return _doubled(super().scan(np.tile(coarse, (2, 2)), amplitude)[0]), clean
+
+
+def choose(random: np.random.Generator, shares: Mapping[Option, float]) -> Option:
+    """Return a key of a mapping, with a probability in proportion to its value."""
+    values = np.array(list(shares.values()), float)
+    return list(shares)[random.choice(len(values), p=values / values.sum())]
+
+
+def _on_canvas(patch: Image) -> Image:
+    """Return a patch in grey levels, mirrored into the margin of the canvas."""
+    return GREY_LEVELS * np.pad(patch.astype(float), (0, MARGIN), "symmetric")
+
+
+def _spectrum(image: Image) -> NDArray[np.complex128]:
+    """Return the Fourier transform of a tapered image, in which white noise has its variance as its power."""
+    window = np.outer(*[np.hanning(len(image))] * 2)
+    return np.asarray(fft2(window * (image - image.mean())) / np.linalg.norm(window))
+
+
+def _doubled(image: Image) -> Image:
+    """Enlarge the top left quarter of a canvas to its full size, as restoration does."""
+    return enlarge(image[: len(image) // 2, : len(image) // 2], 2)
+
+
+def _normalised(amplitude: Image) -> Image:
+    """Scale an amplitude spectrum (half plane) so that it preserves the variance of white noise."""
+    return np.asarray(amplitude / np.sqrt(irfft2(amplitude**2)[0, 0]))
