@@ -6,7 +6,12 @@
     python -m benchmarks shipped_models stacks raw/held_out
 
 The folder is written by `config/pretrained/prepare.py`. `--model` measures another model of this package;
-`--dimensions` crops volumes for a quick look. To compare another method:
+`--dimensions` crops volumes for a quick look. `--distance` compares that model with the shipped one, instead
+of the classical methods:
+
+    python -m benchmarks shipped_models vemdiffuse raw/held_out --model experiments/vemdiffuse/best --distance
+
+To compare another method:
 
     python -m benchmarks shipped_models vemdiffuse raw/held_out --inputs given
     python -m benchmarks shipped_models vemdiffuse raw/held_out --results theirs
@@ -31,8 +36,8 @@ PSNR is over a range of 255 (8-bit data), in dB; means over planes or images.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from fractions import Fraction
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -87,6 +92,7 @@ class Options:
     sampler: str
     inputs: Path | None
     results: Path | None
+    baselines: bool
 
 
 def main(
@@ -101,16 +107,47 @@ def main(
     sampler: Annotated[str, "keys of the sampler, as JSON"] = "{}",
     inputs: Annotated[Path | None, "folder to write the inputs to"] = None,
     results: Annotated[Path | None, "folder with the results of another method"] = None,
+    distance: Annotated[bool, "compare the PSNR with that of the shipped model"] = False,
 ) -> None:
     options = Options(
-        held_out, model or task, volumes, factors, thickness, dimensions, sampler, inputs, results
+        held_out,
+        model or task,
+        volumes,
+        factors,
+        thickness,
+        dimensions,
+        sampler,
+        inputs,
+        results,
+        not distance,
     )
     measure = {"vemdiffuse": gaps, "emdiffuse-n": images, "emdiffuse-r": coarse, "stacks": stacks}[task]
+    if distance:
+        if task == "stacks":
+            raise SystemExit("--distance is for vemdiffuse, emdiffuse-n and emdiffuse-r")
+        print_distance(psnrs(measure, replace(options, model=task, results=None)), psnrs(measure, options))
+        return
     table = Table("data", "method", "scores")
     with temporary_folder() as folder:
         for name, rows in measure(options, folder):
             for method, values in rows.items():
                 table.row(name, method, " / ".join(text(values)))
+
+
+def psnrs(
+    measure: Callable[[Options, Path], Iterator[tuple[str, Rows]]], options: Options
+) -> dict[str, float]:
+    """Return the PSNR of the restoration of each dataset."""
+    with temporary_folder() as folder:
+        return {name: rows["restored"][0] for name, rows in measure(options, folder)}
+
+
+def print_distance(shipped: dict[str, float], other: dict[str, float]) -> None:
+    """Print the PSNR of both models and their difference, with the mean over all datasets."""
+    table = Table("data", "shipped", "this model", "difference")
+    rows = {name: (shipped[name], other[name]) for name in shipped}
+    for name, (before, after) in (rows | {"mean": tuple(np.mean(list(rows.values()), 0))}).items():
+        table.row(name, before, after, f"{after - before:+.2f}")
 
 
 def text(values: tuple[float, ...]) -> list[str]:
@@ -156,11 +193,11 @@ def gaps(options: Options, folder: Path) -> Iterator[tuple[str, Rows]]:
                     keep_every(folder / f"{name}.ome.zarr", int(factor), thin, "thin", thickness)
                 grid, measured = slice_grid(open_volume(thin)), open_volume(thin).array[:, :, :]
                 generated = [z for gap in range(grid.gaps) for z in grid.generated(gap)]
-                rows = {
-                    "linear": interpolate(measured, grid, range(grid.length), "linear"),
-                    "smoothed": best_interpolation(measured, grid, truth),
-                    "restored": restored(thin, options, folder / label),
-                }
+                rows = {}
+                if options.baselines:
+                    rows["linear"] = interpolate(measured, grid, range(grid.length), "linear")
+                    rows["smoothed"] = best_interpolation(measured, grid, truth)
+                rows["restored"] = restored(thin, options, folder / label)
                 yield (
                     label,
                     {kind: scores(values[generated], truth[generated]) for kind, values in rows.items()},
@@ -185,7 +222,12 @@ def images(options: Options, folder: Path) -> Iterator[tuple[str, Rows]]:
         output: Images = restored(store, options, folder / label)[0]
         return output
 
-    yield from denoising.table(options.held_out, restore)
+    if options.baselines:
+        yield from denoising.table(options.held_out, restore)
+        return
+    for case in denoising.cases(options.held_out):
+        if case.scan is not case.truth:  # without noise, doing nothing would win
+            yield case.name, {"restored": case.scores(restore(case.scan.astype(np.uint8)))}
 
 
 def stacks(options: Options, folder: Path) -> Iterator[tuple[str, Rows]]:

@@ -4,9 +4,10 @@
     python config/pretrained/ship.py NAME FIRST LAST   # average the weights of several checkpoints
     python config/pretrained/ship.py                   # update only the checksums, after editing a card
 
-The current version is kept as NAME@N for existing work; use `--replace` only for a version that was never
-released. To ship new behaviour with the same weights, ship emdiffuse/models/weights/NAME again and then edit
-its `model.json`; the weights are then stored only once.
+The new version takes over what no training run sets: the filters of the mean network, and the `SWITCHES` of
+`model.json`. The current version is kept as NAME@N for existing work; use `--replace` only for a version that
+was never released. To ship new behaviour with the same weights, ship emdiffuse/models/weights/NAME again and
+then edit its `model.json`; the weights are then stored only once.
 
 The card, `emdiffuse/models/weights/NAME/README.md`, is not generated: update its results with
 `python -m benchmarks shipped_models` and `python -m benchmarks faithfulness`. Shorten the card of NAME@N to
@@ -26,6 +27,9 @@ from emdiffuse.models.description import SOURCES_FILE, WEIGHTS_FILE, read_descri
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.shipped import SUMS
+from emdiffuse.models.specs import FILTERS
+
+SWITCHES = {"denoiser", "neighbours", "student"}
 
 
 def main() -> None:
@@ -52,10 +56,15 @@ def ship(name: str, *rounds: Path) -> None:
     if description.task != SHIPPED[name]:
         sys.exit(f"{source}: its task is {description.task}, but {name} needs {SHIPPED[name]}")
     sources = (file.model_copy(update={"path": in_raw(file.path)}) for file in training_sources(source))
-    training = description.training or {}
-    initial = Path(str(training.get("init_from") or name)).name
+    training, current = description.training or {}, read_description(SHIPPED_FOLDER / name)
+    initial = training.get("init_from") and Path(str(training["init_from"])).name
+    spec = description.network
+    if (mean := getattr(spec, "mean", None)) and (filtered := getattr(current.network, "mean", None)):
+        spec = spec.model_copy(update={"mean": mean.model_copy(update=filtered.model_dump(include=FILTERS))})
     updates = {
+        **current.model_dump(include=SWITCHES),
         "name": name,
+        "network": spec,
         "sources": tuple(dict.fromkeys(sources)),  # several datasets may share one file
         "training": training | {"init_from": initial},
     }

@@ -180,6 +180,11 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.limit": (MODEL, 6),
     "patches.context": (OF_NOISE, 1),
     "patches.left_out_slices": (OF_PLANES, True),
+    "examples.simulated": (
+        {**OF_TWO, "examples": {"simulated": {"iso": 1, "iso2": 1}}},
+        {"iso": 1, "iso2": 9},
+    ),
+    "examples.recorded": (OF_TWO, {"iso2": 1}),
     "augmentation.noise": (MODEL, 0.1),
     "augmentation.disturbances": (MODEL, True),
     "network.channels": (MODEL, 16),
