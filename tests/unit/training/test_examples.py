@@ -7,7 +7,7 @@ import torch
 from helpers import ROOT, write_pairs, write_volume
 from learning import model_settings
 
-from emdiffuse.config import Model, read_config
+from emdiffuse.config import Config, Model
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.config.tasks import TASKS
@@ -32,9 +32,9 @@ def pairs(path, images, scale=1):
     return write_pairs(path, list(zip(noisy, images, strict=True)), scale)
 
 
-@pytest.mark.parametrize("name", SHIPPED)
+@pytest.mark.parametrize("name", ["emdiffuse-n", "emdiffuse-r", "vemdiffuse"])
 def test_recipe_draws_examples_that_depend_only_on_seed_step_and_slot(name, specimen, tmp_path):
-    recipe = read_config(ROOT / f"config/pretrained/{name}.yaml").models[name]
+    recipe = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models[name]
     training, task = recipe.training, TASKS[recipe.task]
     assert recipe.task == SHIPPED[name] and training.init_from is None
     assert 0 < round(training.mean_share * training.batch) < training.batch, "the sampler is not trained"
