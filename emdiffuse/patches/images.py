@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -55,6 +56,8 @@ from emdiffuse.stores.volume import Volume, open_volume
 MARGIN = 16
 SAMPLE = 1024
 """Maximum side in pixels of the image part in which the noise correlation is measured."""
+OPEN_IMAGES = 4096
+"""Number of images of a store of pairs that stay open, because opening takes longer than cutting a patch."""
 MASKED = 0.1
 """Edge rows and columns of a field with a larger masked fraction are excluded from the grid."""
 FEWEST_POSITIONS = 2000
@@ -180,6 +183,7 @@ class PairSource(FieldSource):
             raise DataError(f"{path}: {model.task} learns from image pairs, but this is a volume")
         self.pairs = open_pairs(path)
         self.scale = self.pairs.scale
+        self.image = lru_cache(OPEN_IMAGES)(self._open)
         expected = TASKS[model.task].scale
         if self.scale != expected:
             raise DataError(
@@ -212,7 +216,7 @@ class PairSource(FieldSource):
         """Return both directions for repeated scans that were not warped."""
         return (0, 1) if self.facts.scans and not self.pairs.has_mask(self.fields[field]) else (0,)
 
-    def image(self, field: int, name: str) -> Volume:
+    def _open(self, field: int, name: str) -> Volume:
         """Open an image of a field: "moving", "fixed" or "mask"."""
         return self.pairs.image(self.fields[field], name)
 
