@@ -39,6 +39,7 @@ from emdiffuse.acquisition.streaming import default_workers, shared_array, strea
 from emdiffuse.acquisition.stripes import Destriped, find_artefacts
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
+from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.imaging.slabs import slab_weights, window
 from emdiffuse.readers import open_source
@@ -166,9 +167,17 @@ def acquire(
         if share is None:
             provenance = made_by("acquire", name, settings | corrections, raw(facts.sources))
             facts = facts.model_copy(update={"made": provenance})
-            write_image(store.path, name, size, facts, slices.translation_at(size))
+            write_image(store.path, name, size, facts, _origin(slices, size, reading))
             require_state(slices.files, state, slices.name)
             store.finish()
+
+
+def _origin(source: Source, size: Sequence[float], reading: Reading) -> tuple[float, float, float]:
+    """Return the position of the first voxel; the positions of slices that were cropped off count too."""
+    spacing, skipped = size[0], reading.crop.z[0] if reading.crop and reading.crop.z else 0
+    if skipped and len(reading.positions) > source.shape[0]:
+        spacing = mean_spacing(reading.positions[: skipped + 1])
+    return source.translation_at((spacing, *size[1:]))
 
 
 def _convert(

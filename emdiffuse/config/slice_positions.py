@@ -99,7 +99,7 @@ def _numbers_in(text: str) -> list[float]:
     """Return the positions in a list or a table, in nanometers."""
     title, headings, numbered_rows = _table_in(re.sub(r"#.*", "", text))
     rows = list(numbered_rows.values())
-    if len(headings) < 2:
+    if len(headings) < 2 and not _are_numbered(rows):
         rows = [[number for cell in row for number in _words(cell)] for row in rows]
     column = _column(headings, rows)
     heading = headings[min(column or 0, len(headings) - 1)] if headings else ""
@@ -108,11 +108,11 @@ def _numbers_in(text: str) -> list[float]:
         cells = [cell for row in rows for cell in row]
     else:
         cells = [with_decimal_point(row[column]) if column < len(row) else "" for row in rows]
-        if "" in cells:
-            line = list(numbered_rows)[cells.index("")]
-            raise ValueError(
-                f"line {line} has no position; give one for each slice, also if it is missing or left out"
-            )
+        for line, cell in zip(numbered_rows, cells, strict=True):
+            if not cell:
+                raise ValueError(
+                    f"line {line} has no position; give one for each slice, also if it is missing or left out"
+                )
     if heading and unit is None and _counts(cells):
         raise ValueError(f"'{heading}' only counts the slices; add a column z with positions in nanometers")
     return [(unit or 1.0) * _number(cell) for cell in cells]

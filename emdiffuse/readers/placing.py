@@ -66,7 +66,7 @@ def locate(
     else:
         lacking = "it states"
         if first.grid.has_pixel_size:
-            lacking, remedy = "these state", "give it their shape, or state their voxel size"
+            lacking, remedy = "these state", "give it their shape" + ", or set `voxel_size`" * tissue
         raise DataError(
             f"{name}: its {times(first.grid.shape)} voxels are not the {times(volume.raw.shape)} of the "
             f"data, and {lacking} no voxel size; {remedy}"

@@ -33,6 +33,9 @@ def mapping_to_labels(
         return Mapping((*mapping_to_labels(volume, drawn_on, measured_size).moves, *within.moves))
     layer, target = labels.placement.of_copy(), volume.placement.of_copy()
     if labels.placement.earlier or volume.placement.earlier:
+        is_new_shape = all(grid.shape != volume.shape for grid in target.grids[:-1])
+        if target.steps and is_new_shape and not labels.placement.earlier and labels.shape == volume.shape:
+            target = Placement(raw=volume.placement.raw)  # they were drawn on the volume itself
         if measured_size and not labels.placement.earlier:
             layer = layer.with_voxel_size(measured_size)
         return locate(layer, target, labels.name, remedy=REMEDY)

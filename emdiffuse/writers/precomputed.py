@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from math import floor, isclose
+from math import floor
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +25,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import local_store
-from emdiffuse.stores.placement import RECORD, TOLERANCE
+from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
 
@@ -100,11 +100,8 @@ def _origin_beside_raw_data(image: OutputImage, size: Sequence[float]) -> Sequen
     sides = zip(raw.origin, raw.voxel_size, strict=True)
     moved = [(_voxel_at(centre, side) + 0.5) * side if side else centre for centre, side in sides]
     grid = image.placement.model_copy(update={"raw": raw.model_copy(update={"origin": moved})}).grids[-1]
-    if not isclose(grid.voxel_size[2] or 0.0, size[2], rel_tol=TOLERANCE):  # the size was corrected later
-        return image.origin
-    return [
-        new if side else old for new, old, side in zip(grid.origin, image.origin, raw.voxel_size, strict=True)
-    ]
+    has_moved = np.abs(np.subtract(image.origin, grid.origin)) <= 0.501 * np.array(size)  # it is precomputed
+    return np.where(has_moved, grid.origin, np.add(image.origin, moved) - raw.origin).tolist()
 
 
 def _voxel_at(position: float, side: float) -> int:

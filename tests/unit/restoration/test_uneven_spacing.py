@@ -71,3 +71,10 @@ def test_evenly_spaced_positions_change_nothing(specimen, small_model):
 def test_invalid_positions_are_refused(specimen, small_model, positions, message):
     with pytest.raises(ConfigError, match=message):
         emdiffuse.restore(specimen[:3, :48, :48], small_model, voxel_size=SIZE, positions=positions)
+
+
+@pytest.mark.parametrize(("header", "line"), [("slice,z (nm)\n", 4), ("", 3)])
+def test_empty_cell_is_named_by_its_line(tmp_path, header, line):
+    (tmp_path / "z.csv").write_text(f"{header}0,0\n1,50\n2,\n3,150\n", encoding="utf-8")
+    with pytest.raises(ValueError, match=f"line {line} has no position"):
+        parse_positions(tmp_path / "z.csv")

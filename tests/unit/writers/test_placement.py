@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from scipy import ndimage
 
 import emdiffuse
+from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import upright
@@ -187,6 +188,24 @@ def test_precomputed_layers_of_the_same_raw_data_cover_the_same_region(tmp_path,
     scales = [json.loads(info.read_bytes())["scales"][0] for info in tmp_path.glob("*.precomputed/info")]
     corners = {tuple(np.multiply(scale["voxel_offset"], scale["resolution"]).round(3)) for scale in scales}
     assert len(scales) == 5 and len(corners) == 1
+
+
+@pytest.mark.slow
+def test_crop_of_uneven_slices_lies_on_the_whole_result_and_keeps_its_own_labels(tmp_path):
+    raw, positions = saved(tmp_path / "raw.tif", IMAGE, (40, 10, 10)), [0, 20, 50, 120, 160, 240, 270, 330]
+    restored = emdiffuse.restore(raw, "linear", positions=positions, crop={"z": (2, 8)}, auto_correct=False)
+    restored.save(result := tmp_path / "a.h5")
+    assert open_source(result).translation == (50, 0, 0)
+    labels = saved(tmp_path / "labels.tif", restored[:], (10, 10, 10), (50, 0, 0))
+    export_volume(labels, tmp_path / "out.tif", like=result)
+    np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), restored[:])
+
+
+def test_damage_mask_is_resampled_with_pixels_that_are_not_square(tmp_path):
+    raw, mask = saved(tmp_path / "raw.tif", IMAGE, (40, 20, 10)), saved(tmp_path / "mask.tif", LABELS)
+    reading = Reading(square_pixels=True, damage_mask=mask)
+    source, _ = canonical_source(open_source(raw, reading=reading), None, False, reading)
+    np.testing.assert_array_equal(source.damage.read(0, 8), LABELS.repeat(2, 1) > 0)
 
 
 def test_labels_of_another_shape_need_a_voxel_size(tmp_path):
