@@ -90,6 +90,13 @@ def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
     return torch.addcmul(before, t, after - before)
 
 
+def cubic_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
+    """Do what `linear_interpolation` does, by the Catmull-Rom spline through all four slices."""
+    a, b, c, d = condition.split(1, dim=1)
+    t = positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
+    return b + t / 2 * (c - a + t * (2 * a - 5 * b + 4 * c - d + t * (3 * (b - c) + d - a)))
+
+
 def cross(reach: Reach, radius: int) -> Tensor:
     """Return the blind spot in a window (2 radius + 1, 2 radius + 1), bool."""
     y, x = torch.meshgrid(*(torch.arange(-radius, radius + 1),) * 2, indexing="ij")

@@ -285,6 +285,8 @@ def explain(plan: Plan, data: OpenedInput, model: RestorationModel) -> Iterator[
         yield "empty regions, such as resin, are only interpolated; `--empty restore` switches this off"
     if plan.corrects_slices and plan.sampler.consistent is None:
         yield "the noise, flicker and small warps of its slices are removed; `--consistent` keeps them"
+    if plan.cubic:
+        yield "its slices are less than two pixels apart, so cubic interpolation replaces the network"
     if plan.skipped:
         where = "lie outside the tissue mask or are blank" if plan.tissue else "are blank"
         yield f"about {100 * plan.skipped:.3g} % of its tiles {where}, and are skipped"

@@ -6,7 +6,8 @@ worker; Qt is used only in the main thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ import napari
 from napari.layers import Image
 from napari.qt.threading import FunctionWorker, create_worker
 from qtpy import QtWidgets as qt
-from qtpy.QtCore import Qt
+from qtpy.QtCore import Qt, Signal
 from superqt.utils import ensure_main_thread
 
 from emdiffuse.config import LARGEST_FACTOR
@@ -57,6 +58,8 @@ SAMPLES = 8
 class RestoreWidget(qt.QWidget):
     """Restores an image layer; napari injects the viewer by the parameter's name."""
 
+    logged = Signal(str)
+
     def __init__(self, napari_viewer: napari.Viewer) -> None:
         super().__init__()
         self.viewer = viewer = napari_viewer
@@ -85,8 +88,12 @@ class RestoreWidget(qt.QWidget):
             (self.compare.clicked, self.switch),
             (self.save.clicked, self._choose_file),
             (self.cancel.clicked, self.stop),
+            (self.logged, self.show_message),
         ):
             signal.connect(slot)
+        listening = ExitStack()  # the warnings of the terminal, from any thread, while the widget exists
+        listening.enter_context(forwarded(self.logged.emit))
+        self.destroyed.connect(lambda: listening.close())
         viewer.bind_key(KEY, self.switch, overwrite=True)
         for name in SHIPPED:
             self.models.addItem(f"{name}: {PURPOSES[name]}", str(model_folder(name)))
@@ -239,28 +246,32 @@ class RestoreWidget(qt.QWidget):
         if not chosen_by_instrument and (model != str(model_folder(DENOISER)) or self.options.instrument):
             settings["model"] = model
 
-        def prepare() -> tuple[Restored, list[str]]:
-            messages: list[str] = []
-            with forwarded(messages.append), python_wording():
-                restored = restore_layer(layer, spacing, **settings)
+        def prepare() -> Restored:
+            restored = restore_layer(layer, spacing, **settings)
+            with python_wording():
                 restored.log_hint()
-            return restored, messages
+            return restored
 
+        self.messages.clear()
         if settings["align"]:  # which reads many slices
-            self._run(prepare, lambda result: self.show_restored(layer, *result), "Cancelled.")
+            self._run(prepare, partial(self.show_restored, layer), "Cancelled.")
             return
         try:
-            self.show_restored(layer, *prepare())
+            self.show_restored(layer, prepare())
         except EmdiffuseError as error:
             self.state.setText(str(error))
 
-    def show_restored(self, layer: Image, restored: Restored, messages: Sequence[str] = ()) -> None:
-        """Show the restoration of a layer, and the warnings about it."""
+    def show_restored(self, layer: Image, restored: Restored) -> None:
+        """Show the restoration of a layer."""
         self._pair = layer, add_restored(self.viewer, layer, restored)
         self._pair[1].events.set_data.connect(self.update_controls)
         self.command.setPlainText(restored.command or "")
-        self.messages.setText("\n\n".join(dict.fromkeys(messages)))
         self.update_controls()
+
+    def show_message(self, text: str) -> None:
+        """Add a warning or a hint to those about the current restoration."""
+        if text not in self.messages.text():
+            self.messages.setText(f"{self.messages.text()}\n\n{text}".strip())
 
     def switch(self, event: Any = None) -> None:
         """Toggle between the original and the restored layer."""

@@ -104,5 +104,7 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
     if restored is not None:
         _, widget = viewer.window.add_plugin_dock_widget("emdiffuse", "Restore")
         widget.choose(restored.settings)
-        widget.show_restored(added[0], restored, messages)
+        widget.show_restored(added[0], restored)
+        for message in messages:
+            widget.show_message(message)
     napari.run()

@@ -33,7 +33,7 @@ def save(restored, name):
     """Save a result, and check that the command on display writes the same voxels."""
     widget.write(FOLDER / name)
     wait(widget, lambda: not widget.running)
-    by = str(FOLDER / f"by_{Path(name).stem}.tif")
+    by = str(FOLDER / f"by_{name}.tif")
     result = CliRunner().invoke(app, [*shlex.split(widget.command.toPlainText())[1:], by])
     assert result.exit_code == 0, result.output
     for path in (FOLDER / name, by):

@@ -202,7 +202,7 @@ MISTAKES = {
     "sizes for others": (("thick.tif",), {"sizes": (THICK, THICK)}, "--voxel-size is given 2 times for 1 of --raw"),
     "one pair": (("pair",), {"sizes": (CUBE,)}, "a single field to learn from, and nothing to restore"),
     "small images alone": (("scans",), {"sizes": (CUBE,)}, "64 x 64 pixels are too few to learn from; name a model"),
-    "neither cubes nor thick": (("thick.tif",), {"sizes": ((15, 10, 10),)}, "1.5 times as long as wide"),
+    "too thick": (("thick.tif",), {"sizes": ((250, 10, 10),)}, "25 times as long as wide"),
     "a model for others": (("scans",), {"sizes": (CUBE,), "model": GivenModel("m", "vemdiffuse-i")}, "--raw has none"),
 }  # fmt: skip
 

@@ -73,6 +73,7 @@ class Plan(Record):
     * denoiser: shipped model that denoises the slices around a gap before the network sees them.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `trust.slice_trust`.
+    * cubic: whether gaps of less than two pixels get cubic interpolation, which beats the network there.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
     * skipped: estimated share of the tiles that need no network call; see `skipping`.
     * folder: that of the plan and its stores; not written.
@@ -98,6 +99,7 @@ class Plan(Record):
     denoiser: str | None = added_field(None)
     denoised: float = added_field(1.0, gt=0, le=1)
     trust: float | None = added_field(None, ge=0, le=1)
+    cubic: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
     skipped: float = added_field(0.0, ge=0, le=1)
     folder: Path = Field(Path(), exclude=True)

@@ -15,7 +15,7 @@ from math import ceil, prod
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import Restoration, Sampler
+from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.config.tasks import TASKS
@@ -65,6 +65,9 @@ from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.version import __version__
 
+CUBIC = "cubic interpolation of the slices, which are denoised first if they are noisy"
+"""The estimator of a volume whose voxels are nearly cubic."""
+
 
 def make_plan(
     dataset: Path,
@@ -112,13 +115,15 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
     task = TASKS[description.task]
     slices, height, width = volume.array.shape
     grid: SliceGrid | ImageStack = ImageStack(slices)
+    cubic = False
     if task.volumetric:
         if slices < 2:
             raise DataError(
                 f"{dataset}: a single slice has no gap to fill; at least two slices are needed", dataset
             )
         grid = slice_grid(volume)
-        _check_gaps(grid, dataset, model, description)
+        cubic = _is_nearly_cubic(volume, grid, description, settings.sampler)
+        _check_gaps(grid, dataset, model, description, cubic)
     size = volume.voxel_size[2] / task.scale
     warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN_PIXEL else None
     if warning:
@@ -132,7 +137,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
     sampler, denoised = resolve_sampler(settings.sampler, volume, model, grid)
     settings = settings.model_copy(update={"tiling": tiling, "sampler": sampler})
-    facts, link = _facts(volume, model, description, settings, grid, calibration)
+    facts, link = _facts(volume, model, description, settings, grid, calibration, cubic)
     plan = Plan(
         input=dataset,
         model=model,
@@ -150,6 +155,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
         denoiser=description.denoiser if denoised else None,
         denoised=denoised or 1.0,
         trust=slice_trust(volume, description, sampler, grid.thick),
+        cubic=cubic,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
@@ -180,6 +186,7 @@ def _facts(
     settings: Restoration,
     grid: SliceGrid | ImageStack,
     calibration: Path | None,
+    cubic: bool,
 ) -> tuple[RestoredFacts, Link]:
     """Return the facts of the restored volume, and the provenance of its tiles."""
     sampler = settings.sampler
@@ -206,7 +213,7 @@ def _facts(
         version=__version__,
         model=settings.model,
         task=description.task,
-        estimator=description.estimator(sampler) + neighbours,
+        estimator=CUBIC if cubic else description.estimator(sampler) + neighbours,
         sampler=sampler,
         weights=weights,
         calibration=calibrated,
@@ -261,14 +268,24 @@ def denoises_images(description: Description) -> bool:
     return description.task == "emdiffuse-n" and description.native and not description.context
 
 
-def _check_gaps(grid: SliceGrid, dataset: Path, model: Path, description: Description) -> None:
+def _is_nearly_cubic(volume: Volume, grid: SliceGrid, description: Description, sampler: Sampler) -> bool:
+    """Return whether evenly spaced slices are closer than any that a model knows, and no texture is wanted."""
+    narrow = 1 < grid.factor < MINIMUM_FACTOR and not description.trained_for(grid.factor)
+    return narrow and not (volume.facts.positions or sampler.texture or sampler.sharpen)
+
+
+def _check_gaps(grid: SliceGrid, dataset: Path, model: Path, description: Description, cubic: bool) -> None:
     """Warn about gaps that the model was not trained for, and missing slices that cannot be restored."""
     widths = {grid.width(gap) for gap in range(grid.gaps) if grid.generated(gap)}
     untrained = sorted(width for width in widths if not description.trained_for(width))
+    untrained = [width for width in untrained if not (cubic and width < MINIMUM_FACTOR)]
     if untrained:
-        factors = ", ".join(map(str, untrained[:5]))
-        trained = ", ".join(map(str, description.factors))
-        logger.warning("%s: factor %s, but %s was trained for %s", dataset, factors, model, trained)
+        factors = ", ".join(f"{float(width):.3g}" for width in untrained[:5])
+        trained = " to ".join(map(str, sorted({min(description.factors), max(description.factors)})))
+        logger.warning(
+            "%s: its slices are %s pixels apart, but the model was trained for %s, so it may gain less",
+            dataset, factors, trained,
+        )  # fmt: skip
     if kept := sorted(set(grid.missing) & set(grid.good)):
         logger.warning(
             "%s: %s cannot be filled in at an end of the volume, with a real slice on one side only, which "

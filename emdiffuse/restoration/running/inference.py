@@ -25,7 +25,8 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.batch import Batch
+from emdiffuse.config import MINIMUM_FACTOR
+from emdiffuse.core.batch import Batch, cubic_interpolation
 from emdiffuse.core.boxes import relative_to, shape_of
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.slice_grid import SliceGrid
@@ -138,6 +139,8 @@ class Inference:
         parts = []
         for n, match in enumerate(matches):
             values = [quantity[n] for quantity in quantities[: len(self.plan.quantities)]]
+            if self.plan.cubic and grid.z.width(tiles[n].gap) < MINIMUM_FACTOR:
+                values[0] = cubic_interpolation(batch.condition[n, None], batch.positions[n, None])[0]
             if match:
                 match.undo(grid.z.positions(tiles[n].gap).tolist(), *values)
             parts.append(self._windowed(tiles[n], values))

@@ -1,6 +1,7 @@
 """Naming the instrument chooses the task, the thickness and the alignment, in every interface."""
 
 import shlex
+from fractions import Fraction
 
 import numpy as np
 import pytest
@@ -11,6 +12,8 @@ import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config import Dataset, read_config
 from emdiffuse.config.settings import parse
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 
@@ -155,6 +158,14 @@ def test_init_writes_the_remedy_for_displaced_slices(options, displaced, tmp_pat
     if "--instrument" not in options:
         typed = ["init", str(tmp_path / "run"), "--raw", str(displaced), *options.split()]
         assert hinted_command(output) == [*typed, "--instrument", "serial-sections"]
+
+
+def test_nearly_cubic_voxels_get_cubic_interpolation(specimen, caplog):
+    stack, grid = specimen[:6, :48, :48], SliceGrid(6, Fraction(8, 5))
+    restored = emdiffuse.restore(stack, "vemdiffuse", voxel_size=(8, 5, 5), denoise_first=False)
+    expected = interpolate(stack.astype(np.float32), grid, range(grid.length), "cubic")
+    assert np.abs(restored - expected).mean() < 0.5 and "trained for" not in caplog.text
+    assert "cubic interpolation" in repr(restored)
 
 
 @pytest.mark.parametrize("thickness", [0, 1])

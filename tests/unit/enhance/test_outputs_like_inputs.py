@@ -131,7 +131,7 @@ def test_unknown_voxel_sizes_are_not_invented(specimen, image_models, small_mode
         assert all("unit" not in axis for image in images for axis in image["axes"])
 
 
-@pytest.mark.parametrize("spacing", [10, 13, 150])
+@pytest.mark.parametrize("spacing", [7, 10, 250])
 def test_unsupported_factor_error_names_the_input_file(specimen, small_model, tmp_path, spacing):
     path = tmp_path / "raw.tif"
     metadata = {"axes": "ZYX", "spacing": spacing, "unit": "nm"}
