@@ -190,9 +190,7 @@ class GapCheck(Answer):
     def advice(self) -> str:
         """Return what to do next; `adapt` is never advised, because it gains too little on gaps."""
         if self.displaced:
-            return (
-                "The slices are not aligned, which limits every method: name your instrument and check again."
-            )
+            return "The slices are not aligned, which limits all methods: check again with `--instrument`."
         if self._switch_to_shipped:
             return self._switch_to_shipped
         if self.model == "linear":

@@ -269,7 +269,7 @@ def denoises_images(description: Description) -> bool:
 
 
 def _is_nearly_cubic(volume: Volume, grid: SliceGrid, description: Description, sampler: Sampler) -> bool:
-    """Return whether evenly spaced slices are closer than any that a model knows, and no texture is wanted."""
+    """Return whether evenly spaced slices are closer than a model knows, and no texture is wanted."""
     narrow = 1 < grid.factor < MINIMUM_FACTOR and not description.trained_for(grid.factor)
     return narrow and not (volume.facts.positions or sampler.texture or sampler.sharpen)
 

@@ -68,7 +68,7 @@ def test_advice_to_align_can_be_followed(specimen, tmp_path):
     tifffile.imwrite(tmp_path / "sbf.tif", np.stack(stack))
     before = emdiffuse.check(tmp_path / "sbf.tif", "linear", factor=2)
     after = emdiffuse.check(tmp_path / "sbf.tif", "linear", factor=2, align=True)
-    assert "`--align`" in before.advice and "align" not in after.advice
+    assert "`--instrument`" in before.advice and "align" not in after.advice
     assert after.errors["restored"].mean() < before.errors["restored"].mean()
 
 
