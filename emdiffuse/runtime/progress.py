@@ -15,14 +15,14 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TextIO, TypeVar
 
 from tqdm import tqdm
 
 from emdiffuse.runtime.errors import printable
-from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, Status, status_file
+from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, Status, earlier_log, status_file
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
@@ -44,6 +44,8 @@ class _LogFile(logging.FileHandler):
     """Appends messages to a log, and keeps the latest progress or error in the status file beside it."""
 
     def __init__(self, log: Path) -> None:
+        with suppress(FileNotFoundError):
+            earlier_log(log).replace(log)
         super().__init__(log, mode="a", encoding="utf-8", errors="backslashreplace")
         self._status = status_file(log) if SNAPSHOT_VARIABLE in os.environ else None
         if self._status:

@@ -50,6 +50,11 @@ def require_latest_run() -> None:
         raise LaunchError(SUPERSEDED)
 
 
+def earlier_log(log: Path) -> Path:
+    """Return where the log of a requeued job waits for its command, as Snakemake would remove it."""
+    return log.with_name(f".{log.name}.earlier")
+
+
 def status_file(log: Path) -> Path:
     """Return the status file of the command that writes a log."""
     return log.with_name(f".{log.name}.status")

@@ -1,4 +1,4 @@
-"""State of a SLURM job, from SLURM's commands, and the job's log.
+"""The request of a training job, its state according to SLURM's commands, and its log.
 
 Conventions
 -----------
@@ -10,15 +10,18 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import subprocess
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
-from typing import BinaryIO
+from types import SimpleNamespace
+from typing import Any, BinaryIO
 
-from emdiffuse.runtime.errors import LaunchError
+from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.progress import logger
 
 FAILED = {
@@ -38,6 +41,102 @@ CONNECTION = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
 """Environment variables by which SLURM's commands find the controller."""
 HELD = ("launch_failed_requeued_held", "JobHoldMaxRequeue")
 """Reasons why a pending job never starts by itself."""
+IGNORED_RESOURCES = ("tasks", "tasks_per_node", "tasks_per_gpu", "mpi")
+"""Resources of Snakemake's plugin for SLURM that do not apply to a training, which has one task per GPU."""
+IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_report")
+"""Options of that plugin that would concern a training job, but are not passed on."""
+
+
+def names_gpus(resources: Mapping[str, Any]) -> bool:
+    """Return whether the resources of a rule ask for GPUs by other means than `gpu`."""
+    return "gpu" in str(resources.get("gres", "")) or "--gpus" in str(resources.get("slurm_extra", ""))
+
+
+def gpu_count(resources: Mapping[str, Any]) -> int:
+    """Return the GPUs per node in the resources of a rule; `gres` is ``gpu[:TYPE][:NUMBER]``."""
+    name, *parts = str(resources.get("gres", "")).split(":")
+    if name == "gpu":
+        return int(parts[-1]) if parts and parts[-1].isdecimal() else 1
+    return int(count) if (count := str(resources.get("gpu", 0))).isdecimal() else 1
+
+
+def training_request(
+    resources: Mapping[str, Any], settings: Mapping[str, Any], threads: int
+) -> dict[str, Any]:
+    """Translate a rule's resources and the `settings` of Snakemake's plugin to `submission.Resources`."""
+    get, gpus = resources.get, gpu_count(resources)
+    accounts = str(get("slurm_account", "")).replace(",", " ").split()
+    texts = {
+        "partition": get("slurm_partition"),
+        "account": accounts[0] if accounts and not settings.get("no_account") else None,
+        "cluster": get("cluster") or get("clusters") or get("slurm_cluster"),
+        "qos": settings.get("qos") or get("qos"),
+        "reservation": settings.get("reservation"),
+        "constraint": get("constraint"),
+        "exclude": settings.get("exclude_failed_nodes"),
+        "gres": get("gres"),
+        "gpu_model": get("gpu_model"),
+        "extra": get("slurm_extra"),
+    }
+    numbers = {
+        "nodes": get("nodes", 1),
+        "gpus": gpus,
+        "cpus": max(get("cpus_per_task") or (gpus and get("cpus_per_gpu")) or threads, 0),
+        "memory_mb": get("mem_mb"),
+        "memory_mb_per_cpu": get("mem_mb_per_cpu"),
+        "minutes": get("runtime"),
+        "requeue": False if settings.get("no_requeue") else None,
+        "requeues": 0 if settings.get("no_requeue") else get("requeues"),
+    }
+    request = {key: str(value) for key, value in texts.items() if value}
+    return request | {key: value for key, value in numbers.items() if value is not None}
+
+
+def not_passed_on(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
+    """Return the given resources and settings that `training_request` leaves out."""
+    names = [name for name in IGNORED_RESOURCES if resources.get(name) not in (None, 1)]
+    return names + [f"slurm-{name.replace('_', '-')}" for name in IGNORED_SETTINGS if settings.get(name)]
+
+
+def sbatch_options(text: str) -> dict[str, str | bool]:
+    """Parse sbatch options: ``--name=value``, ``--name value`` or ``--name``."""
+    options: dict[str, str | bool] = {}
+    awaiting = ""  # the previous option, if it has no value yet
+    for word in shlex.split(text):
+        name, equals, value = word.removeprefix("--").partition("=")
+        if word.startswith("--") and name:
+            options[name], awaiting = value if equals else True, "" if equals else name
+        elif awaiting and not word.startswith("-"):
+            options[awaiting], awaiting = word, ""
+        else:
+            raise ConfigError(f"slurm_extra: '{word}' is not of the form --name=value")
+    return options
+
+
+def require_accepted_by_plugin(resources: Any) -> None:
+    """Run the checks that Snakemake's plugin makes before it submits a job with these resources.
+
+    If they fail for a group, the plugin (2.8) reports nothing, and Snakemake waits forever.
+    """
+    try:
+        from snakemake_executor_plugin_slurm.utils import set_gres_string
+        from snakemake_executor_plugin_slurm.validation import validate_slurm_extra
+
+        for check in (validate_slurm_extra, set_gres_string):
+            check(SimpleNamespace(resources=resources))
+        for account in str(resources.get("slurm_account", "")).replace(",", " ").split():
+            _require_account(account)
+    except ImportError:  # another version of the plugin
+        return
+    except Exception as error:
+        raise LaunchError(f"the jobs cannot be submitted: {' '.join(str(error).split())}") from None
+
+
+@cache
+def _require_account(account: str) -> None:
+    from snakemake_executor_plugin_slurm.accounts import validate_account
+
+    validate_account(account, logger)
 
 
 @dataclass(frozen=True)
@@ -50,6 +149,7 @@ class JobState:
     nodes: str
     exit_code: str
     restarts: int
+    preempted: bool = False
 
 
 def parse_job(text: str) -> JobState:
@@ -62,6 +162,7 @@ def parse_job(text: str) -> JobState:
         fields.get("NodeList", "").replace("(null)", ""),
         fields.get("ExitCode", ""),
         int(fields.get("Restarts", 0)),
+        re.search(r" PreemptTime=\d", text) is not None,
     )
 
 

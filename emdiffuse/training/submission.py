@@ -13,15 +13,15 @@ Conventions
 from __future__ import annotations
 
 import json
-import shlex
+import os
 import signal
 import time
 from dataclasses import replace
 
 from pydantic import Field
 
-from emdiffuse.config.settings import Section
-from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, LaunchError
+from emdiffuse.config.settings import Section, added_field
+from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.interruption import Interrupted, Stop, caught
@@ -36,6 +36,7 @@ from emdiffuse.training.slurm import (
     nodes_down,
     query_job,
     require_plain_folder,
+    sbatch_options,
     submission_environment,
 )
 
@@ -48,7 +49,7 @@ ALWAYS_SET = ("JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE"
 
 
 class Preempted(LaunchError):
-    """Raised if a job is preempted on a cluster that cancels such jobs instead of requeueing them."""
+    """Raised if a job is preempted and SLURM does not requeue it."""
 
 
 class Resources(Section):
@@ -56,6 +57,10 @@ class Resources(Section):
 
     partition: str | None = Field(None, description="Partition.")
     account: str | None = Field(None, description="Account to charge.")
+    cluster: str | None = added_field(None, description="Cluster, at a site with several.")
+    reservation: str | None = added_field(None, description="Reservation.")
+    exclude: str | None = added_field(None, description="Nodes to avoid.")
+    gres: str | None = added_field(None, description="Generic resources per node; they may include the GPUs.")
     qos: str | None = Field(None, description="Quality of service.")
     constraint: str | None = Field(None, description="Required features of the nodes.")
     nodes: int = Field(1, ge=1, description="Nodes.")
@@ -64,9 +69,13 @@ class Resources(Section):
     extra: str = Field(
         "", description="Further options of sbatch, such as `--mail-type=END --reservation=em`."
     )
-    cpus: int = Field(1, ge=1, description="Cores per process.")
+    cpus: int = Field(1, ge=0, description="Cores per process; 0 leaves them to SLURM.")
     memory_mb: int = Field(4000, ge=1, description="Memory per node, in MB.")
+    memory_mb_per_cpu: int | None = added_field(
+        None, ge=1, description="Memory per core, instead of `memory_mb`."
+    )
     minutes: int = Field(60, ge=1, description="Time limit, at which the job requeues itself.")
+    requeue: bool = added_field(True, description="Whether SLURM may requeue the job.")
     requeues: int = Field(20, ge=0, description="Maximum number of requeues.")
 
 
@@ -84,6 +93,8 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
         requeues=resources.requeues,
     )
     require_plain_folder(work.experiment)
+    if resources.cluster:  # for the commands that follow the job
+        os.environ["SLURM_CLUSTERS"] = resources.cluster
     with caught(signal.SIGINT, signal.SIGTERM) as stop:
         attempts = 2  # resubmit once if the job ended while Snakemake removed its outputs
         while attempts:
@@ -129,52 +140,49 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     from submitit.core.utils import FailedJobError
 
     gpus = f"{resources.gpu_model}:{resources.gpus}" if resources.gpu_model else resources.gpus
+    gpus_in_gres = (resources.gres or "").partition(":")[0] == "gpu"
+    per_cpu, cpus = resources.memory_mb_per_cpu, resources.cpus
     optional = {
         "partition": resources.partition,
         "account": resources.account,
         "qos": resources.qos,
         "constraint": resources.constraint,
-        "gpus_per_node": gpus if resources.gpus else None,
+        "clusters": resources.cluster,
+        "reservation": resources.reservation,
+        "exclude": resources.exclude,
+        "gres": resources.gres,
+        "gpus_per_node": gpus if resources.gpus and not gpus_in_gres else None,
+        "cpus_per_task": cpus or None,
+        "mem_per_cpu": f"{per_cpu}M" if per_cpu else None,
+        "mem": None if per_cpu else f"{resources.memory_mb}M",
+        "requeue" if resources.requeue else "no_requeue": True,
     }
-    chosen = [key.upper() for key, value in optional.items() if value is not None]
+    given = {key: value for key, value in optional.items() if value is not None}
+    chosen = map(str.upper, given)
     with submission_environment([*ALWAYS_SET, *chosen, *(["GPUS", "GRES"] if resources.gpus else [])]):
         executor = submitit.SlurmExecutor(work.run / "slurm", max_num_timeout=resources.requeues + 1)
         executor.update_parameters(
             job_name=work.job_name,
             nodes=resources.nodes,
             ntasks_per_node=max(resources.gpus, 1),
-            cpus_per_task=resources.cpus,
-            mem=f"{resources.memory_mb}M",
             time=resources.minutes,
             stderr_to_stdout=True,
             signal_delay_s=signal_seconds(resources.minutes),
             wckey=None,  # submitit's own name is refused where keys are checked
-            additional_parameters={"requeue": True, **sbatch_options(resources.extra)},
+            additional_parameters=given | sbatch_options(resources.extra),
             # srun inherits neither the cores nor the log mode from sbatch
             srun_args=[
-                f"--cpus-per-task={resources.cpus}",
+                *([f"--cpus-per-task={cpus}"] if cpus else []),
                 "--open-mode=append",
                 "--kill-on-bad-exit=1",
             ],
-            setup=[f"export OMP_NUM_THREADS={resources.cpus} OMP_WAIT_POLICY=PASSIVE"],
-            **{key: value for key, value in optional.items() if value is not None},
+            setup=[f"export OMP_NUM_THREADS={cpus or 1} OMP_WAIT_POLICY=PASSIVE"],
         )
         try:
             return str(executor.submit(work).job_id)
         except FailedJobError as error:
             reason = " ".join(str(error).replace("sbatch: error:", "").split())
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
-
-
-def sbatch_options(text: str) -> dict[str, str | bool]:
-    """Parse sbatch options, ``--name=value`` or ``--name``."""
-    options: dict[str, str | bool] = {}
-    for word in shlex.split(text):
-        name, equals, value = word.removeprefix("--").partition("=")
-        if not word.startswith("--") or not name:
-            raise ConfigError(f"slurm_extra: '{word}' is not of the form --name=value")
-        options[name] = value if equals else True
-    return options
 
 
 def signal_seconds(minutes: int) -> int:
@@ -214,8 +222,12 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
             running = state if state and state.nodes else running
             reason = failure(state)
             failed_at = (failed_at or now) if reason else 0.0
-            if state and state.state == "PREEMPTED" and now - failed_at > GRACE_SECONDS:
-                raise Preempted(f"{label}: {reason}, and SLURM does not run it again")
+            # a task that is preempted while it starts cannot requeue its job, which then fails
+            preempted = state and (
+                state.state == "PREEMPTED" or (state.state == "FAILED" and state.preempted)
+            )
+            if preempted and now - failed_at > GRACE_SECONDS:
+                raise Preempted(f"{label}: it was preempted, and SLURM does not run it again")
             if reason and now - failed_at > GRACE_SECONDS:
                 _end_if_lost(job, label, running)  # its tasks may have been reported dead before the node was
                 cancel(job)

@@ -20,11 +20,8 @@ set-scatter:
   - restore=8
   - stitch=8
 # Short jobs are grouped into cluster jobs with about this many minutes of work; 0 submits each on its own.
-resources:
-  group_minutes: 60
-# The names that these groups may have, and their largest size. `__use_yte__` lets Snakemake evaluate the list.
-group-components: ?[f"short-{number}=150" for number in range(1, 1001)]
-__use_yte__: true
+# resources:
+#   group_minutes: 60
 
 # The memory and time of a job follow from its work, and grow with each retry. No job requests more time than its
 # partition allows; one that has saved work by then is requeued, and continues.
@@ -50,7 +47,6 @@ set-resources:
     gpu: 1
     # gpu_model: a100  # EDIT: GPU type, if it matters
     # slurm_extra: "'--mail-type=END --reservation=em'"  # more sbatch options, each as --name=value
-    mem_mb: 6000  # per node
     runtime: 1440
     requeues: 20
   restore:

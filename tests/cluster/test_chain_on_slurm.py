@@ -1,28 +1,16 @@
-"""The whole pipeline on a real cluster: one job per stage, workers on both nodes, the local volume."""
+"""The whole pipeline on a real cluster: groups of short jobs, workers on both nodes, the local volume."""
 
 import re
 import shutil
 import subprocess
 
 import pytest
-from jobs import run, wait_until
+from jobs import run, submit, wait_until
 from small_project import Project
 
-STAGES = {
-    "acquire",
-    "keep_every",
-    "register",
-    "patches",
-    "plan",
-    "restore",
-    "stitch",
-    "pyramid",
-    "baselines",
-    "evaluate",
-    "report",
-}
 OFTEN = ("--slurm-init-seconds-before-status-checks", "4")
-UNGROUPED = ("--resources", "group_minutes=0", "--set-scatter", "restore=2", "stitch=2")
+WORKERS = [f"results/restored/-5deg/gap v1.2/restored-{number}-of-2.done" for number in (1, 2)]
+"""As targets: so small a volume would get one worker."""
 
 
 def content(folder):
@@ -36,7 +24,7 @@ def on_slurm(cluster, tmp_path_factory, specimen):
     project.config["restorations"][0]["sampler"]["steps"] = 8  # long enough to lose a node meanwhile
     log = project.folder.parent / "snakemake.log"
     with log.open("w") as file:
-        command = project.command(*OFTEN, *UNGROUPED, profile="slurm")
+        command = project.command(*OFTEN, "--", *WORKERS, profile="slurm")
         workflow = subprocess.Popen(command, cwd=project.folder, env=project.environment(), stderr=file)
 
     def restoring():
@@ -55,6 +43,7 @@ def on_slurm(cluster, tmp_path_factory, specimen):
         run(cluster, "node", "n2", "start")
     project.log = log.read_text()
     assert workflow.returncode == 0, project.log[-3000:]
+    project.log += project.run(*OFTEN, profile="slurm").stderr
     return project
 
 
@@ -63,9 +52,38 @@ def worker_nodes(project):
     return [match[1] for log in logs if (match := re.search(r"on node (n\d)", log.read_text()))]
 
 
-def test_each_stage_runs_as_a_separate_job(on_slurm):
-    submitted = set(re.findall(r"submitted with SLURM jobid \d+ \(log: \S+/rule_(\w+?)/", on_slurm.log))
-    assert submitted == STAGES
+def test_short_jobs_share_submissions(on_slurm):
+    submitted = re.findall(
+        r"submitted with SLURM jobid \d+ \(log: .*?slurm_logs/(group|rule_\w+)", on_slurm.log
+    )
+    assert submitted[:4] == ["group", "rule_plan", "rule_restore", "rule_restore"]
+    assert submitted[4:] == ["rule_restore", "group"]
+
+
+def test_preempted_group_is_requeued_and_continues_its_logs(cluster, tmp_path, specimen):
+    project = Project(tmp_path / "project", specimen)
+    options = ("--retries", "0", "--default-resources", "slurm_partition=idle", "--until", "register")
+    command = project.command(*OFTEN, *options, profile="slurm")
+    held, environment = tmp_path / "bin/emdiffuse", project.environment()
+    held.parent.mkdir()
+    program = shutil.which("emdiffuse", path=environment["PATH"])
+    held.write_text(f'#!/bin/sh\n{program} "$@" && {{ [ -e begun ] || {{ touch begun; sleep 600; }}; }}\n')
+    held.chmod(0o755)
+    environment["PATH"] = f"{held.parent}:{environment['PATH']}"
+    workflow = subprocess.Popen(
+        command, cwd=project.folder, env=environment, stderr=subprocess.PIPE, text=True
+    )
+    try:
+        wait_until((project.folder / "begun").exists, 300, "the first command has run")
+        job, node = run("squeue", "--noheader", "--partition=idle", "--format=%i %N").split()
+        assert run("squeue", "--noheader", "--steps", f"--jobs={job}", "--format=%i") in ("", f"{job}.batch")
+        submit("true", tmp_path, f"--nodelist={node}", "--exclusive")
+        _, messages = workflow.communicate(timeout=600)
+    finally:
+        workflow.kill()
+    assert workflow.returncode == 0 and "Error in" not in messages, messages[-3000:]
+    logs = project.folder.glob("logs/acquire/*.log")
+    assert max(log.read_text().count(" on node ") for log in logs) == 2
 
 
 def test_training_runs_as_a_monitored_job(on_slurm):

@@ -19,6 +19,7 @@ from helpers import ROOT
 from restoring import flip
 from small_project import snakemake
 
+from emdiffuse.project.running.jobs import JobRecord
 from emdiffuse.project.running.progress import stages_of
 
 MODULE = """
@@ -46,6 +47,18 @@ rule measure:
     input: "results/restored/sbf/m/restored.ome.zarr/zarr.json"
     output: "size.txt"
     shell: "wc -c {input} > {output}"
+"""
+CHECKPOINT = """
+checkpoint choose:
+    output: "chosen.txt"
+    shell: "echo sbf > {output}"
+
+def chosen(wildcards):
+    names = open(checkpoints.choose.get().output[0]).read().split()
+    return expand("results/acquired/{name}.ome.zarr/zarr.json", name=names)
+
+rule chosen:
+    input: chosen
 """
 STORE = "results/restored/sbf/m/restored.ome.zarr"
 RESTORED = f"{STORE}/zarr.json"
@@ -158,6 +171,34 @@ def test_raw_file_may_come_from_a_rule_also_below_a_prefix(new, volumes):
         tifffile.imwrite(new.path / "microscope.tif", volume, photometric="minisblack")
         new.run(target=f"em/{RESTORED}")
         np.testing.assert_array_equal(new.voxels(f"em/{STORE}")[::6], volume)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("prefixes", "results"),
+    [
+        ({"results": "em/results", "experiments": "em/experiments"}, "em/results"),
+        ({"results/": "results/em/"}, "results/em"),
+    ],
+)
+def test_folders_may_be_moved_with_replace_prefix(new, prefixes, results):
+    new.write(f"    replace_prefix: {prefixes}\n{ALL}")
+    output = new.run(target=RESTORED.replace("results", results))
+    assert ("own triggers decide" in output) == (results == "results/em")
+    assert new.voxels(STORE.replace("results", results)).shape == (19, 64, 64)
+
+
+@pytest.mark.slow
+def test_jobs_behind_a_checkpoint_are_tracked_and_can_be_forced(new):
+    (new.path / "raw.tif").rename(new.path / "microscope.tif")
+    new.write(ALL + FETCH + CHECKPOINT)
+    new.run(target="chosen")
+    chunk = next(filter(os.path.isfile, (new.path / "results/acquired/sbf.ome.zarr/0/c").rglob("*")))
+    intact = chunk.read_bytes()
+    chunk.write_bytes(bytes(len(intact)))
+    new.run("--forceall", target="chosen")
+    assert chunk.read_bytes() == intact
+    assert [(job.rule, job.state) for job in JobRecord(new.path).read()] == [("acquire", "done")]
 
 
 @pytest.mark.slow

@@ -17,7 +17,9 @@ from small_project import Project, snakemake
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import SHIPPED_FOLDER
+from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.containers import bind_folders, configure_apptainer
+from emdiffuse.project.running.staleness import Staleness
 
 LATER = ("restore", "stitch", "pyramid")
 
@@ -48,13 +50,33 @@ def test_memory_follows_the_plan_and_doubles_on_retry(project, tmp_path, rule):
     assert done.returncode != 0 and set(asked) == {planned[rule], 2 * planned[rule]}
 
 
-def test_every_rule_declares_and_passes_its_threads():
+def test_every_rule_is_listed_and_declares_its_resources():
     text = "".join(path.read_text() for path in sorted((ROOT / "workflow/rules").glob("*.smk")))
     rules = re.findall(r"^rule (\w+):\n((?:(?: .*)?\n)+)", text, re.MULTILINE)
-    assert len(rules) >= 13
+    assert {name for name, _ in rules} == set(RULES)
     for name, body in rules:
         assert re.search(rf'^    threads: (\d+|threads_of\("{name}"\))', body, re.MULTILINE), name
         assert "emdiffuse --log {log:q} --threads {threads} " in body, name
+        assert f'**requests("{name}")' in body and "IN_CLUSTER_JOB" in body, name
+        assert (f'short_jobs("{name}")' in body) == (f'previous_job("{name}")' in body), name
+        assert name in ("restore", "stitch") or hasattr(Staleness, PARTS.get(name, name)), name
+
+
+@pytest.mark.parametrize("name", ["report.csv", "report.json", "evaluation/-5deg/gap v1.2.csv"])
+def test_deleted_table_is_made_again(project, name):
+    (project.folder / "results" / name).unlink()
+    assert {job.split()[0] for job in project.pending()} == {"report", *(["evaluate"] if "/" in name else [])}
+
+
+def test_small_project_takes_five_submissions_and_gpus_must_share_the_batch(tmp_path, specimen, commands):
+    project = Project(tmp_path / "run", specimen, commands)
+    done = project.run("--dry-run", profile="slurm")
+    assert "run as 5 cluster jobs" in done.stdout + done.stderr
+    gpus = ("--dry-run", "--set-resources", "train:launcher=submitit")
+    done = project.run(*gpus, "train:gres=gpu:a100:4", profile="slurm")
+    assert re.search(r"rule train:(\n .*)*mem_mb=32000", done.stdout + done.stderr)
+    done = project.run(*gpus, "train:gpu=3", profile="slurm", check=False)
+    assert done.returncode and "3 processes cannot share a batch of 4" in done.stderr
 
 
 def test_workflow_runs_in_any_folder(tmp_path, samples):

@@ -28,7 +28,7 @@ ACTION
 echo "$id|$state" >> queue; echo $id
 """
 STAND_INS = {
-    "srun": 'while case $1 in -*) true;; *) false;; esac; do shift; done; exec "$@"',
+    "srun": "echo srun starts a job step; exit 1",
     "squeue": "cat queue",
     "scontrol": "echo 'MinJobAge = 600 sec'",
     "sinfo": "echo 'cpu*|15:00|(null)'",
@@ -57,11 +57,11 @@ def sheet(tmp_path, specimen, commands, monkeypatch):
             (tmp_path / "bin" / name).chmod(0o755)
         return snakemake
 
-    def snakemake(*options):
+    def snakemake(*options, profile="profiles/slurm"):
         command = [
             "snakemake",
             "--profile",
-            "profiles/slurm",
+            profile,
             "--slurm-init-seconds-before-status-checks",
             "1",
         ]
@@ -86,8 +86,9 @@ def test_broken_file_stays_out_of_the_groups_and_an_edited_sheet_is_ignored(shee
     snakemake = sheet(7, f"{edit}; {RUN}")
     (tmp_path / "s1.tif").write_bytes((tmp_path / "s1.tif").read_bytes()[:1000])
     output = snakemake("--retries", "0", "--until", "acquire")
-    assert len(submissions()) == 4, output  # three groups of two, and the broken file
-    assert all(" -t 11 " in line and " --mem 4000 " in line and "task=1 " in line for line in submissions())
+    assert sorted(re.findall(r" -t (\d+)", " ".join(submissions()))) == ["11", "12"], output  # 1 and 6 rows
+    assert all(word in line for line in submissions() for word in ("--mem 4000 ", "task=1 ", "--nodes=1 "))
+    assert "srun" not in Path("jobs.log").read_text(encoding="utf-8")
     assert re.search(r"^error: .*s1\.tif: .*truncated.*\(see logs/acquire/s1\.log\)$", output, re.MULTILINE)
     states = {stage.name: stage.state for stage in stages_of(tmp_path, tmp_path / "results")}
     assert states == {f"s{row}": "failed" if row == 1 else "done" for row in range(7)}
@@ -95,7 +96,7 @@ def test_broken_file_stays_out_of_the_groups_and_an_edited_sheet_is_ignored(shee
 
 def test_dataset_that_stopped_its_group_runs_on_its_own_next_time(sheet):
     snakemake = sheet(10, "state=FAILED; mkdir -p logs/acquire; sleep 0.1; touch logs/acquire/s3.log")
-    assert "10 jobs run as 5 cluster jobs" in snakemake("--dry-run", "--until", "acquire")
+    assert "10 jobs run as 2 cluster jobs" in snakemake("--dry-run", "--until", "acquire")
     targets = [f"results/acquired/s{row}.ome.zarr/zarr.json" for row in range(10)]
     output = snakemake("--retries", "0", "--", *targets)
     assert "error: s3: the job `acquire` ended without a message" in output and "error: s2:" not in output
@@ -153,30 +154,84 @@ def test_large_sheet_needs_few_jobs_and_no_long_argument(sheet):
     assert len(json.loads(settings)["restorations"]) == 150
 
 
-@pytest.mark.parametrize(("minutes", "jobs"), [(60, 5), (0, None), (None, None)])
+@pytest.mark.parametrize(("minutes", "jobs"), [(1, 5), (0, None), (None, 3)])
 def test_group_minutes_may_come_from_the_command_line(sheet, minutes, jobs):
-    """The option replaces all `resources` of the profile."""
     resource = "other=1" if minutes is None else f"group_minutes={minutes}"
-    output = sheet(10)("--dry-run", "--until", "acquire", "--resources", resource)
-    assert set(re.findall(r"10 jobs run as (\d+) cluster", output)) == ({str(jobs)} if jobs else set())
-    assert ("Each job is submitted on its own" in output) == (minutes is None)
+    output = sheet(10)("--dry-run", "--until", "plan", "--resources", resource)
+    assert set(re.findall(r"31 jobs run as (\d+) cluster", output)) == ({str(jobs)} if jobs else set())
 
 
-def test_profile_without_groups_submits_each_job_and_says_what_to_add(sheet):
-    snakemake, path = sheet(6), Path("profiles/slurm/profile.yaml")
-    profile = yaml.safe_load(path.read_text(encoding="utf-8"))
-    del profile["group-components"], profile["__use_yte__"]
-    path.write_text(yaml.safe_dump(profile), encoding="utf-8")
-    output = snakemake("--retries", "0", "--until", "acquire")
-    assert len(submissions()) == 6 and "copy `resources`, `group-components`" in output
+def test_profile_of_an_earlier_version_keeps_its_groups(sheet):
+    snakemake, path = sheet(3), Path("profiles/slurm/profile.yaml")
+    added = {"resources": {"group_minutes": 60}, "group-components": ["short-1=150", "short-2=150"]}
+    path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text(encoding="utf-8")) | added), "utf-8")
+    assert "23 jobs run as 3 cluster jobs" in snakemake("--dry-run")
+
+
+def test_local_rules_stay_out_of_groups(sheet):
+    snakemake, snakefile = sheet(1), Path("Snakefile")
+    snakefile.write_text(snakefile.read_text(encoding="utf-8") + "localrules: acquire\n", encoding="utf-8")
+    output = snakemake("--retries", "0", "--until", "register")
+    assert "localrule acquire" in output and len(submissions()) == 1 and "rule_register" in submissions()[0]
+
+
+@pytest.mark.parametrize("minutes", [60, 0], ids=["grouped", "alone"])
+def test_refusal_gives_its_reason_and_cites_no_earlier_log(sheet, minutes):
+    snakemake = sheet(1, "echo 'sbatch: error: Invalid qos specification' >&2; exit 1")
+    Path("logs/acquire").mkdir(parents=True)
+    Path("logs/acquire/s0.log").write_text("an earlier run", encoding="utf-8")
+    output = snakemake("--retries", "0", "--resources", f"group_minutes={minutes}", "--until", "register")
+    assert output.endswith("was refused by SLURM: sbatch: error: Invalid qos specification\n"), output
+    assert "an earlier run" not in output
+
+
+@pytest.mark.parametrize(
+    ("resource", "message"),
+    [
+        ("slurm_account=lba", "lba appears to be invalid"),
+        ("gres=gpu::", "Invalid GRES format"),
+        ("slurm_extra='--qos=long'", "quality of service"),
+        ("time_limit=soon", "`time_limit`: 'soon' is not a time"),
+        ("batch=8GB", "`batch`: '8GB' is not valid"),
+    ],
+)
+def test_invalid_request_is_refused_before_any_submission(sheet, resource, message):
+    snakemake = sheet(2)
+    Path("bin/sacctmgr").write_text("#!/bin/sh\necho lab\n", encoding="utf-8")
+    output = snakemake("--default-resources", resource)
+    assert message in output.splitlines()[-1] and not Path("submissions").exists(), output
+
+
+def test_time_limit_may_have_a_unit(sheet):
+    output = sheet(1)("--dry-run", "--default-resources", "time_limit=0.1h")
+    assert max(map(int, re.findall(r"runtime=(\d+)", output.partition("rule all")[0]))) == 6
+
+
+@pytest.mark.parametrize("gres", ["gpu:1", "(null)"])
+def test_profile_of_a_site_gets_gpus_and_keeps_its_account(sheet, gres):
+    snakemake = sheet(1)
+    Path("bin/sinfo").write_text(f"#!/bin/sh\necho 'cpu*|15:00|{gres}'; echo 'fast|15:00|gpu:4'\n", "utf-8")
+    Path("site.yaml").write_text("executor: slurm\njobs: 9\ndefault-resources: {slurm_account: lab}", "utf-8")
+    output = snakemake("--dry-run", profile="site.yaml")
+    assert output.count("gpu=1") == (gres == "gpu:1")
+    assert ("restore:slurm_partition=fast" in output) == (gres != "gpu:1")
+    output = snakemake("--dry-run", "--workflow-profile", "profiles/slurm", profile="site.yaml")
+    requests = re.findall(r"resources: .*", output.partition("rule all")[0])
+    assert requests and all("slurm_account=lab" in line and "slurm_partition" in line for line in requests)
+
+
+@pytest.mark.slow
+def test_requeued_job_continues_its_log(sheet):
+    sheet(1, f"{RUN}; {RUN}")("--until", "acquire")
+    assert Path("logs/acquire/s0.log").read_text(encoding="utf-8").count(" on node ") == 2
 
 
 def test_renamed_rules_are_grouped_by_their_own_resources(sheet):
     snakemake, snakefile = sheet(10), Path("Snakefile")
     snakefile.write_text(snakefile.read_text(encoding="utf-8").rstrip() + " as em_*\n", encoding="utf-8")
     options = ("--dry-run", "--until", "em_register")
-    assert "20 jobs run as 5 cluster jobs" in snakemake(*options)
-    assert "20 jobs run as 10 cluster" in snakemake(*options, "--set-resources", "em_register:qos=short")
+    assert "20 jobs run as 2 cluster jobs" in snakemake(*options)
+    assert "20 jobs run as 4 cluster" in snakemake(*options, "--set-resources", "em_register:qos=short")
 
 
 def test_two_modules_never_share_a_group(sheet):
@@ -188,7 +243,7 @@ def test_two_modules_never_share_a_group(sheet):
     snakefile.write_text("".join(modules), encoding="utf-8")
     output = snakemake("--dry-run", "--until", "a_acquire", "b_acquire", "--", "a_all", "b_all")
     names = re.findall(r"Group job (\S+)", output)
-    assert len(names) == len(set(names)) == 10, output
+    assert len(names) == len(set(names)) == 4, output
 
 
 def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):

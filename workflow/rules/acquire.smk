@@ -12,12 +12,13 @@ rule convert:
         "logs/convert/{dataset}-{scatteritem}.log",
     benchmark:
         benchmark_file("convert/{dataset}-{scatteritem}")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 2
     resources:
+        **requests("convert"),
         mem_mb=memory(4000),
-        runtime=minutes("convert"),
     params:
         command=conversion_command,
         arguments=conversion_arguments,
@@ -30,6 +31,7 @@ rule acquire:
     input:
         raw_files,
         helper_markers("convert", CONVERT_DONE),
+        after=previous_job("acquire"),
     output:
         ACQUIRED,
     log:
@@ -40,13 +42,13 @@ rule acquire:
         dataset=one_of(RAW),
     group:
         short_jobs("acquire")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("acquire")
     resources:
+        **requests("acquire"),
         mem_mb=memory(4000),
-        runtime=minutes("acquire"),
-        group_minutes=group_slot,
     params:
         settings=acquisition_settings,
     shell:
@@ -59,6 +61,7 @@ rule keep_every:
     input:
         helper_markers("convert", CONVERT_DONE),
         volume=origin_volume,
+        after=previous_job("keep_every"),
     output:
         ACQUIRED,
     log:
@@ -69,13 +72,13 @@ rule keep_every:
         dataset=one_of(THINNED),
     group:
         short_jobs("keep_every")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("keep_every")
     resources:
+        **requests("keep_every"),
         mem_mb=memory(4000),
-        runtime=minutes("keep_every"),
-        group_minutes=group_slot,
     params:
         factor=kept_factor,
         thickness=kept_thickness,
@@ -91,6 +94,7 @@ rule degrade:
     input:
         helper_markers("convert", CONVERT_DONE),
         volume=origin_volume,
+        after=previous_job("degrade"),
     output:
         ACQUIRED,
     log:
@@ -101,13 +105,13 @@ rule degrade:
         dataset=one_of(DEGRADED),
     group:
         short_jobs("degrade")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("degrade")
     resources:
+        **requests("degrade"),
         mem_mb=memory(4000),
-        runtime=minutes("degrade"),
-        group_minutes=group_slot,
     params:
         settings=degradation_settings,
         images=images_option,

@@ -6,6 +6,7 @@ rule calibrate:
         restored=calibration_restored,
         dataset=calibration_dataset,
         truth=calibration_truth,
+        after=previous_job("calibrate"),
     output:
         CALIBRATION,
     log:
@@ -14,13 +15,13 @@ rule calibrate:
         benchmark_file("calibrate/{dataset}-{model}")
     group:
         short_jobs("calibrate")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("calibrate"),
         mem_mb=memory(4000),
-        runtime=minutes("calibrate"),
-        group_minutes=group_slot,
     params:
         settings=calibration_settings,
         second_scan=second_scan_option,

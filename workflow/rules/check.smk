@@ -6,6 +6,7 @@ rule check:
         source=source_volume,
         model=DESCRIPTION,
         weights=WEIGHTS,
+        after=previous_job("check"),
     output:
         CHECK,
     log:
@@ -14,13 +15,13 @@ rule check:
         benchmark_file("check/{dataset}-{model}")
     group:
         short_jobs("check")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("check")
     resources:
+        **requests("check"),
         mem_mb=memory(4000),
-        runtime=minutes("check"),
-        group_minutes=group_slot,
     params:
         settings=restoration_settings,
         mask=check_mask_option,

@@ -20,6 +20,7 @@ from emdiffuse.config.shipped import model_file, model_folder
 from emdiffuse.project.running.containers import configure_apptainer
 from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.run import add_command_to_path
+from emdiffuse.project.running.scheduling import DRIVER_MB
 from emdiffuse.project.running.snapshot import as_argument
 
 # For envs/emdiffuse.post-deploy.sh, which Snakemake runs from a copy.
@@ -33,6 +34,12 @@ include: "paths.smk"
 
 
 RUN, SCHEDULING = scheduled_run(workflow, RUN_FOLDER)
+# A cluster job runs its jobs itself. Otherwise it would start Snakemake once more for each, as a job step.
+IN_CLUSTER_JOB = RUN.invocation.is_cluster_job
+if any(RUN_FOLDER / name != folder for name, folder in FOLDERS.items()):
+    RUN.reruns.fall_back(
+        "`replace_prefix` separates or renames the folders results and experiments"
+    )
 
 if RUN.invocation.needs_default_config:
 
@@ -79,42 +86,53 @@ def planned_memory(stage):
     """Return the memory of a worker from the plan, which accounts for tiles, blocks and network."""
 
     def mem_mb(wildcards, input, attempt):
+        driver = DRIVER_MB if stage == "restore" and SCHEDULING.workload.gpu else 0
         if not Path(input.plan).exists():  # it is made in the same group of short jobs
-            return 4000 * attempt
-        return json.loads(Path(input.plan).read_bytes())["memory_mb"][stage] * attempt
+            return 4000 * attempt + driver
+        plan = json.loads(Path(input.plan).read_bytes())
+        return plan["memory_mb"][stage] * attempt + driver
 
     return mem_mb
 
 
-def minutes(rule, fixed=None):
-    """Return the time that a job requests: a `fixed` one or that of its work, within the partition's limit."""
-
-    def runtime(wildcards, attempt):
-        return SCHEDULING.minutes(rule, dict(wildcards.items()), attempt, fixed)
-
-    return runtime
+def training_memory(wildcards):
+    return SCHEDULING.training_memory()
 
 
-def planned_minutes(wildcards, input, attempt):
-    """Return the time that a restore worker requests, for the tiles that its plan does not skip."""
-    plan = Path(input.plan)
-    skipped = json.loads(plan.read_bytes()).get("skipped", 0) if plan.exists() else 0
-    return SCHEDULING.minutes(
-        "restore", dict(wildcards.items()), attempt, skipped=skipped
-    )
+def gpus(rule):
+    return lambda wildcards: SCHEDULING.gpus[rule]
+
+
+def requests(rule):
+    """Return the resources that every rule has: the time of its work, and the account of a site's profile."""
+
+    def runtime(wildcards, input, attempt):
+        skipped = 0
+        if rule == "restore" and Path(input.plan).exists():
+            skipped = json.loads(Path(input.plan).read_bytes()).get("skipped", 0)
+        return SCHEDULING.minutes(rule, dict(wildcards.items()), attempt, skipped)
+
+    return {"runtime": runtime, **RUN.invocation.site_resources}
 
 
 def short_jobs(rule):
-    """Return the group in which a short job shares a cluster job with those of other datasets."""
+    """Return the group in which a short job shares a cluster job with others."""
 
     def group(wildcards):
-        return SCHEDULING.group(rule, dict(wildcards.items()))
+        member = SCHEDULING.member(rule, dict(wildcards.items()), decide=True)
+        return member and member.group
 
-    return group if SCHEDULING.may_group else None
+    return group if SCHEDULING.may_group(rule) else None
 
 
-def group_slot(wildcards):
-    return SCHEDULING.slot
+def previous_job(rule):
+    """Return the input that chains the jobs of a group. With `groupid`, Snakemake asks once groups are known."""
+
+    def files(wildcards, groupid):
+        member = SCHEDULING.member(rule, dict(wildcards.items()))
+        return [local(file) for file in member.after] if member else []
+
+    return files if SCHEDULING.may_group(rule) else []
 
 
 def threads_of(rule):

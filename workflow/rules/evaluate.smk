@@ -6,6 +6,7 @@ rule baselines:
     input:
         dataset=baselines_dataset,
         truth=baselines_truth,
+        after=previous_job("baselines"),
     output:
         BASELINES,
     log:
@@ -14,13 +15,13 @@ rule baselines:
         benchmark_file("baselines/{dataset}-{baselines}")
     group:
         short_jobs("baselines")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("baselines")
     resources:
+        **requests("baselines"),
         mem_mb=memory(4000),
-        runtime=minutes("baselines"),
-        group_minutes=group_slot,
     params:
         task=baselines_task,
         lpips=lpips_option,
@@ -35,6 +36,7 @@ rule evaluate:
         dataset=source_volume,
         truth=truth_volume,
         baselines=baselines_file,
+        after=previous_job("evaluate"),
     output:
         json=EVALUATION,
         table=report(
@@ -48,13 +50,13 @@ rule evaluate:
         benchmark_file("evaluate/{dataset}-{model}")
     group:
         short_jobs("evaluate")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("evaluate")
     resources:
+        **requests("evaluate"),
         mem_mb=memory(4000),
-        runtime=minutes("evaluate"),
-        group_minutes=group_slot,
     params:
         lpips=lpips_option,
     shell:

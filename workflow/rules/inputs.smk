@@ -144,10 +144,15 @@ def checks(wildcards):
 
 
 def targets(wildcards):
-    """Return the targets of a run: the report and the volumes, or the models if nothing is restored."""
+    """Return the targets of a run: the report, the tables and the volumes, or the models if nothing is restored."""
     models = expand(DESCRIPTION, model=list(CONFIG.models))
-    final = [REPORT, *restored_volumes(wildcards)] if CONFIG.restorations else models
-    return [*final, *unfinished_stores()]
+    if not CONFIG.restorations:
+        return [*models, *unfinished_stores()]
+    tables = [
+        Path(file).with_suffix(".csv") for file in (REPORT, *evaluations(wildcards))
+    ]
+    reports = [REPORT, Path(REPORT).with_suffix(".json"), *tables]
+    return [*map(str, reports), *restored_volumes(wildcards), *unfinished_stores()]
 
 
 def unfinished_stores():

@@ -2,6 +2,7 @@
 import shlex
 
 from emdiffuse.config.reading import Reading
+from emdiffuse.training.slurm import gpu_count
 
 
 def acquisition_settings(wildcards):
@@ -60,6 +61,12 @@ def registered_store(wildcards):
     return prefixed(registered(wildcards.dataset))
 
 
+def patch_volumes(wildcards, input):
+    """Return the inputs without the output of the previous job in the group."""
+    after = input.get("after")
+    return list(input)[: -1 if after else None]
+
+
 def patch_settings(wildcards):
     """Return the settings of the patch store, which depends on neither network nor training."""
     model = CONFIG.models[wildcards.model]
@@ -81,27 +88,10 @@ def model_settings(wildcards):
 
 def launch_options(wildcards, resources, threads):
     """Return where a training runs; changing only resources or threads reruns nothing."""
-    gpus = resources.get("gpu", 0)
     if resources.launcher == "local":
-        return f"--processes {max(gpus, 1)}"
-    requested = {
-        "partition": resources.get("slurm_partition"),
-        "account": resources.get("slurm_account"),
-        "qos": resources.get("qos"),
-        "constraint": resources.get("constraint"),
-        "nodes": resources.get("nodes", 1),
-        "gpus": gpus,
-        "gpu_model": resources.get("gpu_model"),
-        "extra": resources.get("slurm_extra"),
-        "cpus": threads,
-        "memory_mb": resources.mem_mb,
-        "minutes": min(
-            resources.runtime, SCHEDULING.time_limit("train") or resources.runtime
-        ),
-        "requeues": resources.get("requeues"),
-    }
-    options = {key: value for key, value in requested.items() if value is not None}
-    return f"--launcher {resources.launcher} --resources {shlex.quote(json.dumps(options))}"
+        return f"--processes {max(gpu_count(resources), 1)}"
+    request = json.dumps(SCHEDULING.training_request(resources, threads))
+    return f"--launcher {resources.launcher} --resources {shlex.quote(request)}"
 
 
 def imported_source(wildcards):

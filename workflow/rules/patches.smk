@@ -4,21 +4,26 @@
 rule patches:
     input:
         training_volumes,
+        after=previous_job("patches"),
     output:
         PATCHES,
     log:
         "logs/patches/{model}.log",
     benchmark:
         benchmark_file("patches/{model}")
+    group:
+        short_jobs("patches")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("patches"),
         mem_mb=memory(4000),
-        runtime=minutes("patches", 240),
     params:
+        volumes=patch_volumes,
         settings=patch_settings,
         masks=patch_masks,
     shell:
-        "emdiffuse --log {log:q} --threads {threads} patches {input:q} --out {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} patches {params.volumes:q} --out {output:q}"
         " --settings {params.settings:q} {params.masks:q}"

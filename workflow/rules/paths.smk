@@ -32,12 +32,16 @@ ALIGN_DONE = str(Path(QUALITY).with_name("{dataset}-aligned-{scatteritem}.done")
 RESTORE_DONE = str(Path(PLAN).with_name("restored-{scatteritem}.done"))
 STITCH_DONE = str(Path(PLAN).with_name("stitched-{scatteritem}.done"))
 
-# The `prefix` of a module, which Snakemake applies to inputs, outputs and logs, but not to parameters.
-RUN_FOLDER = Path(rules.all.log[0]).parents[1]
+# Snakemake applies a module's `prefix` or `replace_prefix` to inputs, outputs and logs, but not to parameters.
+FOLDERS = {
+    name: Path(rules.folders.log[name]).parent for name in ("results", "experiments")
+}
+RUN_FOLDER = FOLDERS["results"].parent
 
 
 def prefixed(path):
-    return str(RUN_FOLDER / path)
+    top, *rest = Path(path).parts
+    return str(FOLDERS[top].joinpath(*rest))
 
 
 def benchmark_file(job):

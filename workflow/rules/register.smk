@@ -13,12 +13,13 @@ rule motion:
         "logs/motion/{dataset}-{scatteritem}.log",
     benchmark:
         benchmark_file("motion/{dataset}-{scatteritem}")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 2
     resources:
+        **requests("motion"),
         mem_mb=memory(4000),
-        runtime=minutes("motion"),
     params:
         out=registered_store,
         settings=alignment_settings,
@@ -37,12 +38,13 @@ rule displacements:
         "logs/displacements/{dataset}.log",
     benchmark:
         benchmark_file("displacements/{dataset}")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 2
     resources:
+        **requests("displacements"),
         mem_mb=memory(4000),
-        runtime=minutes("displacements"),
     params:
         out=registered_store,
         settings=alignment_settings,
@@ -61,12 +63,13 @@ rule align:
         "logs/align/{dataset}-{scatteritem}.log",
     benchmark:
         benchmark_file("align/{dataset}-{scatteritem}")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("align"),
         mem_mb=memory(4000),
-        runtime=minutes("align"),
     params:
         out=registered_store,
         settings=alignment_settings,
@@ -79,6 +82,7 @@ rule register:
     input:
         volume=ACQUIRED,
         aligned=helper_markers("align", ALIGN_DONE),
+        after=previous_job("register"),
     output:
         volume=REGISTERED,
         quality=QUALITY,
@@ -93,13 +97,13 @@ rule register:
         benchmark_file("register/{dataset}")
     group:
         short_jobs("register")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("register")
     resources:
+        **requests("register"),
         mem_mb=memory(4000),
-        runtime=minutes("register"),
-        group_minutes=group_slot,
     params:
         settings=alignment_settings,
     shell:
@@ -111,6 +115,7 @@ rule register:
 rule split_pairs:
     input:
         ACQUIRED,
+        after=previous_job("split_pairs"),
     output:
         images=registered("{dataset}/input"),
         truth=registered("{dataset}/truth"),
@@ -120,15 +125,15 @@ rule split_pairs:
         benchmark_file("split_pairs/{dataset}")
     group:
         short_jobs("split_pairs")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: threads_of("split_pairs")
     resources:
+        **requests("split_pairs"),
         mem_mb=memory(4000),
-        runtime=minutes("split_pairs"),
-        group_minutes=group_slot,
     params:
         settings=alignment_settings,
     shell:
-        "emdiffuse --log {log:q} --threads {threads} split-pairs {input:q} {output.images:q} {output.truth:q}"
+        "emdiffuse --log {log:q} --threads {threads} split-pairs {input[0]:q} {output.images:q} {output.truth:q}"
         " --settings {params.settings:q}"

@@ -10,6 +10,7 @@ rule report:
         histories=training_histories,
         evaluations=evaluations,
         checks=checks,
+        after=previous_job("report"),
     output:
         report(
             multiext(
@@ -20,12 +21,15 @@ rule report:
         ),
     log:
         "logs/report.log",
+    group:
+        short_jobs("report")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("report"),
         mem_mb=memory(4000),
-        runtime=minutes("report", 60),
     params:
         settings=report_settings,
     shell:

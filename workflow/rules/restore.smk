@@ -7,6 +7,7 @@ rule plan:
         weights=WEIGHTS,
         source=source_volume,
         calibration=calibration_file,
+        after=previous_job("plan"),
     output:
         PLAN,
     log:
@@ -15,13 +16,13 @@ rule plan:
         benchmark_file("plan/{dataset}-{model}")
     group:
         short_jobs("plan")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("plan"),
         mem_mb=memory(1000),
-        runtime=minutes("plan"),
-        group_minutes=group_slot,
     params:
         settings=restoration_settings,
         calibration=calibration_option,
@@ -37,6 +38,7 @@ rule restore:
         source=source_volume,
         model=DESCRIPTION,
         weights=WEIGHTS,
+        after=previous_job("restore"),
     output:
         RESTORE_DONE,
     log:
@@ -45,13 +47,14 @@ rule restore:
         benchmark_file("restore/{dataset}-{model}-{scatteritem}")
     group:
         short_jobs("restore")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("restore"),
         mem_mb=planned_memory("restore"),
-        runtime=planned_minutes,
-        group_minutes=group_slot,
+        gpu=gpus("restore"),
     params:
         options=device_options,
     shell:
@@ -64,6 +67,7 @@ rule stitch:
         plan=PLAN,
         source=source_volume,
         restored=markers("restore", RESTORE_DONE),
+        after=previous_job("stitch"),
     output:
         STITCH_DONE,
     log:
@@ -72,13 +76,13 @@ rule stitch:
         benchmark_file("stitch/{dataset}-{model}-{scatteritem}")
     group:
         short_jobs("stitch")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("stitch"),
         mem_mb=planned_memory("stitch"),
-        runtime=minutes("stitch"),
-        group_minutes=group_slot,
     shell:
         "emdiffuse --log {log:q} --threads {threads} stitch {input.plan:q} --worker {wildcards.scatteritem}"
         " --done {output:q}"
@@ -89,6 +93,7 @@ rule pyramid:
         plan=PLAN,
         source=source_volume,
         stitched=markers("stitch", STITCH_DONE),
+        after=previous_job("pyramid"),
     output:
         RESTORED,
     log:
@@ -97,12 +102,12 @@ rule pyramid:
         benchmark_file("pyramid/{dataset}-{model}")
     group:
         short_jobs("pyramid")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("pyramid"),
         mem_mb=planned_memory("pyramid"),
-        runtime=minutes("pyramid"),
-        group_minutes=group_slot,
     shell:
         "emdiffuse --log {log:q} --threads {threads} pyramid {input.plan:q}"

@@ -20,7 +20,7 @@ rule train:
     wildcard_constraints:
         model=one_of(TRAINED),
     retries: 0  # a submitted training requeues itself
-    localrule: SCHEDULING.submits_training
+    localrule: SCHEDULING.submits_training or IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     # The image has no SLURM client to submit the training with.
@@ -28,8 +28,9 @@ rule train:
         None
     threads: 8  # or all cores of a smaller machine; more do not speed up a small network
     resources:
-        mem_mb=8000,
-        runtime=minutes("train", 1440),
+        **requests("train"),
+        mem_mb=training_memory,
+        gpu=gpus("train"),
         launcher="local",
     params:
         settings=model_settings,
@@ -44,6 +45,7 @@ rule train:
 rule import_weights:
     input:
         imported_weights,
+        after=previous_job("import_weights"),
     output:
         weights=WEIGHTS,
         model=DESCRIPTION,
@@ -53,12 +55,15 @@ rule import_weights:
         benchmark_file("import_weights/{model}")
     wildcard_constraints:
         model=one_of(IMPORTED),
+    group:
+        short_jobs("import_weights")
+    localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     threads: 1
     resources:
+        **requests("import_weights"),
         mem_mb=memory(4000),
-        runtime=minutes("import_weights", 30),
     params:
         source=imported_source,
         task=task_of,

@@ -1,6 +1,6 @@
 """The time and the disk space of each stage of a run, from its counted work and from trials.
 
-Networks, blending and compression are measured on this machine (`speed`). The others have fixed `rates`.
+Networks, blending and compression are measured on this machine (`speed`). The others have fixed rates.
 """
 
 from __future__ import annotations
@@ -14,14 +14,16 @@ from emdiffuse.config import Config
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
-from emdiffuse.project.estimation.rates import RATES
 from emdiffuse.project.estimation.speed import Trials
 from emdiffuse.project.estimation.workload import helper_count
+from emdiffuse.project.rules import RULES, Rate
 from emdiffuse.restoration.planning.footprint import held_voxels
 from emdiffuse.restoration.running.regions import CHECKPOINT_SECONDS
 from emdiffuse.runtime.machine import cores
 from emdiffuse.stores.array import SHARD
 
+RATES = {name: rule.rate for name, rule in RULES.items()} | {"snakemake": Rate(3.0, 0.15)}
+"""For Snakemake itself, a slice stands for a job."""
 CHECKED_PAIRS, CHECKED_PIXELS = 64, 24 * 256**2
 """Most pairs of slices whose alignment is checked, and the pixels that the check of a model restores."""
 PAIR_SECONDS = 3.0

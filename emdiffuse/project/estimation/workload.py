@@ -16,17 +16,11 @@ from pathlib import Path
 from emdiffuse.config import Config, Dataset, Restoration, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.project.estimation.rates import RATES
+from emdiffuse.project.rules import RULES
 from emdiffuse.runtime.errors import EmdiffuseError
 
-STAGES = {
-    **{rule: rule for rule in RATES if rule not in ("import_weights", "patches", "train", "report")},
-    "convert": "acquire",
-    **dict.fromkeys(("motion", "displacements", "register", "split_pairs"), "align"),
-}
-"""The rules that work on one dataset, and the stage whose rate applies; `register` may have to align."""
 SLOWER_NODE = 3
-"""How many times slower than in `RATES` the nodes and the file system of a cluster are assumed to be."""
+"""How many times slower than in `RULES` the nodes and the file system of a cluster are assumed to be."""
 FLOW_SECONDS = 1e-5
 """Time to register a pixel of an image pair or a slice by optical flow."""
 NETWORK_SECONDS = 3e-6
@@ -51,9 +45,9 @@ FEW_DATASETS, SMALL_BYTES = 50, 10**8
 class Workload:
     """The size of a run's work.
 
-    `voxels` has the size of each dataset and, under ``dataset/model``, of each restored volume;
-    `network_seconds` the time that each restoration spends in the network on one core. `limits` is the
-    largest number of workers by rule. With `batched`, short jobs are grouped into few cluster jobs.
+    `voxels` has the size of each dataset, of each restored volume under ``dataset/model``, of a model's
+    training data under ``/model``, and of all restored volumes under an empty name. `network_seconds` is the
+    time that each restoration spends in the network on one core, and `limits` the most workers by rule.
     """
 
     voxels: dict[str, int]
@@ -61,15 +55,10 @@ class Workload:
     with_flow: list[str]
     limits: dict[str, int]
     gpu: bool
-    batched: bool
+    on_cluster: bool
 
-    def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float | None:
-        """Return the estimated time of a job, or None for a rule whose work is not that of one dataset.
-
-        `skipped` is the share of a restoration's tiles that its plan does not compute.
-        """
-        if rule not in STAGES:
-            return None
+    def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
+        """Return the estimated time of a job; a restoration's plan has `skipped` a share of its tiles."""
         workers = int(wildcards.get("scatteritem", "1-of-1").rpartition("-")[2])
         return START_SECONDS + self._total_seconds(rule, wildcards, skipped) / workers
 
@@ -82,9 +71,9 @@ class Workload:
 
     def workers(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return how many workers share the restoration or the stitching of a volume."""
-        least = CLUSTER_WORKER_SECONDS if self.batched else LOCAL_WORKER_SECONDS
+        least = CLUSTER_WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
         workers = ceil(self._total_seconds(rule, wildcards) / least)
-        if not self.batched:  # cores and GPUs that no other restoration needs would stay idle
+        if not self.on_cluster:  # cores and GPUs that no other restoration needs would stay idle
             workers = max(workers, ceil(self.limits[rule] / len(self.network_seconds)))
         return max(min(workers, self.limits[rule]), 1)
 
@@ -104,7 +93,7 @@ class Workload:
         return workers if divisible and workers > 1 else 0
 
     def _total_seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
-        name = subject(wildcards)
+        name = f"{wildcards.get('dataset', '')}/{wildcards.get('model', '')}".removesuffix("/")
         seconds = _voxel_seconds(rule, self.voxels[name])
         if rule == "restore":
             seconds += (1 - skipped) * self.network_seconds[name] / (GPU_SPEEDUP if self.gpu else 1)
@@ -121,12 +110,7 @@ def helper_count(rule: str, voxels: int) -> int:
 
 
 def _voxel_seconds(rule: str, voxels: int) -> float:
-    return SLOWER_NODE * RATES[STAGES[rule]].of_voxels(voxels)
-
-
-def subject(wildcards: Mapping[str, str]) -> str:
-    """Return what a job works on: a dataset, a model, or ``dataset/model``."""
-    return "/".join(wildcards[key] for key in ("dataset", "model") if key in wildcards)
+    return SLOWER_NODE * RULES[rule].rate.of_voxels(voxels)
 
 
 def requested_minutes(seconds: float) -> int:
@@ -154,6 +138,8 @@ def measure(
         key = (item.model, item.sampler.canonical())
         costs[key] = costs.get(key) or _network_cost(config, item)
         network_seconds[name] = voxels[name] * costs[key] * NETWORK_SECONDS
+    voxels[""] = sum(voxels[name] for name in network_seconds)
+    voxels |= {f"/{name}": sum(map(voxels.__getitem__, m.datasets)) for name, m in config.models.items()}
     with_flow = [
         name
         for name, dataset in config.datasets.items()

@@ -9,9 +9,13 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import subprocess
 import sys
+import threading
+import time
 import warnings
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -21,20 +25,20 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.acquisition.held_out import require_held_out
 from emdiffuse.config import layout
+from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.configuration import stop
 from emdiffuse.project.running.folder import back_up_records, hold_lock
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
-from emdiffuse.project.running.jobs import Job
-from emdiffuse.project.running.raw_files import RawFiles
-from emdiffuse.project.running.raw_inputs import RawInput
+from emdiffuse.project.running.jobs import Job, is_newer
+from emdiffuse.project.running.raw_inputs import RawFiles, RawInput
 from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.scheduling import Scheduling
 from emdiffuse.project.running.snapshot import as_argument
-from emdiffuse.project.running.time_limit import has_new_files, requeue_before_time_limit
+from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.status import SUPERSEDED, is_superseded
+from emdiffuse.runtime.status import SUPERSEDED, earlier_log, is_superseded
 from emdiffuse.runtime.wording import plural
-from emdiffuse.training.slurm import require_plain_folder
+from emdiffuse.training.slurm import query_job, require_plain_folder
 
 LISTED_REASONS = 20
 TOUCH = (
@@ -45,6 +49,14 @@ DELETE = (
     "--delete-all-output removes only the files that mark emdiffuse's results as finished, since stores also "
     "hold your labels: to free the disk, delete `results` and `experiments`; to recompute, use --forceall."
 )
+FIRST_QUERY_SECONDS = 20
+"""Shorter jobs do not trouble SLURM's controller."""
+MARGIN_SECONDS, MARGIN_SHARE = 60, 0.1
+"""A job is requeued so long before its limit, or at this share of a short limit."""
+MAX_REQUEUES = 200
+WATCHED_VARIABLE = "EMDIFFUSE_WATCHED_JOB"
+TEMPORARY = re.compile(r"\.partial-|[._]lock")
+"""Parts of the names of files that hold no finished work."""
 
 
 @once_per_workflow
@@ -96,12 +108,19 @@ class ClusterJob(Listener):
     def job_started(self, record: Any) -> None:
         """Watch the time limit from the first job on."""
         folder = self.run.folder
+        self.run.find_jobs()
         if jobs := [job for job in self.run.jobs.values() if job.state != "done"]:
             with suppress(OSError):  # the job reports a full disk
                 start = self.run.record.now()
                 requeue_before_time_limit(
                     lambda: any(has_new_files(job.work_folders(folder), start) for job in jobs)
                 )
+
+    def job_info(self, record: Any) -> None:
+        """Keep the log of an earlier attempt, which the job's command continues."""
+        if job := self.run.jobs.get(record.jobid):
+            with suppress(OSError):
+                Path(job.log).replace(earlier_log(Path(job.log)))
 
 
 class MainProcess(Listener):
@@ -111,6 +130,8 @@ class MainProcess(Listener):
         super().__init__(run)
         self.scheduling, self._has_begun = scheduling, False
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
+        self._admitted: set[int] = set()  # the numbers of the jobs of all rules that are known to run
+        self._submitted: set[Job] = set()
         self._raw_files: dict[Job, RawFiles | None] = {}
 
     def reword_missing_input(self, record: logging.LogRecord) -> bool:
@@ -124,7 +145,7 @@ class MainProcess(Listener):
         return not paths
 
     def workflow_started(self, record: Any) -> None:
-        """Say which raw data were found, and check that no test data are trained on."""
+        """Say which raw data were found, and check the resources and that no test data are trained on."""
         config, self._has_begun = self.run.config, True
         for name in (name for name, dataset in config.datasets.items() if not dataset.derived):
             if (raw := self.run.raw(name)).summary:
@@ -133,32 +154,30 @@ class MainProcess(Listener):
                 logger.info(f"datasets.{name}: the raw data are missing; using the converted {raw.store}")
         try:
             require_held_out(config)
+            self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
             stop(error)
 
     def run_info(self, record: Any) -> None:
         """Explain why jobs run and, unless this is a dry run, prepare their start."""
-        self.run.require_producers(self.invocation.jobs.values())
         if self.invocation.only_touches:
+            self.run.find_jobs()
+            self.run.require_producers()
             logger.warning(TOUCH)
             return
-        for number, job in self.run.jobs.items():
-            job.group = self.scheduling.group(job.rule, job.wildcards) or ""
-            job.comment = _slurm_comment(self.invocation.jobs[number], job.group)
-        if not self.invocation.is_dry_run:
-            try:
-                self._start()
-            except (EmdiffuseError, OSError) as error:
-                stop(error)
+        self._admit_jobs()
         for line in self._explanation():
             logger.info(line)
-        for line in self.scheduling.warnings():
-            logger.warning(line)
 
     def job_info(self, record: Any) -> None:
         """Record that a job is started or submitted."""
+        if self._admitted and record.jobid not in self._admitted:  # it was behind a checkpoint
+            self._admit_jobs()
         if job := self._jobs.get(record.jobid):
             with suppress(OSError):  # the job reports a full disk, or a file that cannot be read
+                if job not in self._submitted:
+                    self._submitted.add(job)
+                    job.remove_log()
                 self.run.record.update([job], state="submitted", reason="")
                 self.run.record.update([job], since=self.run.record.now())
                 if job.rule == "acquire":
@@ -172,21 +191,25 @@ class MainProcess(Listener):
     def job_error(self, record: Any) -> None:
         """Record that a job has failed, which Snakemake may retry."""
         if (job := self._jobs.get(record.jobid)) and not job.group:
-            self.run.record.update([job], state="failed", reason=job.cause_of_failure(record.rule_msg or ""))
+            message = record.rule_msg or ""
+            refusal = re.search(r"sbatch failed\. The error message was '(.*?)'\.\n", message, re.DOTALL)
+            reason = job.cause_of_failure(message, refusal[1] if refusal else "")
+            self.run.record.update([job], state="failed", reason=reason)
 
     def group_error(self, record: Any) -> None:
         """Blame the job at which a group stopped. Snakemake removes the outputs of all its jobs."""
         members = [job for job in self._jobs.values() if job.group == record.groupid]
-        failed = [job for job in members if job.has_started() and not job.has_finished()] or members[:1]
+        first = sorted(members, key=lambda job: list(RULES).index(job.rule))[:1]
+        failed = [job for job in members if job.has_started() and not job.has_finished()] or first
         for job in failed:
-            self.run.record.update([job], state="failed", reason=job.cause_of_failure(""))
+            self.run.record.update([job], state="failed", reason=job.cause_of_failure(*self._ending(record)))
         self.run.record.update([job for job in members if job not in failed], state="waiting")
 
     def close(self) -> None:
         """After failures, write a report of the restorations that are finished, and list what failed."""
         super().close()
         if self._has_begun:  # with nothing to do, there was no `run_info`
-            self.run.require_producers([])
+            self.run.require_producers()
         if not self._jobs:
             return
         for number in self._jobs.keys() - self.invocation.unfinished():
@@ -198,24 +221,63 @@ class MainProcess(Listener):
                 self._report_finished(jobs, failed)
             _list_failures(failed)
 
-    def _start(self) -> None:
-        """Check the folder before the first job starts, and save what jobs and `progress` need."""
-        from emdiffuse.compat.run_folders import require_continuable
+    def _admit_jobs(self) -> None:
+        """Check and record the jobs that have joined the run, and discard the work of forced ones."""
         from emdiffuse.project.running.forcing import discard_forced  # jobs need not import the models
 
-        run = self.run
-        if logs := self.invocation.slurm_logs:
-            require_plain_folder(logs)
+        run, is_first = self.run, not self._admitted
+        run.find_jobs()
+        run.require_producers()
+        jobs = {
+            n: job for n, job in run.jobs.items() if n not in self._admitted and job is not self._jobs.get(n)
+        }
+        self._admitted.update(number for number, job in run.planned.items() if job.runs)
+        for number, job in jobs.items():
+            member = self.scheduling.member(job.rule, job.wildcards)
+            job.group = member.group if member else ""
+            job.comment = _slurm_comment(run.planned[number], job.group)
+        try:
+            for line in dict.fromkeys(self.scheduling.check_requests(jobs)):
+                logger.warning(line)
+            if self.invocation.is_dry_run:
+                return
+            if is_first:
+                self._start()
+            forced = [job for number, job in jobs.items() if self.invocation.forces(run.planned[number])]
+            discard_forced(forced, run.config, run.folder)
+            if jobs:
+                if not self._jobs:
+                    run.record.begin(run.origin)
+                run.record.add(jobs.values())
+                self._jobs |= jobs
+        except (EmdiffuseError, OSError) as error:
+            stop(error)
+
+    def _start(self) -> None:
+        """Check the folder before the first job starts, and save what jobs need."""
+        from emdiffuse.compat.run_folders import require_continuable
+
+        if self.invocation.uses_slurm:
+            require_plain_folder(Path(self.invocation.slurm_settings["logdir"] or "").resolve())
+            os.environ.setdefault("SBATCH_OPEN_MODE", "append")  # SLURM's own log of a requeued job
         hold_lock(Path.cwd())
-        require_continuable(run.folder)
-        back_up_records(run.folder)
-        forced = [job for number, job in run.jobs.items() if self.invocation.forces(number)]
-        discard_forced(forced, run.config, run.folder)
-        self.scheduling.workload, self.scheduling.groups  # noqa: B018 (they are part of the snapshot)
+        require_continuable(self.run.folder)
+        back_up_records(self.run.folder)
+        self.scheduling.workload, self.scheduling.gpus  # noqa: B018 (they are part of the snapshot)
         self.invocation.snapshot.save()
-        if run.jobs:
-            run.record.begin(run.jobs.values(), run.origin)
-            self._jobs = run.jobs
+
+    def _ending(self, record: Any) -> tuple[str, str]:
+        """Return the state in which a group has ended, and why sbatch refused it, if it did.
+
+        Snakemake drops the executor's message for a group, but logs a refusal while its error is handled.
+        """
+        if not self.invocation.uses_slurm:
+            return "", ""
+        if number := getattr(record, "external_jobid", None):
+            with suppress(EmdiffuseError):
+                return state.state if (state := query_job(str(number))) else "", ""
+            return "", ""
+        return "", getattr(sys.exception(), "output", "") or "add `--resources group_minutes=0` to see why"
 
     def _finish(self, job: Job) -> None:
         self.run.record.update([job], state="done")
@@ -261,10 +323,46 @@ def _slurm_comment(job: PlannedJob, group: str) -> str:
 
 
 def _list_failures(failed: list[Job]) -> None:
-    if any(job.group for job in failed):
+    if any(job.group and not job.was_refused for job in failed):
         print(
             "A failure also stops its group; at the next start, its dataset runs on its own.", file=sys.stderr
         )
     print(f"{len(failed)} failed; correct this and start again to do what is left:", file=sys.stderr)
     for job in failed:
-        print(f"error: {job.reason} (see {job.log})", file=sys.stderr)
+        log = f" (see {job.log})" if job.has_log() else ""
+        print(f"error: {job.reason}{log}", file=sys.stderr)
+
+
+def requeue_before_time_limit(has_saved_work: Callable[[], bool]) -> None:
+    """Watch the time limit of the enclosing SLURM job in the background, once for all its processes."""
+    if (job := os.environ.get("SLURM_JOB_ID")) and os.environ.get(WATCHED_VARIABLE) != job:
+        os.environ[WATCHED_VARIABLE] = job
+        threading.Thread(target=watch, args=(job, has_saved_work), daemon=True).start()
+
+
+def has_new_files(folders: Iterable[Path], since: float) -> bool:
+    """Return whether a finished file was written below some folders since a time."""
+    for parent, _, names in (entry for folder in folders for entry in os.walk(folder)):
+        files = (Path(parent, name) for name in names)
+        if any(is_newer(file, since) and not TEMPORARY.search(str(file)) for file in files):
+            return True
+    return False
+
+
+def watch(job: str, has_saved_work: Callable[[], bool]) -> None:
+    """Wait until a SLURM job is close to its time limit, and requeue it if it has saved work.
+
+    This uses up no retry. A job that has saved nothing runs into the limit, and is retried with more time.
+    """
+    pause: float = FIRST_QUERY_SECONDS
+    while pause > 1:  # the job may have been suspended or extended meanwhile
+        time.sleep(pause)
+        answer = machine.query_slurm("scontrol", "--oneliner", "show", "job", job) or ""
+        fields = dict(re.findall(r" (RunTime|TimeLimit|Restarts)=(\S+)", answer))
+        limit, used = (machine.slurm_seconds(fields.get(key, "")) for key in ("TimeLimit", "RunTime"))
+        if limit is None or used is None or int(fields.get("Restarts", 0)) >= MAX_REQUEUES:
+            return
+        pause = limit - used - min(MARGIN_SECONDS, MARGIN_SHARE * limit)
+    if has_saved_work():
+        logger.warning(f"SLURM job {job} is close to its time limit, and continues after it is requeued")
+        machine.query_slurm("scontrol", "requeue", job)

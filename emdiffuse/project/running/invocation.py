@@ -7,13 +7,18 @@ for scheduler and executor plug-ins.
 
 from __future__ import annotations
 
+import io
+import os
+import sys
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from contextlib import suppress
-from functools import cached_property
+from contextlib import redirect_stderr, suppress
+from functools import cached_property, partial
+from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import yaml
+from snakemake.resources import Resource
 from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
 
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, merged
@@ -21,6 +26,7 @@ from emdiffuse.project.running.snapshot import Snapshot
 from emdiffuse.runtime.paths import absolute
 
 Made = TypeVar("Made")
+SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
 
 
 class PlannedJob(NamedTuple):
@@ -35,6 +41,7 @@ class PlannedJob(NamedTuple):
     logs: list[str]
     needs: list[int]
     runs: bool
+    resources: Callable[[], Any]
 
 
 class Invocation:
@@ -45,6 +52,7 @@ class Invocation:
         mode = workflow.workflow_settings.exec_mode
         self.is_main, self.is_cluster_job = mode == ExecMode.DEFAULT, mode == ExecMode.REMOTE
         self.snapshot = Snapshot(self.is_main)
+        self.group_numbers = count(1)  # shared by all modules
 
     @property
     def snakefile(self) -> Path:
@@ -86,18 +94,43 @@ class Invocation:
         return self._executor_has("touch_exec")
 
     @property
+    def may_submit(self) -> bool:
+        """Whether this may be a run that `submits`, which is not known while the Snakefile is read."""
+        return self.is_main and self._workflow.resource_settings.nodes is not None
+
+    @property
     def submits(self) -> bool:
         """Whether jobs are submitted to a scheduler, or would be if this were not a dry run."""
         if self.is_dry_run:
-            return self._workflow.resource_settings.nodes is not None and "mem_mb" in self._defaults
+            return self.may_submit and "mem_mb" in self._defaults
         return self._executor_has("non_local_exec")
 
     @property
-    def slurm_logs(self) -> Path | None:
-        """The folder below which SLURM writes its logs; None with other executors."""
-        if self._workflow.executor_plugin.name != "slurm":
-            return None
-        return Path(self._workflow.executor_settings.logdir or "").resolve()
+    def uses_slurm(self) -> bool:
+        """Whether jobs are really submitted, by the plugin for SLURM."""
+        plugin = self._workflow.executor_plugin
+        return bool(plugin and plugin.name == "slurm")
+
+    @cached_property
+    def slurm_settings(self) -> dict[str, Any]:
+        """The options ``--slurm-*``, without that prefix. A dry run has them only on its command line."""
+        if self.uses_slurm:
+            return dict(vars(self._workflow.executor_settings))
+        options = _options(*sys.argv[1:]) if self.may_submit else {}
+        given = {key: value for key, value in options.items() if isinstance(value, str | int | Path)}
+        return {key.removeprefix("slurm_"): given[key] for key in given if key.startswith("slurm_")}
+
+    @cached_property
+    def site_resources(self) -> dict[str, str]:
+        """The account and the like that one profile has, if another has replaced its default resources."""
+        has_several = sum("profile" in word for word in sys.argv) + ("SNAKEMAKE_PROFILE" in os.environ) > 1
+        if not (self.may_submit and (has_several or Path("profiles/default").exists())):
+            return {}
+        values: dict[str, str] = {}
+        for profile in _options(*sys.argv[1:]).get("profile") or ():
+            options = _options("--profile", str(profile), "--workflow-profile", "none")
+            values |= _as_text(options.get("default_resources") or {})
+        return {key: values[key] for key in SITE_RESOURCES if key in values and key not in self._defaults}
 
     @cached_property
     def limits(self) -> dict[str, str]:
@@ -112,27 +145,22 @@ class Invocation:
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
-        return self._defaults | self.set_resources.get(rule, {})
+        return self.site_resources | self._defaults | self.set_resources.get(rule, {})
 
-    @cached_property
-    def free_groups(self) -> dict[str, int]:
-        """The values of ``--group-components``, from which each module takes the names that it uses.
+    @property
+    def has_own_groups(self) -> bool:
+        """Whether the user assigns the groups, with ``--groups``."""
+        return bool(self._workflow.group_settings.overwrite_groups)
 
-        There are none if the user assigns the groups with ``--groups``.
-        """
-        settings = self._workflow.group_settings
-        return {} if settings.overwrite_groups else dict(settings.group_components)
-
-    def forces(self, number: int) -> bool:
+    def forces(self, job: PlannedJob) -> bool:
         """Return whether the user forces a job. Snakemake also calls the jobs of a killed run forced."""
-        settings, job = self._workflow.dag_settings, self.jobs[number]
+        settings = self._workflow.dag_settings
         names = {*settings.forcerun, *(settings.targets if settings.forcetargets else ())}
         is_named = job.rule in names or not set(map(absolute, names)).isdisjoint(map(absolute, job.outputs))
         return job.runs and (settings.forceall or is_named)
 
-    @cached_property
     def jobs(self) -> dict[int, PlannedJob]:
-        """The jobs that must run and all that they depend on, by number, once Snakemake has planned them."""
+        """Return the jobs that still have to run and all that they depend on, by number."""
         dag = self._workflow.dag
         running, jobs = set(dag.needrun_jobs()), {}
         pending = list(running)
@@ -141,9 +169,9 @@ class Invocation:
                 (target,) = job.get_target_spec()
                 earlier = list(dag.job_dependencies(job))
                 files = list(map(str, job.output)), list(map(str, job.log))
-                needs = [other.jobid for other in earlier]
+                needs, resources = [other.jobid for other in earlier], partial(getattr, job, "resources")
                 jobs[job.jobid] = PlannedJob(
-                    job.name, {**target.wildcards_dict}, *files, needs, job in running
+                    job.name, {**target.wildcards_dict}, *files, needs, job in running, resources
                 )
                 pending += earlier
         return dict(sorted(jobs.items()))
@@ -160,6 +188,20 @@ class Invocation:
     def _executor_has(self, setting: str) -> bool:
         plugin = self._workflow.executor_plugin  # None for options such as --dag
         return bool(plugin and getattr(plugin.common_settings, setting))
+
+
+def minutes_of(text: str) -> int:
+    """Read a time as Snakemake reads `runtime`: minutes, or a number with a unit such as ``4h``."""
+    return int(Resource("runtime", text).value or 0)
+
+
+def _options(*arguments: str) -> dict[str, Any]:
+    """Return Snakemake's options with those of the profiles; none if another program has started it."""
+    from snakemake.cli import parse_args
+
+    with suppress(SystemExit), redirect_stderr(io.StringIO()):  # it names the profiles again
+        return dict(vars(parse_args(list(arguments))[1]))
+    return {}
 
 
 def _as_text(resources: Mapping[str, Any]) -> dict[str, str]:

@@ -8,30 +8,22 @@ they can be compared with files that other machines wrote.
 from __future__ import annotations
 
 import json
-import re
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Literal
 
 from emdiffuse.config import layout
-from emdiffuse.project.estimation.workload import subject
+from emdiffuse.project.rules import PARTS
 from emdiffuse.project.running.configuration import Origin
 from emdiffuse.runtime.files.atomic import short
 from emdiffuse.runtime.files.disks import FULL, MIN_FREE_BYTES, describe_failure
-from emdiffuse.runtime.status import Status, status_file
+from emdiffuse.runtime.status import Status, earlier_log, status_file
 
 State = Literal["waiting", "submitted", "done", "failed"]
-RULES = (
-    *("convert", "acquire", "keep_every", "degrade", "motion", "displacements", "align", "register"),
-    *("split_pairs", "patches", "import_weights", "train", "calibrate", "plan", "restore", "stitch"),
-    *("pyramid", "check", "baselines", "evaluate", "report"),
-)
-"""The rules of the workflow, in the order of the pipeline."""
-PARTS = {"convert": "acquire", "motion": "register", "displacements": "register", "align": "register"}
-"""Rules that do a part of another rule's work, and that rule."""
+REFUSED = "was refused by SLURM"
 SLURM_STATES = {
     "TIMEOUT": "reached its time limit without saving any work; raise `runtime` of this rule in the profile",
     "OUT_OF_MEMORY": "ran out of memory; raise `mem_mb` of this rule in the profile",
@@ -64,6 +56,11 @@ class Job:
         """The dataset, model or restoration that the job works on."""
         return subject(self.wildcards) or self.rule
 
+    @property
+    def was_refused(self) -> bool:
+        """Whether the job failed because SLURM did not accept it."""
+        return REFUSED in self.reason
+
     def has_started(self) -> bool:
         """Return whether the job has written to its log since it was submitted."""
         return is_newer(Path(self.log), self.since)
@@ -71,6 +68,15 @@ class Job:
     def has_finished(self) -> bool:
         """Return whether the job has written all its outputs since it was submitted."""
         return all(is_newer(Path(output), self.since) for output in self.outputs)
+
+    def has_log(self) -> bool:
+        """Return whether the log has any content; Snakemake creates an empty one for a job that never ran."""
+        return Path(self.log).exists() and Path(self.log).stat().st_size > 0
+
+    def remove_log(self) -> None:
+        """Remove the log of an earlier run, which would be cited if the job never started."""
+        for file in (Path(self.log), earlier_log(Path(self.log))):
+            file.unlink(missing_ok=True)
 
     def status(self) -> Status:
         """Return the progress or the error that the job has reported since it was submitted."""
@@ -91,17 +97,15 @@ class Job:
             prefixes = (f".{store.name}.", f".{short(store.name)}.")
             yield from (path for path in store.parent.glob(".*") if path.name.startswith(prefixes))
 
-    def cause_of_failure(self, message: str) -> str:
-        """Return one sentence on why the job failed, from its status or from the executor's `message`."""
+    def cause_of_failure(self, message: str, refusal: str = "") -> str:
+        """Return one sentence on why the job failed: from its status, its executor, or sbatch's `refusal`."""
         if error := self.status().error or next(self._full_disks(), ""):
             return error
         job = f"{self.name}: the job `{self.rule}`"
+        if refusal:
+            return f"{job} {REFUSED}: {' '.join(refusal.split())}"
         if state := next((state for state in SLURM_STATES if state in message), None):
             return f"{job} {SLURM_STATES[state]}"
-        if refusal := re.search(r"sbatch failed\. The error message was '(.*?)'\.\n", message, re.DOTALL):
-            return f"{job} was refused by SLURM: {' '.join(refusal[1].split())}"
-        if self.group:  # Snakemake does not pass on the executor's message
-            return f"{job} ended without a message, or its group was refused or stopped by SLURM"
         return f"{job} ended without a message; it crashed or was killed, perhaps for lack of memory"
 
     def _full_disks(self) -> Iterator[str]:
@@ -121,11 +125,15 @@ class JobRecord:
     def __init__(self, folder: Path) -> None:
         self.folder, self.path = folder, layout.job_record(folder)
 
-    def begin(self, jobs: Iterable[Job], origin: Origin) -> None:
+    def begin(self, origin: Origin) -> None:
         """Replace the record of the previous run."""
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        self._write("w", [{"origin": asdict(origin), "prefix": str(self.folder)}])
+
+    def add(self, jobs: Iterable[Job]) -> None:
+        """Describe jobs that have joined the run."""
         common = {"folder": str(self.folder), "since": self.now()}
-        first = {"origin": asdict(origin), "prefix": str(self.folder)}
-        self._write("w", [first, *(asdict(job) | common for job in jobs)])
+        self._write("a", (asdict(job) | common for job in jobs))
 
     def update(self, jobs: list[Job], **changes: Any) -> None:
         """Change fields of some jobs, in memory and in the record."""
@@ -177,6 +185,11 @@ class JobRecord:
     def _write(self, mode: str, events: Iterable[dict[str, Any]]) -> None:
         with self.path.open(mode, encoding="utf-8") as file:
             file.write("".join(f"{json.dumps(event, default=str)}\n" for event in events))
+
+
+def subject(wildcards: Mapping[str, str]) -> str:
+    """Return what a job works on: a dataset, a model, or ``dataset/model``."""
+    return "/".join(wildcards[key] for key in ("dataset", "model") if key in wildcards)
 
 
 def is_newer(path: Path, time: float) -> bool:

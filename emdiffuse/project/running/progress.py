@@ -11,8 +11,8 @@ import os
 import shutil
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import chdir, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, NamedTuple, get_args
@@ -20,9 +20,10 @@ from typing import Literal, NamedTuple, get_args
 from tqdm import tqdm
 
 from emdiffuse.config import layout
+from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.folder import is_running
-from emdiffuse.project.running.jobs import PARTS, RULES, Job, JobRecord, is_newer
-from emdiffuse.project.running.outdated import outdated_jobs
+from emdiffuse.project.running.jobs import Job, JobRecord, is_newer
+from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.restoration.output.written import completion
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.runtime import machine
@@ -39,6 +40,8 @@ WINDOW = 600.0
 MAX_LINES = 30
 """With more datasets and models than this, those in the same state share a line."""
 ACQUIRING = ("acquire", "keep_every", "degrade")
+Key = tuple[str, str]
+"""What a stage works on, and its rule."""
 
 
 class Queued(NamedTuple):
@@ -68,7 +71,7 @@ class Stage:
         parts += [] if self.seconds_left is None else [f"{duration(self.seconds_left)} left"]
         text = ", ".join(parts)
         if self.state == "failed":
-            return f"{text}: {self.detail} (see {self.log})"
+            return f"{text}: {self.detail} (see {self.log})" if self.log else f"{text}: {self.detail}"
         return f"{text} ({self.detail})" if self.detail else text
 
 
@@ -131,7 +134,7 @@ def _job_state(job: Job, queued: Queued | None, active: bool) -> Stage:
     if job.state == "waiting":
         return replace(stage, state="waiting")
     if job.state == "failed":
-        return replace(stage, state="failed", detail=job.reason)
+        return replace(stage, state="failed", detail=job.reason, log=None if job.was_refused else job.log)
     if queued and queued.state == "PENDING":
         return replace(stage, state="queued", detail=f"job {queued.number}: {queued.reason}")
     if status.error:
@@ -270,3 +273,42 @@ def _describe(stages: list[Stage]) -> str:
     for stage in stages:
         listed[str(stage).removeprefix(f"{stage.stage} ")].append(stage.stage)
     return "; ".join(f"{', '.join(names)} {state}" for state, names in listed.items())
+
+
+def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[Key]) -> dict[Key, str]:
+    """Return why some of the stages that are `done` are out of date; `jobs` are those of the latest run."""
+    origin, prefix = JobRecord(folder).origin()
+    workdir = folder if prefix.is_absolute() else folder.absolute().joinpath(*[".."] * len(prefix.parts))
+    recorded = {(job.name, job.rule): job for job in jobs}
+    outputs = {key: [Path(file).absolute() for file in job.outputs] for key, job in recorded.items()}
+    reasons = {}
+    try:
+        with chdir(os.path.normpath(workdir)):
+            config = origin.validated(origin.read(), prefix)
+            staleness = Staleness(config, prefix, lambda message: None)
+            names = {*config.datasets, *config.models, "report"}
+            names |= {f"{item.dataset}/{item.model}" for item in config.restorations}
+            for key in (key for key in done if key[0] in names):
+                rule, wildcards = (key[1], recorded[key].wildcards) if key in recorded else _job_of(*key)
+                if reason := staleness.reason(rule, wildcards, outputs.get(key, [])):
+                    reasons[key] = reason
+    except (EmdiffuseError, OSError):  # the next run reports what is wrong with the configuration
+        return {}
+    later = dict.fromkeys(_depending_on(reasons, jobs), "an earlier stage is stale")
+    return {key: reason for key, reason in (later | reasons).items() if key in done}
+
+
+def _job_of(name: str, stage: str) -> tuple[str, dict[str, str]]:
+    """Return the rule that judges a stage outside the latest run, and its wildcards."""
+    if stage == "restore":
+        dataset, _, model = name.partition("/")
+        return "plan", {"dataset": dataset, "model": model}
+    return stage, {"model" if stage in ("train", "import_weights") else "dataset": name}
+
+
+def _depending_on(stages: Collection[Key], jobs: Sequence[Job]) -> set[Key]:
+    """Return the stages that need the results of some others, directly or not."""
+    logs = {job.log for job in jobs if (job.name, job.rule) in stages}
+    while more := {job.log for job in jobs if not logs.isdisjoint(job.needs)} - logs:
+        logs |= more
+    return {(job.name, job.rule) for job in jobs if job.log in logs}

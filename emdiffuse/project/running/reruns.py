@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from snakemake.logging import logger
 
-from emdiffuse.project.running.jobs import RULES
+from emdiffuse.project.rules import RULES
 
 Changes = Literal["nothing", "execution", "result"]
 """What a user has changed with ``use rule ... with:``. Inputs and parameters change the result."""
@@ -24,6 +25,7 @@ Judge = Callable[[str, Mapping[str, str], list[Path]], str | None]
 """Given a rule, and the wildcards and outputs of its job, says why the job must run again, if it must."""
 TRIGGERS = ("params_changed", "input_changed", "code_changed", "software_stack_changed")
 NOTES = ("no_metadata", "outdated_metadata")
+UNKNOWN = "emdiffuse does not know this version of Snakemake ({})"
 
 
 class UsedRule(NamedTuple):
@@ -47,7 +49,7 @@ class Reruns:
             self._wrap_reason()
             self._is_known = True
         except (ImportError, AttributeError, TypeError) as error:
-            self._fall_back(error)
+            self.fall_back(UNKNOWN.format(error))
 
     def adopt(self, rules: Any) -> None:
         """Take note of those `rules` of our Snakefile that the current ``use rule`` statement imports."""
@@ -58,7 +60,13 @@ class Reruns:
                     if id(rule := getattr(rules, name).rule) in used:
                         self.rules[name], self._originals[rule.name] = UsedRule(rule.name, changes), name
         except AttributeError as error:
-            self._fall_back(error)
+            self.fall_back(UNKNOWN.format(error))
+
+    def is_unchanged(self) -> bool:
+        """Return whether the current ``use rule`` statement takes the rules as they are."""
+        with suppress(AttributeError):  # `adopt` reports it
+            return self._is_known and self._changes() == "nothing"
+        return False
 
     def original_name(self, rule: str) -> str | None:
         """Return the name that a rule has in our Snakefile; None if it is not ours."""
@@ -70,6 +78,7 @@ class Reruns:
         kinds, original = _reason_classes(), DAG.reason
         if list(inspect.signature(original).parameters)[1:] != ["job"]:
             raise TypeError("DAG.reason has other parameters")
+        verdicts: dict[tuple[str, ...], Any] = {}
 
         @cache
         def judged(job: Any) -> Any:
@@ -78,7 +87,8 @@ class Reruns:
                 return None
             (target,) = job.get_target_spec()
             judge = partial(self._judge, rule, target.wildcards_dict, list(map(Path, job.output)))
-            return kinds[self.rules[rule].changes](judge)
+            # Snakemake replaces the jobs of a chain, and would then forget those that --until makes the last
+            return verdicts.setdefault((job.name, *job.output), kinds[self.rules[rule].changes](judge))
 
         DAG.reason = lambda dag, job: original(dag, job) if judged(job) is None else judged(job)
 
@@ -92,10 +102,11 @@ class Reruns:
             return "result"
         return "execution" if any(overrides) else "nothing"
 
-    def _fall_back(self, error: Exception) -> None:
+    def fall_back(self, cause: str) -> None:
+        """Leave all decisions to Snakemake, with a warning that begins with the `cause`."""
         logger.warning(
-            f"emdiffuse does not know this version of Snakemake ({error}), so Snakemake's own triggers "
-            "decide what runs again; keep .snakemake and the modification times when you copy the project"
+            f"{cause}, so Snakemake's own triggers decide what runs again; keep .snakemake and the "
+            "modification times when you copy the project"
         )
         self._is_known = False
         self.rules.update({name: UsedRule(name, "result") for name in RULES})

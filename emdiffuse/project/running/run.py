@@ -10,7 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Iterable, Mapping
-from functools import cache, cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,10 +18,9 @@ from snakemake.io import contains_wildcard, local
 from snakemake.logging import logger
 
 from emdiffuse.config import Config
-from emdiffuse.project.estimation.workload import subject
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, stop
 from emdiffuse.project.running.invocation import PlannedJob, invocation_of
-from emdiffuse.project.running.jobs import Job, JobRecord, is_newer
+from emdiffuse.project.running.jobs import Job, JobRecord, is_newer, subject
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.project.running.reruns import Reruns
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -34,14 +33,17 @@ if TYPE_CHECKING:
 class Run:
     """A run of a Snakemake `workflow` whose results lie in `folder`.
 
-    `causes` has the changes that make jobs run again, and `awaited` the error for each raw input that is
-    missing, in case no rule makes it.
+    `planned` has the jobs of all rules by number, and `jobs` those of ours. `causes` has the changes that
+    make jobs run again, and `awaited` the error for each raw input that is missing, in case no rule makes it.
     """
 
     def __init__(self, workflow: Any, folder: Path) -> None:
         self.invocation, self.folder, self.record = invocation_of(workflow), folder, JobRecord(folder)
         self.origin, self.reruns = Origin([], {}), Reruns(workflow, self._judge)
         self.rules = self.reruns.rules
+        self.planned: dict[int, PlannedJob] = {}
+        self.jobs: dict[int, Job] = {}
+        self._raw: dict[str, RawInput] = {}
         self.causes: set[str] = set()
         self.awaited: dict[str, str] = {}
 
@@ -61,25 +63,31 @@ class Run:
             except EmdiffuseError as error:
                 stop(error)
             snapshot.frozen(key, lambda: json.loads(self.config.canonical()))
-        self.raw = cache(partial(RawInput, self.config, self.folder))
         return self.config
 
     def name_of(self, rule: str) -> str:
         """Return the name that one of our rules has in the user's Snakefile."""
         return self.rules[rule].name if rule in self.rules else rule
 
-    @cached_property
-    def jobs(self) -> dict[int, Job]:
-        """The planned jobs of our rules, by number. A worker that need not run needs no marker either."""
-        planned, jobs = self.invocation.jobs, {}
+    def raw(self, name: str) -> RawInput:
+        """Return the raw data of a dataset. Missing ones are looked for again: a job may make them."""
+        if name not in self._raw or self._raw[name].missing:
+            self._raw[name] = RawInput(self.config, self.folder, name)
+        return self._raw[name]
+
+    def find_jobs(self) -> None:
+        """Take note of the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
+        planned = self.invocation.jobs()
         for number, job in planned.items():
+            if number in self.planned and self.planned[number].runs >= job.runs:
+                continue
+            self.planned[number] = job
             if rule := self.reruns.original_name(job.rule):
                 needs = [log for earlier in job.needs for log in planned[earlier].logs[:1]]
-                jobs[number] = ours = Job(rule, job.wildcards, job.outputs, job.logs[0], needs)
+                self.jobs[number] = ours = Job(rule, job.wildcards, job.outputs, job.logs[0], needs)
                 ours.state = "waiting" if job.runs else "done"
-                if "scatteritem" in job.wildcards and not job.runs:
+                if "scatteritem" in job.wildcards and not job.runs:  # it needs no marker either
                     ours.outputs = list(filter(os.path.exists, job.outputs))
-        return jobs
 
     def raw_inputs(self, name: str) -> list[str]:
         """Return the inputs of the conversion of a raw dataset, which a user's rule may have to make."""
@@ -99,12 +107,12 @@ class Run:
         """Exit if raw data are missing; for a workflow without other rules that could make them."""
         for name in (name for name, dataset in self.config.datasets.items() if not dataset.derived):
             self.raw_inputs(name)
-        self.require_producers([])
+        self.require_producers()
 
-    def require_producers(self, jobs: Iterable[PlannedJob]) -> None:
-        """Exit unless some jobs make all missing raw data. Snakemake would silently keep earlier results."""
+    def require_producers(self) -> None:
+        """Exit unless jobs make all missing raw data. Snakemake would silently keep earlier results."""
         awaited, self.awaited = self.awaited, {}
-        made = {output for job in jobs for output in job.outputs}
+        made = {output for job in self.planned.values() for output in job.outputs}
         for path in (path for path in awaited if path not in made):
             stop(awaited[path])
 

@@ -1,25 +1,50 @@
-"""What the jobs of a run request from a cluster: their time, and the groups in which short ones run."""
+"""What the jobs of a run request from a cluster: their time and GPUs, and the groups of short ones.
+
+Snakemake submits connected jobs of a group together, and adds up the resources of those that could run side
+by side. So each job of a group takes the previous one as an input, which makes the group a chain. This exists
+only in the main process: the cluster job runs its jobs one after another anyway.
+"""
 
 from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
+
+from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.running.batches import MAX_JOBS, MIN_PARTS, SHORT_SECONDS, ShortJob, form_batches
-from emdiffuse.project.running.jobs import PARTS, RULES
+from emdiffuse.project.rules import PARTS, RULES
+from emdiffuse.project.running.groups import SHORT_SECONDS, ShortJob, form_groups
+from emdiffuse.project.running.invocation import minutes_of
+from emdiffuse.project.running.jobs import Job
 from emdiffuse.project.running.run import Run
 from emdiffuse.runtime import machine
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.training import slurm
 
-GROUP_PREFIX = "short-"
-"""The beginning of the names under `group-components` in the profile that short jobs may use."""
-UNGROUPED = (
-    "Each job is submitted on its own; to group short ones, copy `resources`, `group-components` and "
-    "`__use_yte__` from the profile that `emdiffuse init` writes, or set `group_minutes` to 0."
-)
+GROUP_MINUTES = 60
+"""Estimated work in a group, unless the resource `group_minutes` says otherwise."""
+GPU_RULES = ("train", "restore")
+TRAINING_MB, DRIVER_MB = 6000, 2000
+"""Memory of one process of a training, and what CUDA's driver and libraries add to a process with a GPU."""
+CHOICES = {
+    "launcher": ("local|submitit", "local or submitit"),
+    "requeues": (r"\d+", "a whole number"),
+    "batch": (r"auto|[1-9]\d*", "auto or a whole number"),
+}
+"""Our own resources that are not times: the pattern of their values, and its description."""
+
+
+class Member(NamedTuple):
+    """The place of a job in a `group`, `after` an output of the previous job. The first requests all time."""
+
+    group: str
+    after: list[str]
+    seconds: float
 
 
 class Scheduling:
@@ -27,132 +52,191 @@ class Scheduling:
 
     def __init__(self, run: Run) -> None:
         self.run, self.invocation, self.limits = run, run.invocation, dict[str, int]()
-        minutes = self._frozen("group minutes", lambda: self.invocation.limits.get("group_minutes"))
-        self._group_minutes = None if minutes is None else int(minutes)
-        self._groups: dict[str, tuple[str, float]] = {}  # `groups`, once Snakemake has asked for them
+        self._members: dict[str, Member | None] = {}
 
     @cached_property
     def workload(self) -> workload.Workload:
         """The size of the work, which all jobs must agree on."""
-        run = self.run
+        run, submits = self.run, self.invocation.submits
 
         def measure() -> dict[str, Any]:
             sizes = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
-            gpu = any(self._resources("restore").get(key, "0") != "0" for key in ("gpu", "gres"))
-            return {**sizes, "gpu": gpu, "batched": self.invocation.submits and self._group_minutes != 0}
+            given = self._resources("restore")
+            declared = {"gpu": str(self.gpus["restore"] if submits else 0)}
+            gpu = (declared | given)["gpu"] != "0" or slurm.names_gpus(given)
+            return {**sizes, "gpu": gpu, "on_cluster": submits}
 
         return workload.Workload(**self._frozen("workload", measure), limits=self.limits)
+
+    @cached_property
+    def gpus(self) -> dict[str, int]:
+        """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`."""
+
+        def count(rule: str) -> int:
+            return int(not (slurm.names_gpus(self._resources(rule)) or self._lacks_gpus(rule)))
+
+        return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
 
     @property
     def submits_training(self) -> bool:
         """Whether the rule `train` only submits the training, and follows it."""
         return any(given.get("launcher") == "submitit" for given in self.invocation.set_resources.values())
 
-    def minutes(
-        self,
-        rule: str,
-        wildcards: Mapping[str, str],
-        attempt: int,
-        fixed: int | None = None,
-        skipped: float = 0.0,
-    ) -> int:
-        """Return the time that a job requests: that of its work or a `fixed` one, more with each attempt.
+    def training_memory(self) -> int:
+        """Return the memory of a training on one node, in MB."""
+        gpus = slurm.gpu_count({"gpu": self.gpus["train"]} | self._resources("train"))
+        return gpus * (TRAINING_MB + DRIVER_MB) or TRAINING_MB
 
-        Snakemake adds up the times of a group, whose first job therefore requests the time of all. For
-        `skipped` see `Workload.seconds`.
-        """
-        seconds = self.workload.seconds(rule, wildcards, skipped) or 0
-        _, seconds = self._groups.get(_key(rule, wildcards), ("", seconds))
-        if not (seconds or fixed):
-            return 0
-        minutes = (fixed or workload.requested_minutes(seconds)) * attempt
-        return min(minutes, self.time_limit(rule) or minutes)
+    def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
+        """Return what a submitted training requests, given the resources of its rule."""
+        request = slurm.training_request(resources, self.invocation.slurm_settings, threads)
+        return request | {"minutes": min(request["minutes"], self.time_limit("train") or math.inf)}
+
+    def minutes(self, rule: str, wildcards: Mapping[str, str], attempt: int, skipped: float = 0.0) -> int:
+        """Return the time that a job requests, which grows with each attempt."""
+        if member := self._members.get(_key(rule, wildcards)):
+            minutes = workload.requested_minutes(member.seconds) if member.seconds else 0
+        else:
+            seconds = self.workload.seconds(rule, wildcards, skipped)
+            minutes = RULES[rule].minutes or workload.requested_minutes(seconds)
+        return min(minutes * attempt, self.time_limit(rule) or minutes * attempt)
 
     def time_limit(self, rule: str) -> int | None:
         """Return the longest time that the jobs of a rule may request, by the profile and the partitions."""
-        given = self._resources(rule)
-        limits = [self._partition_limits.get(name) for name in given.get("slurm_partition", "").split(",")]
-        if given.get("time_limit", "").isdecimal():
-            limits.append(int(given["time_limit"]))
+        given = (self.invocation.limits | self._resources(rule)).get("time_limit", "0")
+        limits = [minutes_of(given), *(partition.minutes for partition in self._partitions_of(rule))]
         return min(filter(None, limits), default=None)
 
-    def warnings(self) -> Iterator[str]:
-        """Yield what is amiss in the profile: times that jobs cannot have, and missing groups."""
-        for rule in self.run.rules.keys() - {"train"}:  # the training is submitted within the limit
+    def require_valid_resources(self) -> None:
+        """Refuse values of our own resources that mean nothing; Snakemake checks only those that it knows."""
+        for given in (self.invocation.limits, *map(self._resources, RULES)):
+            for name in given.keys() & {"time_limit", "group_minutes"}:
+                try:
+                    minutes_of(given[name])
+                except WorkflowError:
+                    raise ConfigError(
+                        f"resource `{name}`: '{given[name]}' is not a time; give minutes, or a unit as in 4h"
+                    ) from None
+            for name, (pattern, description) in CHOICES.items():
+                if name in given and not re.fullmatch(pattern, given[name]):
+                    raise ConfigError(f"resource `{name}`: '{given[name]}' is not valid; give {description}")
+
+    def check_requests(self, jobs: Mapping[int, Job]) -> Iterator[str]:
+        """Refuse requests that would fail after the wait in the queue, and yield warnings about others."""
+        examples = {job.rule: number for number, job in jobs.items() if job.state != "done"}
+        for rule, number in examples.items():
+            if self.invocation.uses_slurm:
+                slurm.require_accepted_by_plugin(self.run.planned[number].resources())
             minutes, limit = self._set_runtime(rule), self.time_limit(rule)
-            if minutes.isdecimal() and limit and int(minutes) > limit:
+            if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
                 yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
-        has_many = len(self.run.config.datasets) >= MIN_PARTS
-        if has_many and self.workload.batched and not (self.may_group and self._group_names):
-            yield UNGROUPED
+            others = [name for name, partition in self._partitions.items() if partition.gpus]
+            if rule in GPU_RULES and others and self._lacks_gpus(rule) and "gpu" not in self._resources(rule):
+                yield (
+                    f"The rule {rule} runs without a GPU, as its partition has none; to use one, add "
+                    f"`--set-resources {self.run.name_of(rule)}:slurm_partition={others[0]}`"
+                )
+        for number, job in jobs.items():
+            if job.rule == "train" and job.state != "done":
+                yield from self._check_training(job.name, self.run.planned[number].resources())
 
-    @property
-    def may_group(self) -> bool:
-        """Whether there are enough datasets for groups to matter; Snakemake then ignores ``localrules``."""
-        return len(self.run.config.datasets) >= MIN_PARTS and bool(self._group_minutes)
+    def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
+        per_node, nodes = max(slurm.gpu_count(resources), 1), 1
+        if resources.get("launcher") == "submitit":
+            request = self.training_request(resources, 1)
+            slurm.sbatch_options(request.get("extra", ""))
+            nodes = request.get("nodes", 1)
+            if ignored := slurm.not_passed_on(resources, self.invocation.slurm_settings):
+                yield f"Training jobs are submitted by emdiffuse, which does not pass on {', '.join(ignored)}"
+        batch = self.run.config.model_to_train(model, self.run.folder).training.batch
+        if batch % (per_node * nodes):
+            raise ConfigError(
+                f"models.{model}.training.batch: {per_node * nodes} processes cannot share a batch of "
+                f"{batch}; make it a multiple of that number, or change `gpu` or `nodes` of the rule train"
+            )
+        if self.invocation.submits and resources.get("mem_mb", math.inf) < per_node * TRAINING_MB:
+            needed = self.training_memory()
+            yield f"The rule train may need {needed} MB per node; raise its `mem_mb`, or remove that setting"
 
-    @property
-    def slot(self) -> int:
-        """The `group_minutes` that a short job takes: all, so that those of a group run one after another."""
-        return (self._group_minutes or 0) if self.may_group and self.workload.batched else 0
+    def may_group(self, rule: str) -> bool:
+        """Return whether a rule gets a ``group``, with which Snakemake ignores a user's ``localrules``."""
+        if not self.invocation.may_submit or self.invocation.has_own_groups:
+            return False
+        return self.run.reruns.is_unchanged() and not self._is_local(rule)
 
-    def group(self, rule: str, wildcards: Mapping[str, str]) -> str | None:
-        """Return the name of the group of a job, if it has one."""
-        member = self.groups.get(_key(rule, wildcards))
-        return member[0] if member else None
+    def member(self, rule: str, wildcards: Mapping[str, str], decide: bool = False) -> Member | None:
+        """Return the place of a job in a group. Snakemake lets us `decide` once it knows what must run."""
+        key = _key(rule, wildcards)
+        if decide and key not in self._members:
+            self._form_groups()
+        return self._members.get(key)
 
-    @cached_property
-    def groups(self) -> dict[str, tuple[str, float]]:
-        """The group of each grouped job, and for the first job of a group the estimated seconds of all.
+    def _form_groups(self) -> None:
+        """Decide on all jobs that are new."""
+        run = self.run
+        run.find_jobs()
+        keys = {number: _key(job.rule, job.wildcards) for number, job in run.jobs.items()}
+        new = {number: run.jobs[number] for number, key in keys.items() if key not in self._members}
+        self._members |= dict.fromkeys(map(keys.__getitem__, new))
+        given = self._resources("acquire") | self.invocation.limits
+        minutes = minutes_of(given.get("group_minutes", str(GROUP_MINUTES)))
+        if not (minutes and self.invocation.submits):
+            return
+        limits = [self.time_limit(rule) or math.inf for rule in run.rules if rule != "train"]
+        max_seconds = 60 * min(minutes, min(limits, default=math.inf) / workload.MARGIN)
+        running = {number for number, job in run.planned.items() if job.runs}
+        needs = {
+            number: sorted(running.intersection(run.planned[number].needs)) for number in sorted(running)
+        }
+        short = self._short_jobs(new)
+        for group in form_groups(needs, short, max_seconds):
+            name = f"short-{next(self.invocation.group_numbers)}"
+            after, seconds = list[str](), sum(short[number].seconds for number in group)
+            for number in group:
+                self._members[keys[number]] = Member(name, after, seconds)
+                after, seconds = run.jobs[number].outputs[:1], 0.0
 
-        Snakemake asks for groups once it knows which jobs must run.
-        """
-        self._groups = self._frozen("groups", self._form_groups)
-        return self._groups
-
-    def _form_groups(self) -> dict[str, tuple[str, float]]:
-        if not (self.slot and self._group_names):
-            return {}
-        jobs = self.invocation.jobs
-        needed_by: dict[int, list[int]] = {number: [] for number, job in jobs.items() if job.runs}
-        for number in needed_by:
-            for earlier in filter(needed_by.__contains__, jobs[number].needs):
-                needed_by[earlier].append(number)
-        limits = [self.time_limit(rule) or math.inf for rule in self.run.rules if rule != "train"]
-        max_seconds = 60 * min(self.slot, min(limits, default=math.inf) / workload.MARGIN)
-        short, groups = self._short_jobs(), {}
-        for name, batch in zip(self._group_names, form_batches(needed_by, short, max_seconds), strict=False):
-            del self.invocation.free_groups[name]
-            total = sum(short[number].seconds for number in batch)
-            for number in batch:
-                job = self.run.jobs[number]
-                groups[_key(job.rule, job.wildcards)] = (name, total if number == batch[0] else 0.0)
-        return groups
-
-    def _short_jobs(self) -> dict[int, ShortJob]:
-        """Return the jobs that may be grouped. A dataset that is likely to fail would stop its group."""
-        run, short = self.run, {}
-        doubtful = {job.wildcards.get("dataset") for job in run.record.read() if job.reason}
-        for number, job in run.jobs.items():
-            if job.state == "done" or job.rule in PARTS:
+    def _short_jobs(self, jobs: Mapping[int, Job]) -> dict[int, ShortJob]:
+        """Return the jobs that may be grouped. A dataset that is likely to fail would stop the others."""
+        run, config, short = self.run, self.run.config, {}
+        doubtful = {
+            job.wildcards.get("dataset") for job in run.record.read() if job.reason and not job.was_refused
+        }
+        kinds = {rule: self._kind(rule) for rule in run.rules if self._is_groupable(rule)}
+        for number, job in jobs.items():
+            is_shared = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
+            if job.state == "done" or job.rule not in kinds or is_shared:
                 continue
-            if run.rules[job.rule].changes != "nothing" or self._set_runtime(job.rule):
-                continue
-            if (seconds := self.workload.seconds(job.rule, job.wildcards)) and seconds <= SHORT_SECONDS:
-                name = job.wildcards["dataset"]
-                short[number] = ShortJob(run.config.origin(name), self._kind(job.rule), seconds)
+            if (seconds := self.workload.seconds(job.rule, job.wildcards)) <= SHORT_SECONDS:
+                name = job.wildcards.get("dataset", "")
+                short[number] = ShortJob(config.origin(name) if name else None, kinds[job.rule], seconds)
                 if job.rule == "acquire" and not run.raw(name).seems_convertible():
                     doubtful.add(name)
-        rows = {run.config.origin(name) for name in doubtful if name in run.config.datasets}
+        if len({job.row for job in short.values()} - {None}) <= 1:
+            return short
+        rows = {config.origin(name) for name in doubtful if name in config.datasets}
         return {number: job for number, job in short.items() if job.row not in rows}
 
-    def _kind(self, rule: str) -> tuple[tuple[str, str], ...]:
+    def _is_groupable(self, rule: str) -> bool:
+        is_changed = self.run.rules[rule].changes != "nothing" or self._set_runtime(rule)
+        return not (rule == "train" or rule in PARTS or self._is_local(rule) or is_changed)
+
+    def _is_local(self, rule: str) -> bool:
+        return any(rule in name for name in self._local_rules)  # the user may have renamed it
+
+    def _kind(self, rule: str) -> tuple[object, ...]:
         """Return the resources that the jobs of a group share: all but memory, disk and time."""
         resources = sorted(self._resources(rule).items())
-        return tuple(item for item in resources if not item[0].startswith(("mem", "disk", "runtime")))
+        shared = (item for item in resources if not item[0].startswith(("mem", "disk", "runtime")))
+        return rule in GPU_RULES, *shared
 
     def _resources(self, rule: str) -> dict[str, str]:
-        return self.invocation.resources(self.run.name_of(rule))
+        """Return the resources that the profile gives to a rule. Its own `gpu` overrides a default."""
+        name = self.run.name_of(rule)
+        given = self.invocation.resources(name)
+        if rule in GPU_RULES and "gpu" not in self.invocation.set_resources.get(name, {}):
+            given.pop("gpu", None)
+        return given
 
     def _set_runtime(self, rule: str) -> str:
         return self.invocation.set_resources.get(self.run.name_of(rule), {}).get("runtime", "")
@@ -160,15 +244,28 @@ class Scheduling:
     def _frozen(self, key: str, compute: Callable[[], Any]) -> Any:
         return self.invocation.snapshot.frozen(f"{key} of {self.run.folder}", compute)
 
-    @cached_property
-    def _group_names(self) -> list[str]:
-        sizes = self.invocation.free_groups
-        return [name for name in sizes if name.startswith(GROUP_PREFIX) and sizes[name] >= MAX_JOBS]
+    def _lacks_gpus(self, rule: str) -> bool:
+        partitions = self._partitions_of(rule)
+        return bool(partitions) and not any(partition.gpus for partition in partitions)
+
+    def _partitions_of(self, rule: str) -> list[machine.Partition]:
+        """Return the partitions of a rule's jobs, as far as they are known."""
+        if names := self._resources(rule).get("slurm_partition"):
+            return [self._partitions[name] for name in names.split(",") if name in self._partitions]
+        if self._partitions and self.invocation.slurm_settings.get("partition_config"):  # the plugin chooses
+            return []
+        return [partition for partition in self._partitions.values() if partition.default]
 
     @cached_property
-    def _partition_limits(self) -> dict[str, int | None]:
-        asked = self.invocation.is_main and any("slurm_partition" in self._resources(rule) for rule in RULES)
-        return {partition.name: partition.minutes for partition in machine.partitions()} if asked else {}
+    def _partitions(self) -> dict[str, machine.Partition]:
+        asks = self.invocation.is_main and self.invocation.submits
+        return {partition.name: partition for partition in machine.partitions()} if asks else {}
+
+    @cached_property
+    def _local_rules(self) -> list[str]:
+        """The names under ``localrules`` in the user's Snakefile, which Snakemake does not publish."""
+        text = re.sub("#.*", "", self.invocation.snakefile.read_text(encoding="utf-8"))
+        return re.findall(r"\w+", " ".join(re.findall(r"(?m)^localrules:(.*(?:\n[ \t].*)*)", text)))
 
 
 def _key(rule: str, wildcards: Mapping[str, str]) -> str:

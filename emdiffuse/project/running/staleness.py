@@ -30,7 +30,7 @@ from emdiffuse.evaluation.provenance import (
 from emdiffuse.models.description import model_link, read_description
 from emdiffuse.models.importing import import_link, imported_version, is_copy
 from emdiffuse.patches.provenance import patches_link
-from emdiffuse.project.running.jobs import PARTS
+from emdiffuse.project.rules import PARTS
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.readers.tissue import is_placed, tissue_links
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links

@@ -50,7 +50,7 @@ def test_estimate_counts_the_tiles_with_tissue(values, case):
 
 
 def test_requested_time_leaves_out_skipped_tiles():
-    workload = Workload({"a/m": 1}, {"a/m": 1e5}, [], {"restore": 1}, gpu=False, batched=True)
+    workload = Workload({"a/m": 1}, {"a/m": 1e5}, [], {"restore": 1}, gpu=False, on_cluster=True)
     seconds = workload.seconds("restore", {"dataset": "a", "model": "m"}, skipped=0.9)
     assert seconds == pytest.approx(1e4, rel=0.01)
 

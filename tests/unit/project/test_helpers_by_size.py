@@ -4,15 +4,15 @@ import pytest
 
 from emdiffuse.config import Dataset
 from emdiffuse.evaluation import blocks
-from emdiffuse.project.estimation.rates import SAMPLED_VOXELS
 from emdiffuse.project.estimation.workload import Workload, requested_minutes
+from emdiffuse.project.rules import SAMPLED_VOXELS
 
 MOVED = {"alignment": {"method": "elastic"}}
 
 
 def helpers(voxels, settings, scatter=1):
     workload = Workload(
-        {"a": voxels}, {}, [], {"convert": scatter, "align": scatter}, gpu=False, batched=True
+        {"a": voxels}, {}, [], {"convert": scatter, "align": scatter}, gpu=False, on_cluster=True
     )
     dataset = Dataset.model_validate({"source": "a.tif", **settings})
     return [workload.helpers(rule, "a", dataset) for rule in ("convert", "motion", "align")]
@@ -33,14 +33,14 @@ def test_only_large_datasets_get_workers_unless_requested(voxels, settings, scat
 
 
 def test_only_long_jobs_get_a_second_thread():
-    workload = Workload({"small": 10**6, "large": 10**10}, {}, [], {}, gpu=False, batched=False)
+    workload = Workload({"small": 10**6, "large": 10**10}, {}, [], {}, gpu=False, on_cluster=False)
     assert [workload.threads("acquire", {"dataset": name}) for name in ("small", "large")] == [1, 2]
 
 
 @pytest.mark.parametrize("rule", ["calibrate", "baselines", "evaluate"])
 def test_time_of_an_evaluation_is_that_of_its_sample(rule):
     assert blocks.BLOCKS * blocks.DEPTH * blocks.TILE**2 == SAMPLED_VOXELS
-    workload = Workload({"sample": SAMPLED_VOXELS, "huge": 10**13}, {}, [], {}, gpu=False, batched=True)
+    workload = Workload({"sample": SAMPLED_VOXELS, "huge": 10**13}, {}, [], {}, gpu=False, on_cluster=True)
     sample, huge = (
         requested_minutes(workload.seconds(rule, {"dataset": name})) for name in ("sample", "huge")
     )

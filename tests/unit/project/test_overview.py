@@ -49,7 +49,8 @@ def test_progress_shows_each_state_with_its_reason(monkeypatch):
     }
     jobs["b"].group, jobs["b"].comment = "short-1", "rule_short-1_"
     record = JobRecord(Path())
-    record.begin(jobs.values(), Origin([], {}))
+    record.begin(Origin([], {}))
+    record.add(jobs.values())
     record.update([jobs[name] for name in "abcd"], state="submitted", since=record.now())
     record.update([jobs["e"]], state="failed", reason="e.tif is truncated")
     write("results/a", "12345")

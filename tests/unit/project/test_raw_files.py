@@ -10,8 +10,8 @@ import pytest
 from emdiffuse.acquisition.checksums import file_checksums
 from emdiffuse.config import Dataset
 from emdiffuse.config.sources import source_files
-from emdiffuse.project.running import raw_files
-from emdiffuse.project.running.raw_files import RawFiles
+from emdiffuse.project.running import raw_inputs
+from emdiffuse.project.running.raw_inputs import RawFiles
 from emdiffuse.stores.provenance import sources_as_json
 
 
@@ -69,8 +69,8 @@ def removed(raw):
 )
 def test_changed_raw_files_are_noticed(raw, edit, large, monkeypatch):
     if large:
-        monkeypatch.setattr(raw_files, "MAX_HASHED_BYTES", 0)
-        monkeypatch.delattr(raw_files, "_sha256")
+        monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", 0)
+        monkeypatch.delattr(raw_inputs, "_sha256")
     edit(raw)
     assert change() is not None
 
@@ -85,14 +85,14 @@ def test_receipt_that_lists_permissions_is_still_trusted(raw, monkeypatch):
     for entry in receipt["entries"].values():
         entry.insert(3, "permissions")
     Path("receipt.json").write_text(json.dumps(receipt), encoding="utf-8")
-    monkeypatch.delattr(raw_files, "_sha256")
+    monkeypatch.delattr(raw_inputs, "_sha256")
     assert change() is None
 
 
 def test_copied_files_are_compared_by_content_once(raw, monkeypatch):
     shutil.copytree(raw, "moved")
     assert change("moved") is None
-    monkeypatch.delattr(raw_files, "_sha256")
+    monkeypatch.delattr(raw_inputs, "_sha256")
     assert change("moved") is None
 
 
@@ -103,7 +103,7 @@ def test_voxel_size_that_is_left_to_the_files_is_a_change(raw):
 
 
 def test_large_files_are_trusted_only_if_their_run_was_copied_too(raw, tmp_path, monkeypatch):
-    monkeypatch.setattr(raw_files, "MAX_HASHED_BYTES", 0)
+    monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", 0)
     copy = shutil.copytree(tmp_path, tmp_path.with_name(f"{tmp_path.name}-copy"))
     shutil.copy2(raw / "1.tif", "copy.tif")
     Path("copy.tif").replace(raw / "1.tif")

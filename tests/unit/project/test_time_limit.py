@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from emdiffuse.project.running import time_limit
+from emdiffuse.project.running import events
 from emdiffuse.project.running.jobs import Job
 from emdiffuse.runtime import machine
 
@@ -17,7 +17,7 @@ from emdiffuse.runtime import machine
         ("1-00:00:00", 3, "results/acquired/.a.ome.zarr.acquiring/store/0/c/0", True),
         ("01:00:00", 0, "results/acquired/.a.ome.zarr.acquiring/store/.0.partial-1", False),
         ("01:00:00", 0, "results/acquired/.b.ome.zarr.acquiring/store/0/c/0", False),
-        ("01:00:00", time_limit.MAX_REQUEUES, "results/acquired/.a.ome.zarr.acquiring/0", False),
+        ("01:00:00", events.MAX_REQUEUES, "results/acquired/.a.ome.zarr.acquiring/0", False),
         ("UNLIMITED", 0, "results/acquired/.a.ome.zarr.acquiring/0", False),
     ],
 )
@@ -37,15 +37,15 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
     (tmp_path / file).parent.mkdir(parents=True)
     (tmp_path / file).touch()
     job = Job("acquire", {"dataset": "a"}, [], "")
-    time_limit.watch("7", lambda: time_limit.has_new_files(job.work_folders(tmp_path), since=0))
+    events.watch("7", lambda: events.has_new_files(job.work_folders(tmp_path), since=0))
     assert requeues == ([machine.slurm_seconds(limit) - 60] if requeued else [])
 
 
 def test_steps_of_a_job_leave_the_watching_to_its_first_process(monkeypatch):
     watched = []
     monkeypatch.setattr(threading.Thread, "start", lambda thread: watched.append(thread))
-    monkeypatch.setenv(time_limit.WATCHED_VARIABLE, "")
+    monkeypatch.setenv(events.WATCHED_VARIABLE, "")
     for job in ("7", "7", "8"):
         monkeypatch.setenv("SLURM_JOB_ID", job)
-        time_limit.requeue_before_time_limit(bool)
+        events.requeue_before_time_limit(bool)
     assert len(watched) == 2

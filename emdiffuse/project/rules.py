@@ -1,0 +1,71 @@
+"""The one list of the workflow's rules, with what the scheduling and `emdiffuse estimate` know about each.
+
+The rates are those outside the networks; the `estimate` benchmark compares them with a run.
+"""
+
+from __future__ import annotations
+
+from math import inf, prod
+from typing import NamedTuple
+
+SAMPLED_VOXELS = 64 * 32 * 256**2
+"""Most voxels that an evaluation measures; see `evaluation.blocks`, which is slow to import."""
+
+
+class Rate(NamedTuple):
+    """CPU seconds of a stage on one core of an AMD EPYC server: for each job, each slice and each voxel.
+
+    A stage reads at most `max_voxels` of a volume.
+    """
+
+    job: float
+    slice: float = 0.0
+    voxel: float = 0.0
+    max_voxels: float = inf
+
+    def seconds(self, shape: tuple[int, ...]) -> float:
+        """Return the time for a volume (z, y, x), without that of starting jobs."""
+        return self.slice * shape[0] + self.of_voxels(prod(shape))
+
+    def of_voxels(self, voxels: int) -> float:
+        """Return the part of the time that grows with the number of voxels."""
+        return self.voxel * min(voxels, self.max_voxels)
+
+
+class Rule(NamedTuple):
+    """The `rate` of a rule, and the rule whose work it is a `part_of`, if any.
+
+    A job requests the time of its work, unless it runs on its own and its rule has a number of `minutes`.
+    """
+
+    rate: Rate
+    part_of: str = ""
+    minutes: int = 0
+
+
+CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 16e-9), Rate(1.0, 0.4, 200e-9)
+RULES = {
+    "convert": Rule(CONVERSION, part_of="acquire"),
+    "acquire": Rule(CONVERSION),
+    "keep_every": Rule(Rate(1.0, 0.001, 14e-9)),
+    "degrade": Rule(Rate(2.0, 0.01, 150e-9)),
+    "motion": Rule(ALIGNMENT, part_of="register"),
+    "displacements": Rule(ALIGNMENT, part_of="register"),
+    "align": Rule(ALIGNMENT, part_of="register"),
+    "register": Rule(Rate(2.5, 0.05, ALIGNMENT.voxel)),  # it may have to align
+    "split_pairs": Rule(ALIGNMENT),
+    "import_weights": Rule(Rate(2.7), minutes=30),
+    "patches": Rule(Rate(1.5, 0.01, 1e-6), minutes=240),
+    "train": Rule(Rate(8.0), minutes=1440),
+    "calibrate": Rule(Rate(2.0, voxel=100e-9, max_voxels=SAMPLED_VOXELS)),
+    "plan": Rule(Rate(1.0)),
+    "restore": Rule(Rate(3.0, voxel=10e-9)),
+    "stitch": Rule(Rate(1.0, voxel=9e-9)),
+    "pyramid": Rule(Rate(1.0)),
+    "check": Rule(Rate(9.0)),
+    "baselines": Rule(Rate(1.8, voxel=2.9e-6, max_voxels=SAMPLED_VOXELS)),
+    "evaluate": Rule(Rate(1.5, voxel=0.9e-6, max_voxels=SAMPLED_VOXELS)),
+    "report": Rule(Rate(1.0, 5.0, 1e-7), minutes=60),
+}
+"""In the order of the pipeline. For `patches` and `report`, a slice stands for a patch and a restoration."""
+PARTS = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}

@@ -1,0 +1,53 @@
+"""Groups of short jobs, and the number of workers."""
+
+import random
+from graphlib import TopologicalSorter
+
+import pytest
+
+from emdiffuse.project.estimation.workload import Workload
+from emdiffuse.project.running.groups import MAX_JOBS, ShortJob, form_groups
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_groups_never_wait_for_each_other(seed):
+    rng = random.Random(seed)
+    needs = {job: rng.sample(range(job), rng.randint(0, min(job, 2))) for job in range(80)}
+    kinds = {job: rng.choice(["cpu", "cpu", "gpu"]) for job in needs if rng.random() < 0.9}
+    rows = [None, *"abcdefghij"[: rng.randint(1, 10)]]
+    groups = form_groups(needs, {job: ShortJob(rng.choice(rows), kinds[job], 10) for job in kinds}, 200)
+    assert groups and all(len({kinds[job] for job in group}) == 1 for group in groups)
+    assert all(set(needs[job]).isdisjoint(group[i:]) for group in groups for i, job in enumerate(group))
+    owner = {job: job for job in needs} | {job: group[0] for group in groups for job in group}
+    order = TopologicalSorter()
+    for job, earlier_jobs in needs.items():
+        order.add(owner[job], *{owner[earlier] for earlier in earlier_jobs} - {owner[job]})
+    order.prepare()  # raises if there is a cycle
+
+
+def test_thousand_rows_need_tens_of_groups():
+    needs = {job: [job - 1] if job % 6 else [] for job in range(6000)}
+    short = {job: ShortJob(str(job // 6), "gpu" if job % 6 == 3 else "cpu", 6) for job in needs}
+    needs[6000], short[6000] = list(range(5, 6000, 6)), ShortJob(None, "cpu", 6)  # the report
+    groups = form_groups(needs, short, 3600)
+    assert len(groups) == 60 and sum(map(len, groups)) == 6000 and max(map(len, groups)) <= MAX_JOBS
+    rows = {frozenset(job // 6 for job in group) for group in groups}
+    assert sum(map(len, rows)) == 1000, "all stages divide the rows alike, so a failure stays in its part"
+
+
+def test_long_job_holds_up_only_what_needs_it():
+    needs = {0: [], 1: [0], 2: [1], 3: [2], 4: [3], 5: [1]}  # 2 is a training
+    groups = form_groups(needs, {job: ShortJob("a", "cpu", 1) for job in needs if job != 2}, 60)
+    assert groups == [[0, 1, 5], [3, 4]]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "rows", "on_cluster", "workers"),
+    [(1, 1, True, 1), (1500, 1, True, 3), (1e6, 1, True, 8), (1, 1, False, 8), (1, 100, False, 1)],
+)
+def test_workers_follow_from_the_size_of_the_work(seconds, rows, on_cluster, workers):
+    names = [f"{row}/m" for row in range(rows)]
+    work = Workload(
+        dict.fromkeys(names, 1), dict.fromkeys(names, seconds), [], {"restore": 8}, False, on_cluster
+    )
+    assert work.workers("restore", {"dataset": "0", "model": "m"}) == workers

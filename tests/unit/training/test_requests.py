@@ -1,0 +1,75 @@
+"""A training job gets what Snakemake's plugin for SLURM would give it, or the dry run names the rest."""
+
+import dataclasses
+import os
+import re
+from pathlib import Path
+
+import pytest
+import snakemake_executor_plugin_slurm as plugin
+import snakemake_executor_plugin_slurm_jobstep as jobstep
+
+from emdiffuse.config import Model
+from emdiffuse.training import slurm, submission
+from emdiffuse.training.launch import TrainingJob
+
+SOURCE = "".join(
+    file.read_text(encoding="utf-8")
+    for package in (plugin, jobstep)
+    for file in Path(package.__file__).parent.glob("*.py")
+)
+RESOURCES = sorted(set(re.findall(r'resources\.get\(\s*"(\w+)"', SOURCE)) - {"threads"})
+NUMBERS = ("cpus_per", "gpu$", "mem_mb", "nodes", "runtime", "tasks")
+FOLLOWING = "array_|disable_memory_fudge|status_|init_seconds|.*_log(s|files.*)$|efficiency_.*[dh]$|pass_"
+"""Settings that concern only how Snakemake wraps and follows its own jobs."""
+SETTINGS = [
+    field for field in dataclasses.fields(plugin.ExecutorSettings) if not re.match(FOLLOWING, field.name)
+]
+
+
+@pytest.fixture
+def submit(tmp_path, monkeypatch):
+    """A function that returns the options that sbatch gets for some resources and settings."""
+    for name, text in {
+        "sbatch": f'cp "$1" {tmp_path}/script; echo Submitted batch job 7',
+        "srun": "",
+    }.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    work = TrainingJob(tmp_path, Model(task="emdiffuse-n", datasets=["a"]), "m", tmp_path)
+
+    def options(resources, settings):
+        given = {"gpu": 1, "mem_mb": 1000, "runtime": 60, "slurm_account": "lab"} | resources
+        submission._submit(work, submission.Resources(**slurm.training_request(given, settings, 2)))
+        return re.findall(r"#SBATCH (.*)", (tmp_path / "script").read_text())
+
+    return options
+
+
+@pytest.mark.parametrize("name", RESOURCES)
+def test_every_resource_of_the_plugin_is_passed_on_or_named(submit, name):
+    value = 37 if re.match("|".join(NUMBERS), name) else "--hint=a37" if name == "slurm_extra" else "a37"
+    added = set(submit({name: value}, {})) - set(submit({}, {}))
+    assert ("37" in " ".join(added)) != (slurm.not_passed_on({name: value}, {}) == [name])
+
+
+@pytest.mark.parametrize("field", SETTINGS, ids=lambda field: field.name)
+def test_every_setting_of_the_plugin_is_passed_on_or_named(submit, field):
+    settings = {field.name: True if field.default is False else "a37"}
+    options = submit({}, settings)
+    assert f"--{field.name}" in options or options != submit({}, {}) or slurm.not_passed_on({}, settings)
+
+
+def test_gpus_in_gres_get_one_task_each(submit):
+    options = submit({"gres": "gpu:a100:2", "gpu": 0}, {})
+    assert {"--gres=gpu:a100:2", "--ntasks-per-node=2"} <= set(options) and "--gpus" not in str(options)
+
+
+def test_extra_option_may_have_its_value_in_the_next_word():
+    assert slurm.sbatch_options("--mail-type END --exclusive") == {"mail-type": "END", "exclusive": True}
+
+
+def test_job_that_failed_in_its_grace_time_counts_as_preempted():
+    line = "JobName=a JobState=FAILED PreemptEligibleTime=2026-01-01T00:00:00 PreemptTime={}"
+    assert [slurm.parse_job(line.format(at)).preempted for at in ("None", "2026-01-01")] == [False, True]
