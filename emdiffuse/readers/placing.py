@@ -13,7 +13,7 @@ Only a tissue mask may have any resolution without stating it, and a single imag
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from math import floor, isclose
 from typing import NamedTuple
@@ -215,7 +215,8 @@ def _by_position(layer: VoxelGrid, grid: VoxelGrid, axis: int) -> Along | None:
 
 def _stretched(layer: VoxelGrid, stages: list[Stage], name: str) -> tuple[Stage, Step]:
     """Return the grid that a mask of unknown voxel size covers, the whole file or its crop, and the step."""
-    regions, region = {}, stages[0].grid.shape
+    regions: dict[tuple[int, ...], Stage] = {}
+    region = stages[0].grid.shape
     for stage, step in zip(stages, (None, *stages[0].steps), strict=True):
         region = step.shape if step and step.scale == (1, 1, 1) else region
         if _has_proportions(layer, stage.grid):
@@ -246,6 +247,6 @@ def _stretch(layer_length: int, length: int) -> Along:
     return Along((layer_length / length - 1) / 2, layer_length / length)
 
 
-def _step(grid: VoxelGrid, axes: list[Along | None]) -> Step:
+def _step(grid: VoxelGrid, axes: Sequence[Along | None]) -> Step:
     start, scale = zip(*filter(None, axes), strict=True)
     return Step(shape=grid.shape, start=start, scale=scale)

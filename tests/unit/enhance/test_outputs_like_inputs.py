@@ -125,7 +125,7 @@ def test_unknown_voxel_sizes_are_not_invented(specimen, image_models, small_mode
         settings = Enhancement(model, Sampler(steps=1), device="cpu", **options)
         enhance(tmp_path / "raw.tif", tmp_path / "out.tif", settings, overwrite=True)
         assert open_source(str(tmp_path / "out.tif")).voxel_size is None
-        enhance(tmp_path / "raw.tif", tmp_path / "out.ome.zarr", settings)
+        enhance(tmp_path / "raw.tif", tmp_path / "out.ome.zarr", settings, overwrite=True)
         text = (tmp_path / "out.ome.zarr/zarr.json").read_text()
         images = json.loads(text)["attributes"]["ome"]["multiscales"]
         assert all("unit" not in axis for image in images for axis in image["axes"])
