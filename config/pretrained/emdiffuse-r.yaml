@@ -60,14 +60,14 @@ models:
     augmentation: {gain: 0.3, inversion: 0.1}
     network: {mean: {channels: 32, multipliers: [1, 2, 4], blocks: 2}}
     training:
-      steps: 24000
+      steps: 12000
       batch: 12
       mean_share: 0.83  # ten examples train the mean network, and two the sampler
       loss: even
       optimizer: muon
-      learning_rate: 1.0e-3
+      learning_rate: 1.5e-3
       warmup: 200
       weight_decay: 0.2
-      ema: 0.998
-      validate_every: 1000
+      ema: 0.997
+      validate_every: 500
       patience: null

@@ -21,13 +21,13 @@ models:
     patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
     augmentation: {gain: 0.3, disturbances: true}
     training:
-      steps: 24000
+      steps: 10000
       batch: 8
       mean_share: 0.875  # one example trains the sampler
       optimizer: muon
-      learning_rate: 1.0e-3
+      learning_rate: 1.5e-3
       warmup: 200
       weight_decay: 0.05
-      ema: 0.998
-      validate_every: 1000
+      ema: 0.997
+      validate_every: 500
       patience: null
