@@ -5,6 +5,7 @@
 * Every slice is brought to the volume's median. A cell that deviates from the same cell in nearby slices is
   brought to their median. This removes jumps, drift and the shading of single slices, but keeps structures
   that span several slices.
+* A slice with much resin is measured as one cell, in its tissue. A slice of plain resin stays as it is.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, relative_to
 from emdiffuse.imaging.fill import RUN, fill
+from emdiffuse.imaging.sampling import MOSTLY, Survey
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -35,6 +37,8 @@ NEIGHBOURS = 5
 """Number of slices on each side that a cell is compared with."""
 TISSUE_VARIATION = 0.15
 """Deviations up to this fraction of the contrast are attributed to tissue and kept."""
+RESIN = 0.15
+"""Fraction of the strongest structure in the volume below which a slice is plain resin."""
 BAND_PIXELS = 2**22
 """Number of pixels of a slice that are measured or adjusted at a time."""
 Levels = NDArray[np.float64]
@@ -56,12 +60,14 @@ class Evened(SourceView):
         self.block = (1, *source.block[1:])
         present = [z for z in range(source.shape[0]) if z not in source.missing]
 
-        def measure(numbers: range) -> Iterator[Levels]:
+        def measure(numbers: range) -> Iterator[tuple[Levels, float]]:
             return (self._levels(present[n]) for n in numbers)
 
         label = f"measure the brightness of {source.name}"
-        measured = journal.map("brightness", measure, len(present), label, "slice", threads=threads)
-        self.changes = dict(zip(present, changes(np.array(measured)), strict=True))
+        rows = journal.map("levels", measure, len(present), label, "slice", threads=threads)
+        measured, structure = (np.array(column) for column in zip(*rows, strict=True))
+        measured[structure < RESIN * structure.max()] = np.nan
+        self.changes = dict(zip(present, changes(measured), strict=True))
 
     def _read_with_fill(self, z: int, box: Box) -> tuple[NDArray[Any], NDArray[np.bool_]]:
         """Return a box (y, x) of a slice, and the mask of its padding and its data bar."""
@@ -71,8 +77,8 @@ class Evened(SourceView):
         unchanged[:rows] = fill(values[:rows])
         return values[relative_to(box, around)], unchanged[relative_to(box, around)]
 
-    def _levels(self, z: int) -> Levels:
-        """Measure a slice on a grid of its pixels, which is read in bands."""
+    def _levels(self, z: int) -> tuple[Levels, float]:
+        """Measure a slice's levels and strongest structure on a grid of pixels, which is read in bands."""
         height, width = (side.stop for side in self.valid)
         down, across = (-(-side // (MAX_CELLS * SAMPLED)) for side in (height, width))
         band = -(-max(self.block[1], BAND_PIXELS // width) // down) * down
@@ -81,7 +87,15 @@ class Evened(SourceView):
             parts = self._read_with_fill(z, (slice(top, min(top + band, height)), slice(0, width)))
             values, padding = (part[::down, ::across] for part in parts)
             samples.append(np.where(padding, np.nan, values))
-        return levels(np.concatenate(samples), (height, width))
+        grid = np.concatenate(samples)
+        survey = Survey.of(grid[None], 0, tuple(slice(0, side) for side in grid.shape))
+        measured, tissue = levels(grid, (height, width)), survey.tissue(survey.highest)
+        if tissue.any() and (
+            tissue.sum() < MOSTLY * np.isfinite(survey.contrast).sum() or np.isnan(measured).all()
+        ):
+            pixels = grid[survey.pixels(survey.inner(tissue))]
+            measured[:] = levels(pixels[np.isfinite(pixels)][None], (1, 1))
+        return measured, float(np.nan_to_num(survey.contrast).max())
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         """Return evened slices; padding, blank slices and the data bar are unchanged."""

@@ -3,10 +3,14 @@
 A region is damaged if it is much darker or brighter than both neighbouring slices, and either lies beyond the
 intensities of all their tissue or forms a long, straight band. An organelle that appears in only one slice
 does neither. Differences are measured in units of the tissue's contrast.
+
+Only what lies within the specimen in all three slices is compared: its outline may move from slice to slice,
+against padding or against resin.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cache
 from typing import Any, NamedTuple
 
@@ -14,7 +18,8 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.morphology import Mask, dilate
+from emdiffuse.imaging.fill import fill, without_padding
+from emdiffuse.imaging.morphology import Mask, coverage, dilate
 from emdiffuse.imaging.noise import TINY, laplacian_noise_variance
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, spectrum_of
 from emdiffuse.imaging.warping import Image, correlation, identity, inside, normalised, smoothed
@@ -46,30 +51,86 @@ MIN_IMPROVEMENT = 0.1
 """Gain in correlation for which a neighbouring slice is shifted."""
 BLURRED = 0.7
 """A slice is blurred if its sharpness is below this fraction of that of both neighbours."""
+TEXTURE, PLAIN, NEARLY_ALL = 4.0, 0.2, 0.8
+"""Scale of the texture of a thumbnail, in its pixels; the fraction of the strongest texture below which a
+pixel is resin; and the fraction of tissue above which resin is not told from pale tissue."""
+WIDEST_TEAR, PADDING_EDGE, RESIN_EDGE = 20, 2, 10
+"""Half the width up to which a gap belongs to the specimen, and the widths of its edges, in pixels."""
+SMOOTH, DISTINCT, MIN_GROUND = 0.35, 0.75, 0.02
+"""A ground has at most this fraction of the usual gradient, differs from the median by so many interquartile
+ranges, and covers this fraction of a slice."""
 Shift = NDArray[np.int64]
 
 
 class Appearance(NamedTuple):
-    """A smoothed thumbnail, less its `median` and divided by its `contrast`; its range and sharpness."""
+    """A slice's smoothed thumbnail, the strength of its texture, its margin and its sharpness."""
+
+    image: Image
+    texture: Image
+    margin: Mask
+    sharpness: float
+
+
+class Scaled(NamedTuple):
+    """A smoothed thumbnail less the `median` of its tissue and divided by its `contrast`, and its range."""
 
     image: Image
     median: float
     contrast: float
     low: float
     high: float
-    sharpness: float
 
 
 def appearance_of(thumbnail: Image, centre: Image) -> Appearance:
     """Describe a slice by its thumbnail and by a part of it at full resolution."""
-    thumbnail, centre = _without_spikes(thumbnail), _without_spikes(centre)
+    margin = dilate(_outside(fill(thumbnail)), PADDING_EDGE) | _ground(thumbnail)
+    if 0 < coverage(margin) < 1:
+        thumbnail = np.where(margin, np.median(thumbnail[~margin]), thumbnail)
+    image = smoothed(_without_spikes(thumbnail), SIGMA)
+    texture = smoothed(np.abs(image - smoothed(image, TEXTURE / 2)), TEXTURE)
+    return Appearance(image, texture, margin, _sharpness(without_padding(_without_spikes(centre))))
+
+
+def _ground(thumbnail: Image) -> Mask:
+    """Return a dark or bright margin that has noise, such as the bare support beside a section."""
     image = smoothed(thumbnail, SIGMA)
-    low, first, median, third, high = np.percentile(image[::2, ::2], (TISSUE[0], 25, 50, 75, TISSUE[1]))
+    gradient = cv2.blur(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((3, 3))), (5, 5))
+    first, median, third = np.percentile(image[::2, ::2], (25, 50, 75))
+    plain = gradient < SMOOTH * np.median(gradient[::2, ::2])
+    ground = _outside(plain & (np.abs(image - median) > DISTINCT * (third - first)))
+    return dilate(ground, RESIN_EDGE) if coverage(ground) >= MIN_GROUND else np.zeros_like(ground)
+
+
+def _outside(empty: Mask) -> Mask:
+    """Return the empty pixels around a specimen, without the holes and tears in it."""
+    if not empty.any():
+        return empty
+    reach = 2 * WIDEST_TEAR + 1
+    wide = dilate(~dilate(~np.pad(empty, reach, constant_values=True), WIDEST_TEAR), WIDEST_TEAR)
+    labels = cv2.connectedComponents(wide.view(np.uint8))[1]
+    return np.asarray(labels[reach:-reach, reach:-reach] == labels[0, 0])
+
+
+def _tissue(slices: Sequence[Appearance]) -> tuple[Mask, list[Mask]]:
+    """Return where the neighbours of a slice both show tissue, and what is outside each of the three."""
+    limit = PLAIN * np.median([np.percentile(each.texture[::2, ::2], 99) for each in slices])
+    resin = [each.texture <= limit for each in slices]
+    content = ~np.any([each.margin for each in slices], axis=0)
+    tissue = content & ~resin[0] & ~resin[2]
+    if tissue.sum() >= NEARLY_ALL * content.sum():
+        return content, [each.margin for each in slices]
+    edges = (dilate(_outside(plain), RESIN_EDGE) for plain in resin)
+    return tissue, [each.margin | edge for each, edge in zip(slices, edges, strict=True)]
+
+
+def _scaled(image: Image, tissue: Mask, outside: Mask) -> Scaled:
+    """Scale a smoothed thumbnail by its `tissue`, and set what is `outside` the specimen to 0."""
+    values = image[::2, ::2][tissue[::2, ::2]]
+    low, first, median, third, high = np.percentile(values, (TISSUE[0], 25, 50, 75, TISSUE[1]))
     contrast = float(third - first) / 1.35 or np.inf
     low, high = ((end - median) / contrast for end in (low, high))
-    return Appearance(
-        ((image - median) / contrast).astype(np.float32), median, contrast, low, high, _sharpness(centre)
-    )
+    scaled = np.where(outside, 0, (image - median) / contrast).astype(np.float32)
+    return Scaled(scaled, median, contrast, low, high)
 
 
 def _without_spikes(image: Image) -> Image:
@@ -80,15 +141,20 @@ def _without_spikes(image: Image) -> Image:
     return np.where(np.abs(bounded - median) > high - low, median, bounded)
 
 
-def damaged_region(before: Appearance, current: Appearance, after: Appearance) -> Mask | None:
-    """Return the mask of what is damaged in the thumbnail of a slice, or None if it is intact."""
-    image = current.image
-    contrasts = (before.contrast, current.contrast, after.contrast)
-    if min(image.shape) < MIN_SIDE or not max(contrasts) < MAX_CONTRAST_RATIO * min(contrasts):
+def damaged_region(slices: Sequence[Appearance]) -> Mask | None:
+    """Return the mask of what is damaged in the thumbnail of the second of three slices; None if intact."""
+    tissue, outside = _tissue(slices)
+    if min(tissue.shape) < MIN_SIDE or tissue.sum() < MIN_SIDE**2:
+        return None
+    before, current, after = (_scaled(s.image, tissue, o) for s, o in zip(slices, outside, strict=True))
+    image, contrasts = current.image, (before.contrast, current.contrast, after.contrast)
+    if not max(contrasts) < MAX_CONTRAST_RATIO * min(contrasts):
         return None
     shifts = [matching_shift(image, other.image) for other in (before, after)]
     first, second = shifted(before.image, shifts[0]), shifted(after.image, shifts[1])
-    usual = float(np.quantile(np.abs(image - (first + second) / 2)[::2, ::2], 0.6))
+    compared = ~(shifted(outside[0], shifts[0]) | outside[1] | shifted(outside[2], shifts[1]))
+    differences = np.abs(image - (first + second) / 2)[::2, ::2][(tissue & compared)[::2, ::2]]
+    usual = float(np.quantile(differences, 0.6)) if differences.size else np.inf
     if usual > USUAL[1]:
         return None
     # a change of the specimen's area upsets the normalisation, so the measured intensities must differ too
@@ -97,16 +163,17 @@ def damaged_region(before: Appearance, current: Appearance, after: Appearance) -
         for other, side in ((first, before), (second, after))
     ]
     darkest, brightest = (extreme([first, second, *measured], axis=0) for extreme in (np.min, np.max))
-    excess = image - np.clip(image, darkest, brightest)
+    excess = (image - np.clip(image, darkest, brightest)) * compared
     covered = [inside(identity(image.shape) + shift[:, None, None], image.shape) for shift in shifts]
     damaged = _bands(excess * np.all(covered, axis=0) / max(usual, USUAL[0]))  # a margin is no band
     for sign, limit in ((1, max(before.high, after.high)), (-1, -min(before.low, after.low))):
         nearby = cv2.dilate(np.maximum(sign * darkest, sign * brightest), np.ones((2 * MOTION + 1,) * 2))
-        evidence = np.maximum(sign * image - limit, 0) * (sign * image - nearby > CORE)
+        evidence = np.maximum(sign * image - limit, 0) * (sign * image - nearby > CORE) * compared
         if evidence.sum() >= MIN_EVIDENCE:
             _, labels = cv2.connectedComponents((sign * excess > OUTLINE).view(np.uint8))
             damaged |= (np.bincount(labels.ravel(), evidence.ravel()) >= MIN_EVIDENCE)[labels]
-    return dilate(damaged, MARGIN) if 0 < damaged.mean() <= MAX_AREA else None
+    damaged &= ~outside[1]
+    return dilate(damaged, MARGIN) if 0 < damaged.sum() <= MAX_AREA * compared.sum() else None
 
 
 def _bands(excess: Image) -> Mask:

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.damage import MIN_SIDE, matching_shift, shifted
-from emdiffuse.core.boxes import Box, expand, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import Box, expand, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.warping import Image, smoothed
@@ -36,14 +36,15 @@ SIGMAS = (32.0, 4.0, 1.5)
 class Repaired(Corrected):
     """A corrected stack in which the regions of the user's mask and the detected ones are filled in.
 
-    `detect` returns the damage in one of the slices `corrections.repaired`, as a mask of reduced size.
+    `detect` returns the damage in one of the slices `corrections.repaired`, as a mask of reduced size
+    that covers a `region` (y, x) of it.
     """
 
     def __init__(
-        self, source: Source, corrections: Corrections, detect: Callable[[int], Mask | None]
+        self, source: Source, corrections: Corrections, detect: Callable[[int], Mask | None], region: Box
     ) -> None:
         super().__init__(source, corrections)
-        self._mask, self._detect = source.damage, lru_cache(64)(detect)
+        self._mask, self._detect, self._region = source.damage, lru_cache(64)(detect), region
         self._tiles: Memo[NDArray[Any]] = Memo(64)
         self.altered += "filled in "
 
@@ -67,12 +68,14 @@ class Repaired(Corrected):
         damaged = np.zeros(shape_of(box), np.bool_)
         if self._mask is not None:
             damaged |= self._mask.read(z, z + 1, *box)[0]
-        if z in self.corrections.repaired and (small := self._detect(z)) is not None:
-            indices = (
-                np.minimum(np.arange(side.start, side.stop) * count // valid.stop, count - 1)
-                for side, count, valid in zip(box, small.shape, self.valid, strict=True)
-            )
-            damaged |= small[np.ix_(*indices)]
+        if z in self.corrections.repaired and overlaps(box, self._region):
+            part, small = intersect(box, self._region), self._detect(z)
+            if small is not None:
+                sides = zip(relative_to(part, self._region), small.shape, shape_of(self._region), strict=True)
+                indices = (
+                    np.arange(side.start, side.stop) * count // length for side, count, length in sides
+                )
+                damaged[relative_to(part, box)] |= small[np.ix_(*indices)]
         damaged[max(self.valid[0].stop - box[0].start, 0) :] = False
         return damaged
 

@@ -29,6 +29,7 @@ from emdiffuse.acquisition.slice_comparison import (
     peak_heights,
     z_scores,
 )
+from emdiffuse.imaging.morphology import dilate
 from emdiffuse.imaging.phase_correlation import spectrum_of
 from emdiffuse.imaging.warping import Image
 
@@ -51,6 +52,8 @@ EMPTY_CONTRAST, FLAT_CONTRAST = 0.2, 0.001
 """Fraction of the expected contrast below which a cell is empty, if neighbours match and if they do not."""
 PARTLY_EMPTY, BLANK = 0.2, 0.9
 """Fractions of empty cells above which a slice is partly empty, or blank."""
+MOVING_MARGIN, MAX_PARTLY_EMPTY = 6.0, 0.6
+"""Multiple of the usual change of the margins that a slice may lose in addition, and the most in all."""
 REPEAT_RATIO = 1 / 3
 """A slice is a repeat if its difference to the preceding one is below this fraction of the usual one."""
 SCALES = np.exp(0.05 * np.delete(np.arange(-14, 15), 14))
@@ -91,7 +94,8 @@ def find_odd_slices(slices: Mapping[int, Comparison], reread: Callable[[int], Fe
         pair: value for compared in slices.values() for pair, value in compared.differences.items()
     }
     matching = {z for pair, peaks in heights.items() if max(peaks) > SIGNIFICANCE for z in pair}
-    unusable = _empty(contrasts, matching)
+    moving = float(np.median([compared.margin_change for compared in slices.values()]))
+    unusable = _empty(contrasts, matching, min(PARTLY_EMPTY + MOVING_MARGIN * moving, MAX_PARTLY_EMPTY))
     zs = [z for z in contrasts if z not in unusable["blank"] + unusable["partly empty"]]
     neighbours = [pair for pair in pairwise(zs) if pair in differences]
     inverted: Slices = ()
@@ -110,8 +114,13 @@ def find_odd_slices(slices: Mapping[int, Comparison], reread: Callable[[int], Fe
     return OddSlices(inverted, {kind: numbers for kind, numbers in unusable.items() if numbers}, unmatched)
 
 
-def _empty(contrasts: Mapping[int, NDArray[np.float64]], matching: Collection[int]) -> dict[str, Slices]:
-    """Return the blank and the partly empty slices; a faint slice `matching` a neighbour is not blank."""
+def _empty(
+    contrasts: Mapping[int, NDArray[np.float64]], matching: Collection[int], tolerated: float
+) -> dict[str, Slices]:
+    """Return the blank slices, and those that lack more than the `tolerated` fraction of their tissue.
+
+    A faint slice `matching` a neighbour is not blank.
+    """
     cells = np.stack(list(contrasts.values()))
     typical = float(np.percentile(cells, 75))
     threshold = EMPTY_CONTRAST if 2 * len(matching) > len(cells) else FLAT_CONTRAST
@@ -128,9 +137,10 @@ def _empty(contrasts: Mapping[int, NDArray[np.float64]], matching: Collection[in
         ratios = contrast[tissue] / expected[tissue]
         gain = min(float(np.quantile(ratios, BLANK)), 1.0)
         strongest, usual = (np.quantile(values[tissue], BLANK) for values in (contrast, expected))
+        inner = ratios[~dilate(~tissue, 1)[tissue]]  # the outline of a specimen may move
         if strongest < threshold * usual and z not in matching:
             blank.append(z)
-        elif np.sum(ratios <= threshold * gain) > max(PARTLY_EMPTY * len(ratios), 1):
+        elif np.sum(inner <= threshold * gain) > max(tolerated * len(inner), 1):
             partly_empty.append(z)
     return {"blank": tuple(blank), "partly empty": tuple(partly_empty)}
 

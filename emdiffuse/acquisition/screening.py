@@ -26,14 +26,16 @@ from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
 from emdiffuse.acquisition.slice_comparison import MAX_LAG, Comparer, Comparison, Features, features_of
 from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.core.boxes import central_box
+from emdiffuse.core.boxes import Box, central_box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
+from emdiffuse.imaging.sampling import central_windows, tissue_region, widened
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
 from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.writers.from_source import voxels_of
 
 MAX_SLICES, MAX_VOXELS = 512, 2**28
 """Size up to which a stack is corrected by default."""
@@ -55,8 +57,23 @@ Defects = tuple[int, bool, bool]
 """The number of a slice, whether it is damaged, and whether it is blurred."""
 
 
+class Region(NamedTuple):
+    """The rows and columns in which slices are compared, and a window in the tissue for their sharpness."""
+
+    box: Box
+    centre: Box
+
+    @classmethod
+    def of(cls, source: Source) -> Region:
+        """Choose the region of a stack so that a small specimen fills it."""
+        voxels = voxels_of(source)
+        box = widened(tissue_region(voxels, source.valid), source.valid)
+        windows = central_windows(voxels, range(source.shape[0]), THUMBNAIL, 3, box)
+        return cls(box, windows[len(windows) // 2][1:] if windows else central_box(shape_of(box), THUMBNAIL))
+
+
 class Preview(NamedTuple):
-    """A binned slice without its data bar, and a part near its centre at full resolution."""
+    """The binned region of a slice that holds the tissue, and a part of it at full resolution."""
 
     thumbnail: Image
     centre: Image
@@ -82,21 +99,22 @@ def screened(source: Source, aligning: bool = False, journal: Journal = NO_JOURN
         filled = _filled(source)
         filled.odd_slices = source.odd_slices  # so that they are still reported
         return filled
-    corrections = _decide(source, aligning, journal)
+    region = Region.of(source)
+    corrections = _decide(source, region, aligning, journal)
     if corrections.repaired or source.damage is not None:
-        return Repaired(source, corrections, partial(_damage_in, source))
+        return Repaired(source, corrections, partial(_damage_in, source, region), region.box)
     return Corrected(source, corrections)
 
 
 def _filled(source: Source) -> Source:
     """Return a stack in which only the regions of the user's mask are changed."""
-    return Repaired(source, Corrections(), lambda z: None)
+    return Repaired(source, Corrections(), lambda z: None, source.valid)
 
 
-def _decide(source: Source, aligning: bool, journal: Journal) -> Corrections:
+def _decide(source: Source, region: Region, aligning: bool, journal: Journal) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
-    odd, medians = classify(source, journal)
-    remaining = odd if source.damage is None else _not_masked(source, source.damage, odd)
+    odd, medians = classify(source, journal, region)
+    remaining = odd if source.damage is None else _not_masked(source, source.damage, region, odd)
     if not aligning:
         _warn_unmatched(source, remaining)
     _warn_damaged(source, remaining, source.repair, "`repair: true`")
@@ -114,13 +132,13 @@ def _decide(source: Source, aligning: bool, journal: Journal) -> Corrections:
     return Corrections(missing, inverted, _inversion_level(usable, inverted, source.dtype), repaired)
 
 
-def _not_masked(source: Source, mask: Source, odd: OddSlices) -> OddSlices:
+def _not_masked(source: Source, mask: Source, region: Region, odd: OddSlices) -> OddSlices:
     """Return the odd slices without the defects that the user's mask has dealt with."""
     filled = _filled(source)
     unmatched, blurred = (
         tuple(z for z in zs if marked_share(mask, z) < EXPLAINED) for zs in (odd.unmatched, odd.blurred)
     )
-    damaged = tuple(z for z in odd.damaged if _damage_in(filled, z) is not None)
+    damaged = tuple(z for z in odd.damaged if _damage_in(filled, region, z) is not None)
     torn = odd.unusable.get("partly empty", ())
     kinds = odd.unusable | {"partly empty": tuple(z for z in torn if not _is_mended(source, mask, z))}
     unusable = {kind: zs for kind, zs in kinds.items() if zs}
@@ -179,18 +197,22 @@ def _warn_damaged(source: Source, odd: OddSlices, repaired: bool, remedy: str) -
         )
 
 
-def classify(source: Source, journal: Journal = NO_JOURNAL) -> tuple[OddSlices, dict[int, float]]:
+def classify(
+    source: Source, journal: Journal = NO_JOURNAL, region: Region | None = None
+) -> tuple[OddSlices, dict[int, float]]:
     """Return the odd slices of a stack, and the median intensity of each slice that is not missing."""
     if source.shape[0] - len(source.missing) < 2:
         return OddSlices(), {}
+    region = region or Region.of(source)
     label, size = f"compare the slices of {source.name}", slices_per_task(source.shape)
-    rows = journal.map("comparisons", partial(_compare, source), source.shape[0], label, "slice", size=size)
+    compare = partial(_compare, source, region)
+    rows = journal.map("comparisons", compare, source.shape[0], label, "slice", size=size)
     medians = {z: row[0] for z, row in enumerate(rows) if row}
     compared = {z: Comparison(*row[1]) for z, row in enumerate(rows) if row}
 
     @lru_cache(8)
     def reread(z: int) -> Features:
-        return features_of(_previews(source, range(z, z + 1))[0].thumbnail)
+        return features_of(_previews(source, region, range(z, z + 1))[0].thumbnail)
 
     odd = find_odd_slices(compared, reread)
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
@@ -226,7 +248,9 @@ def _inversion_level(medians: Mapping[int, float], inverted: Sequence[int], dtyp
     return full_scale if abs(level - full_scale) <= 2 * spread else float(round(level))
 
 
-def _compare(source: Source, zs: range) -> Iterator[tuple[float, Comparison, Defects | None] | None]:
+def _compare(
+    source: Source, region: Region, zs: range
+) -> Iterator[tuple[float, Comparison, Defects | None] | None]:
     """Yield each slice's median, its comparison with preceding ones, and the defects of the one before it.
 
     Yields None for a missing slice.
@@ -234,7 +258,7 @@ def _compare(source: Source, zs: range) -> Iterator[tuple[float, Comparison, Def
     comparer, missing = Comparer(), set(source.missing)
     recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
     first = min([z for z in range(zs.start) if z not in missing][-MAX_LAG:], default=zs.start)
-    for z, preview in enumerate(_all_previews(source, range(first, zs.stop)), first):
+    for z, preview in enumerate(_all_previews(source, region, range(first, zs.stop)), first):
         if z in missing:
             yield from [None] * (z in zs)
             continue
@@ -249,37 +273,40 @@ def _defects(slices: Sequence[tuple[int, Appearance]]) -> Defects | None:
     if len(slices) < 3:
         return None
     numbers, appearances = zip(*slices, strict=True)
-    return numbers[1], damaged_region(*appearances) is not None, is_blurred(*appearances)
+    return numbers[1], damaged_region(appearances) is not None, is_blurred(*appearances)
 
 
-def _damage_in(source: Source, z: int) -> Mask | None:
+def _damage_in(source: Source, region: Region, z: int) -> Mask | None:
     """Return the mask of what is damaged in the thumbnail of a slice, which has neighbours on both sides."""
     present = sorted(set(range(source.shape[0])) - set(source.missing))
     around = present[present.index(z) - 1 :][:3]
-    return damaged_region(*(appearance_of(*_previews(source, range(n, n + 1))[0]) for n in around))
+    return damaged_region([appearance_of(*_previews(source, region, range(n, n + 1))[0]) for n in around])
 
 
-def _all_previews(source: Source, zs: range) -> Iterator[Preview]:
+def _all_previews(source: Source, region: Region, zs: range) -> Iterator[Preview]:
     """Yield the previews of slices, reading ahead in several threads."""
     step, threads = min(source.block[0], READ_DEPTH), thread_count(8)
     starts = range(zs.start // step * step, zs.stop, step)
     slabs = [range(max(z, zs.start), min(z + step, zs.stop)) for z in starts]
     with ThreadPoolExecutor(threads) as pool:
-        yield from chain.from_iterable(in_order(pool, partial(_previews, source), slabs, threads))
+        yield from chain.from_iterable(in_order(pool, partial(_previews, source, region), slabs, threads))
 
 
-def _previews(source: Source, zs: range) -> list[Preview]:
+def _previews(source: Source, region: Region, zs: range) -> list[Preview]:
     """Return the previews of slices, which are read tile by tile to bound memory."""
-    height, width = (side.stop for side in source.valid)
+    height, width = shape_of(region.box)
     binning = min(ceil(sqrt(height * width) / THUMBNAIL), height, width)
     thumbnails = np.empty((len(zs), height // binning, width // binning), np.float32)
     rows, columns = (ceil(max(side, READ_SIDE) / binning) for side in source.block[1:])
     tops, lefts = range(0, height // binning, rows), range(0, width // binning, columns)
+    centres, largest = list(thumbnails), 0
     for y, x in product(tops, lefts):
         tile = thumbnails[:, y : y + rows, x : x + columns]
-        box = (slice(a * binning, (a + n) * binning) for a, n in zip((y, x), tile.shape[1:], strict=True))
+        sides = zip(region.box, (y, x), tile.shape[1:], strict=True)
+        box = tuple(slice(side.start + a * binning, side.start + (a + n) * binning) for side, a, n in sides)
         images = source.read(zs.start, zs.stop, *box)
         tile[:] = [binned(image, binning) for image in images]
-        if (y, x) == (tops[(len(tops) - 1) // 2], lefts[(len(lefts) - 1) // 2]):
-            centres = [binned(image[central_box(image.shape, THUMBNAIL)], 1) for image in images]
+        if overlaps(box, region.centre) and prod(shape_of(part := intersect(box, region.centre))) > largest:
+            largest = prod(shape_of(part))
+            centres = [binned(image[relative_to(part, box)], 1) for image in images]
     return list(map(Preview, thumbnails, centres))

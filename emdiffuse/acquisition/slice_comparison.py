@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from emdiffuse.imaging.fill import fill
-from emdiffuse.imaging.morphology import Mask, dilate
+from emdiffuse.imaging.morphology import Mask, coverage, dilate
 from emdiffuse.imaging.phase_correlation import BAND, Spectrum, integer_peak, phase_correlation, spectrum_of
 from emdiffuse.imaging.warping import Image, smoothed
 
@@ -38,6 +38,7 @@ class Features(NamedTuple):
     contrast: NDArray[np.float64]
     extent: float
     thumbnail: Image
+    padding: Mask
 
 
 def features_of(thumbnail: Image) -> Features:
@@ -55,7 +56,7 @@ def features_of(thumbnail: Image) -> Features:
     texture = np.clip(texture, -3 * spread, 3 * spread) / spread  # holes and folds must not dominate
     extent = float(np.sqrt(1 - padding.mean()))
     return Features(
-        texture, spectrum_of(texture, taper=0.5), _cell_contrasts(fine, padding), extent, thumbnail
+        texture, spectrum_of(texture, taper=0.5), _cell_contrasts(fine, padding), extent, thumbnail, padding
     )
 
 
@@ -79,11 +80,15 @@ def _cell_contrasts(image: Image, padding: Mask) -> NDArray[np.float64]:
 
 
 class Comparison(NamedTuple):
-    """A slice's cell contrasts, and its peak heights and difference relative to the preceding slices."""
+    """A slice's cell contrasts, and its peak heights and difference relative to the preceding slices.
+
+    `margin_change` is the area by which its padding differs from the slice before, relative to its tissue.
+    """
 
     contrast: NDArray[np.float64]
     heights: dict[Pair, tuple[float, float]]
     differences: dict[Pair, float]
+    margin_change: float = 0.0
 
 
 class Comparer:
@@ -104,6 +109,8 @@ class Comparer:
                 shift = integer_peak(np.abs(surface))
                 correlation = overlap_correlation(earlier.texture, current.texture, shift)
                 compared.differences[z - 1, z] = 1 - abs(correlation)
+                changed = coverage(earlier.padding != current.padding)
+                compared = compared._replace(margin_change=changed / current.extent**2)
         self._recent.append((z, current))
         return compared
 

@@ -23,11 +23,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import central_box
-from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.fill import fill, without_padding
+from emdiffuse.imaging.sampling import CELL, Window, central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.writers.from_source import voxels_of
 
 BANDS = 4
 """Number of bands whose profiles are compared."""
@@ -38,7 +40,7 @@ NARROW, BANDED = 3.0, 0.3
 little that they are bands: 0.4 for stripes 5 lines wide, 0.2 for 10 lines."""
 SAMPLED_SLICES = 8
 SIDE = 768
-"""Maximum side of the central part of a slice that is measured, in pixels."""
+"""Maximum side of the part of a slice's tissue that is measured, in pixels."""
 SIGNIFICANCE = 3.0
 MIN_STRIPES = 0.005
 MIN_JITTER = 0.1
@@ -58,32 +60,28 @@ logger = logging.getLogger(__name__)
 
 def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     """Measure the structured artefacts of a source, and log those that are present."""
-    rows, columns = source.valid
-    sides = central_box((rows.stop, columns.stop), SIDE)
-    if min(side.stop - side.start for side in sides) < SMALLEST:
-        return ()
     present = [z for z in range(source.shape[0]) if z not in source.missing]
     chosen = [present[int(i)] for i in np.unique(np.linspace(0, len(present) - 1, SAMPLED_SLICES).round())]
+    centre = central_box([side.stop for side in source.valid], SIDE)
+    windows = central_windows(voxels_of(source), chosen, SIDE, len(chosen), source.valid)
 
-    def read(z: int) -> Image:
-        return _without_padding(np.nan_to_num(source.read(z, z + 1, *sides)[0].astype(np.float32)))
+    def read(window: Window) -> Image:
+        z, y, x = window
+        image = np.nan_to_num(source.read(z, z + 1, y, x)[0].astype(np.float32))
+        edge = 0 if (y, x) == centre else min(CELL, max(min(image.shape) - SMALLEST, 0) // 2)
+        return without_padding(image[edge : -edge or None, edge : -edge or None])  # an outline is no stripe
 
     # one slice in memory at a time; a sixteenth of the pixels suffices for the range
-    samples = {z: image[::4, ::4].ravel() for z in chosen if min((image := read(z)).shape) >= SMALLEST}
+    images = enumerate(map(read, windows))
+    samples = {n: image[::4, ::4].ravel() for n, image in images if min(image.shape) >= SMALLEST}
     if not samples:
         return ()
     low, high = _bounds(np.concatenate(list(samples.values())))
-    images = (np.clip(read(z), low, high) for z in samples)
-    detected = artefacts(images, (high - low) / (1 + 2 * SPIKE_MARGIN))
+    clipped = (np.clip(read(windows[n]), low, high) for n in samples)
+    detected = artefacts(clipped, (high - low) / (1 + 2 * SPIKE_MARGIN))
     for artefact in detected:
         logger.warning("%s: %s (standard deviation)", source.name, artefact.description)
     return detected
-
-
-def _without_padding(image: Image) -> Image:
-    """Return an image without lines and columns that are mostly fill, whose edges are not stripes."""
-    filled = fill(image)
-    return image[filled.mean(1) < 0.5][:, filled.mean(0) < 0.5]
 
 
 def _bounds(values: NDArray[Any]) -> tuple[float, float]:

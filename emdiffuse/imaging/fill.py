@@ -36,6 +36,12 @@ def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
     return mask
 
 
+def without_padding(image: NDArray[Any]) -> NDArray[Any]:
+    """Return an image without the rows and columns that are mostly fill."""
+    filled = fill(image)
+    return image[filled.mean(1) < 0.5][:, filled.mean(0) < 0.5]
+
+
 def open_canvas(plane: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask of pixels (y, x) without another value within `OPEN` pixels of them."""
     from scipy.ndimage import maximum_filter

@@ -14,13 +14,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from math import prod
 from typing import Any
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, central_slice, shape_of
+from emdiffuse.core.boxes import Box, central_slice, hull, intersect, shape_of
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.voxels import Voxels
 
@@ -42,6 +43,10 @@ SPECK = 0.1
 """Fraction of the area of the largest window below which a window is dropped."""
 SMALL_SLICE, BAND = 2**20, 2**25
 """Number of pixels up to which a slice is always surveyed, and the most that are read at once."""
+FIELD_SLICES, SURVEYED = 5, 2**28
+"""Number of slices that locate the tissue of a volume, and of voxels up to which all slices outline it."""
+SMALL_REGION = 0.4
+"""Fraction of a slice up to which the box around the tissue is used instead of the slice."""
 PLASTIC = 1.32471795724474602596
 """Root of x^3 = x + 1: its powers spread points evenly over a plane (Roberts 2018, the R2 sequence)."""
 
@@ -60,9 +65,40 @@ def central_windows(
     array: Voxels, slices: Sequence[int], side: int, count: int, valid: Box | None = None
 ) -> list[Window]:
     """Return windows at the centre of the tissue, in up to `count` slices from the first to the last."""
-    rounds = (np.linspace(0, len(slices) - 1, n, dtype=int) for n in (count, 3 * count) if slices)
-    chosen = dict.fromkeys(slices[index] for indices in rounds for index in indices)
+    chosen = dict.fromkeys([*_evenly(slices, count), *_evenly(slices, 3 * count)])
     return _in_tissue(array, [(z, (0.5, 0.5)) for z in chosen], side, count, valid, central=True)
+
+
+def tissue_field(array: Voxels, side: int, valid: Box | None = None) -> Box:
+    """Return one window (y, x) for all slices, of at most `side` pixels: the centre of the tissue."""
+    area = valid or _whole(array)
+    boxes = [window[1:] for window in central_windows(array, range(array.shape[0]), side, FIELD_SLICES, area)]
+    if not boxes or (centre := _centred(area, side)) in boxes[1:-1] or boxes == [centre] * len(boxes):
+        return _centred(area, side)
+    if max(shape_of(box := hull(boxes))) > side:
+        box = max(boxes, key=lambda each: prod(shape_of(each)))
+    return _centred(widened(box, area), side)
+
+
+def tissue_region(array: Voxels, valid: Box | None = None) -> Box:
+    """Return the box (y, x) around the tissue of all slices, or the whole slice if that is not much larger.
+
+    Of a volume of more than `SURVEYED` voxels, only some slices are examined.
+    """
+    area, depth = valid or _whole(array), array.shape[0]
+    pixels = prod(shape_of(area))
+    for slices in ([depth // 2], _evenly(range(depth), max(SURVEYED // pixels, FIELD_SLICES))):
+        surveys = [Survey.of(array, z, area) for z in slices]
+        highest = max(survey.highest for survey in surveys)
+        boxes = [box for survey in surveys if highest > 0 and (box := survey.bounds(highest))]
+        if boxes and prod(shape_of(hull(boxes))) > SMALL_REGION * pixels:
+            return area
+    return hull(boxes) if boxes and min(shape_of(hull(boxes))) >= 2 * CELL else area
+
+
+def widened(box: Box, area: Box) -> Box:
+    """Return a box (y, x) in the tissue with the cells around it, which hold the edge of the tissue."""
+    return intersect(tuple(slice(each.start - CELL, each.stop + CELL) for each in box), area)
 
 
 def spread_positions(slices: Sequence[int], count: int) -> list[tuple[int, Position]]:
@@ -83,15 +119,13 @@ def _in_tissue(
     central: bool = False,
 ) -> list[Window]:
     """Return windows for the first `count` candidates that have tissue."""
-    area = valid or tuple(slice(0, length) for length in array.shape[1:])
+    area = valid or _whole(array)
     whole: dict[int, Survey] = {}
 
     def surveyed(z: int, position: Position) -> tuple[int, Position, Box, Survey]:
-        usual = tuple(
-            central_slice(each.stop - each.start, side, each.start) if central else _part(each, side, share)
-            for each, share in zip(area, position, strict=True)
-        )
-        if np.prod(shape_of(area)) > SMALL_SLICE and (near := Survey.of(array, z, usual)).is_plainly_tissue:
+        shifted = tuple(_part(each, side, share) for each, share in zip(area, position, strict=True))
+        usual = _centred(area, side) if central else shifted
+        if prod(shape_of(area)) > SMALL_SLICE and (near := Survey.of(array, z, usual)).is_plainly_tissue:
             return z, position, usual, near
         if z not in whole:
             whole[z] = Survey.of(array, z, area)
@@ -104,11 +138,24 @@ def _in_tissue(
         surveys += [surveyed(*candidate) for candidate in batch]
         highest, windows = max(survey.highest for *_, survey in surveys), []
         placed = [(z, survey.place(usual, position, highest)) for z, position, usual, survey in surveys]
-        sizes = [np.prod(shape_of(box)) if box else 0 for _, box in placed]
+        sizes = [prod(shape_of(box)) if box else 0 for _, box in placed]
         for (z, box), size in zip(placed, sizes, strict=True):
             if box and size >= SPECK * max(sizes) and len(windows) < count and (z, *box) not in windows:
                 windows.append((z, box[0], box[1]))
     return sorted(windows, key=lambda window: (window[0], window[1].start, window[2].start))
+
+
+def _whole(array: Voxels) -> Box:
+    return tuple(slice(0, length) for length in array.shape[1:])
+
+
+def _centred(area: Box, side: int) -> Box:
+    return tuple(central_slice(each.stop - each.start, side, each.start) for each in area)
+
+
+def _evenly(slices: Sequence[int], count: int) -> list[int]:
+    """Return up to `count` slices from the first to the last."""
+    return [slices[index] for index in np.linspace(0, len(slices) - 1, min(count, len(slices)), dtype=int)]
 
 
 def _part(area: slice, side: int, share: float) -> slice:
@@ -155,10 +202,30 @@ class Survey:
         """Whether nearly all cells are tissue, whatever the rest of the slice shows."""
         return bool(np.mean(self.contrast > PLAIN * self.noise) >= NEARLY_ALL)
 
-    def place(self, usual: Box, position: Position, highest: float) -> Box | None:
-        """Return the rows and columns of a window in the tissue, given the highest contrast of the volume."""
+    def tissue(self, highest: float) -> NDArray[np.bool_]:
+        """Return which cells are tissue, given the highest contrast of the volume."""
         tissue = self.contrast > np.clip(PLAIN * self.noise, FAINT * highest, STRONG * highest)
-        tissue |= ~np.isnan(self.contrast) & (_around(tissue, False).mean(-1) > 0.5)  # pale cytoplasm
+        enclosed = ~np.isnan(self.contrast) & (_around(tissue, False).mean(-1) > 0.5)  # pale cytoplasm
+        return np.asarray(tissue | enclosed)
+
+    def inner(self, tissue: NDArray[np.bool_]) -> NDArray[np.bool_]:
+        """Return the cells of tissue that do not touch resin, unless they are too few."""
+        inner = tissue & _around(tissue | np.isnan(self.contrast), True).all(-1)
+        return inner if inner.sum() >= tissue.sum() / 4 else tissue
+
+    def pixels(self, cells: NDArray[np.bool_]) -> NDArray[np.bool_]:
+        """Enlarge a mask of cells to the pixels of the area."""
+        return cells.repeat(np.diff(self.edges[0]), 0).repeat(np.diff(self.edges[1]), 1)
+
+    def bounds(self, highest: float) -> Box | None:
+        """Return the rows and columns that enclose the tissue, if there is any."""
+        cells = np.nonzero(self.tissue(highest))
+        sides = zip(self.edges, cells, strict=True)
+        return tuple(slice(int(e[i.min()]), int(e[i.max() + 1])) for e, i in sides) if cells[0].size else None
+
+    def place(self, usual: Box, position: Position, highest: float) -> Box | None:
+        """Return the rows and columns of a window in the tissue, if there is any."""
+        tissue = self.tissue(highest)
         if not tissue.any():
             return None
         rows, columns = (
@@ -167,9 +234,7 @@ class Survey:
         )
         if rows @ tissue @ columns >= MOSTLY * rows.sum() * columns.sum():
             return usual
-        inner = tissue & _around(tissue | np.isnan(self.contrast), True).all(-1)
-        if inner.sum() >= tissue.sum() / 4:  # cells beside resin are partly resin
-            tissue = inner
+        tissue = self.inner(tissue)
         sides = list(zip(self.edges, shape_of(usual), strict=True))
         shape = [min(int(np.ceil(side / np.diff(edges).mean())), len(edges) - 1) for edges, side in sides]
         cells = _shrunk(tissue, _fullest(tissue, shape, position))

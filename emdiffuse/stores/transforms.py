@@ -30,6 +30,8 @@ from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.wording import plural
 
+MAX_NODES = 65
+"""Largest number of nodes along a side of a bend that is extended to a larger slice."""
 NEGLIGIBLE = 0.02
 """Slices that would move by less than this many pixels are not resampled."""
 BEND_STEP = 1 / 16
@@ -109,6 +111,19 @@ class Transforms:
         positions = np.stack(np.meshgrid(rows, columns, indexing="ij"))
         points = positions + bend_at(self.bends[z], self.size, positions)
         return np.asarray(mapped(self.matrices[z], points.astype(np.float32)) - positions, np.float64)
+
+    def extended(self, corner: tuple[int, int], size: tuple[int, int]) -> Transforms:
+        """Return the transforms of larger slices of a `size`, in which these begin at a `corner` (y, x)."""
+        offset = matrix_of(size, corner[::-1])
+        bends = self.bends
+        if bends.any():
+            axes = [
+                np.clip(np.linspace(0, n - 1, min(nodes * n // side, MAX_NODES)) - start, 0, side - 1)
+                for n, side, start, nodes in zip(size, self.size, corner, bends.shape[2:], strict=True)
+            ]
+            positions = np.stack(np.meshgrid(*axes, indexing="ij"))
+            bends = np.stack([bend_at(bend, self.size, positions) for bend in bends])
+        return Transforms(size, offset @ self.matrices @ np.linalg.inv(offset), bends, self.order)
 
     def moves(self, z: int) -> bool:
         """Return whether a slice changes at all."""

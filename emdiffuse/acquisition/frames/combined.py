@@ -14,6 +14,8 @@ from emdiffuse.acquisition.counts import announce_float32
 from emdiffuse.acquisition.frames.averaging import Average, average_frames
 from emdiffuse.acquisition.frames.detectors import HALO, Match, fuse, match_detector, shows_structure
 from emdiffuse.config.reading import Reading
+from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.reasons import warn_once
@@ -21,6 +23,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.writers.from_source import voxels_of
 
 SWITCH = "; `auto_correct: false` switches this off"
 SMALLEST_SIDE = 32
@@ -153,7 +156,8 @@ class FusedDetectors(_Combination):
 
     def __init__(self, channels: Sequence[Source], reading: Reading) -> None:
         _require_size(channels[0])
-        samples = [_sample(channel) for channel in channels]
+        region = tissue_region(voxels_of(channels[0]), channels[0].valid)
+        samples = [_sample(channel, region) for channel in channels]
         primary = next((number for number, patches in enumerate(samples) if shows_structure(patches)), 0)
         super().__init__(channels[primary], channels, reading)
         self.altered += "detectors fused "
@@ -192,14 +196,16 @@ class FusedDetectors(_Combination):
         return primary[:, y.start - top : y.stop - top, x.start - left : x.stop - left].copy()
 
 
-def _sample(source: Source) -> list[Image]:
-    """Read patches on a regular grid in a few slices."""
-    depth, (height, width) = source.shape[0], (side.stop for side in source.valid)
+def _sample(source: Source, region: Box) -> list[Image]:
+    """Read patches on a regular grid in a region (y, x) of a few slices."""
+    depth = source.shape[0]
     tops, lefts = (
-        np.linspace(0, max(side - PATCH, 0), min(-(-side // PATCH), PATCHES_PER_SIDE), dtype=int).tolist()
-        for side in (height, width)
+        side.start + np.linspace(0, max(n - PATCH, 0), min(-(-n // PATCH), PATCHES_PER_SIDE), dtype=int)
+        for side, n in zip(region, shape_of(region), strict=True)
     )
-    boxes = [np.s_[top : top + PATCH, left : left + PATCH] for top, left in product(tops, lefts)]
+    boxes = [
+        np.s_[top : top + PATCH, left : left + PATCH] for top, left in product(tops.tolist(), lefts.tolist())
+    ]
     patches = []
     for z in np.linspace(0, depth - 1, min(depth, SAMPLED_SLICES), dtype=int).tolist():
         plane = source.read(z, z + 1)[0] if source.block[1:] == source.shape[1:] else None  # decoded whole

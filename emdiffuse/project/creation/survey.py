@@ -23,7 +23,7 @@ from emdiffuse.acquisition.layouts import PATTERNS, Pair, find_pairs
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.sources import is_slice, parse_source
-from emdiffuse.core.boxes import central_box
+from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import REMEDY, UnequalSectionsError
@@ -33,13 +33,14 @@ from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
 from emdiffuse.runtime.wording import plural
+from emdiffuse.writers.from_source import voxels_of
 
 Kind = Literal["volume", "images", "pairs"]
 UNKNOWN: Size = (None, None, None)
 MIN_SPECIMENS = 3
 """Number of specimens from which whole ones can be spared for testing."""
 PAIRS, WINDOW = 5, 512
-"""Number of pairs of consecutive slices that are compared, and the side of their central window."""
+"""Number of pairs of consecutive slices that are compared, and the side of their window in the tissue."""
 RELATED = 1.5
 """Similarity above which two images show the same field; that of unrelated ones is 1.0 to 1.3."""
 
@@ -135,10 +136,9 @@ def survey(path: str, folder: Path, separate: bool | None = None) -> list[RawDat
 def _are_unrelated(stack: Source) -> bool:
     """Return whether most of some pairs of consecutive slices have no structure in common."""
     stack.look_for_data_bar()
-    count, window = stack.shape[0], central_box([side.stop for side in stack.valid], WINDOW)
-    starts = np.unique(np.linspace(0, count - 2, PAIRS, dtype=int)).tolist()
-    pairs = (stack.read(z, z + 2, *window) for z in starts)
-    return count > 1 and float(np.median([_similarity(*pair) for pair in pairs])) < RELATED
+    windows = central_windows(voxels_of(stack), range(stack.shape[0] - 1), WINDOW, PAIRS, stack.valid)
+    similarities = [_similarity(*stack.read(z, z + 2, y, x)) for z, y, x in windows]
+    return bool(windows) and float(np.median(similarities)) < RELATED
 
 
 def _similarity(first: NDArray[Any], second: NDArray[Any]) -> float:

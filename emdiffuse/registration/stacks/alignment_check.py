@@ -35,9 +35,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Alignment
-from emdiffuse.core.boxes import central_box
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.figures import save_figure
+from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.phase_correlation import Spectrum, correlate_patches, patch_spectra, peak
+from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
@@ -47,7 +49,7 @@ from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 
 FIELD = 1024
-"""Maximum height and width of the central part in which slices are compared, in pixels."""
+"""Maximum height and width of the part of the tissue in which slices are compared, in pixels."""
 PAIRS = 64
 """Maximum number of pairs of neighbouring slices that are compared."""
 TISSUE_SPECTRUM, TISSUE_MATCH = 3.5, 0.3
@@ -68,7 +70,7 @@ class NotAligned(DataError):
 
 @dataclasses.dataclass(frozen=True)
 class MeasuredAlignment:
-    """Measurements in a central `field` (y, x) of a volume, by slice number.
+    """Measurements in a `field` (y, x) of a volume, by slice number.
 
     * shifts, ncc: shift (y, x) in pixels and unshifted correlation between slices z and z + 1.
     * jitter: offset (y, x) in pixels from the line between the neighbours.
@@ -133,13 +135,15 @@ def link_registered(
 
 def measure(volume: Volume, pairs: int = PAIRS) -> MeasuredAlignment:
     """Measure shifts and jitter for at most `pairs` pairs of neighbouring slices."""
-    depth, height, width = volume.array.shape
-    middle = central_box((height, width), FIELD)
+    depth, middle = volume.array.shape[0], tissue_field(volume.array, FIELD)
+    height, width = shape_of(middle)
     blank = set(volume.facts.missing)
 
     @lru_cache(maxsize=2)
     def read_field(z: int) -> tuple[NDArray[np.float32], Spectrum]:
         field = volume.array[(slice(z, z + 1), *middle)][0].astype(np.float32)
+        if not (padding := fill(field)).all():  # its edge does not move with the tissue
+            field[padding] = field[~padding].mean()
         return field, patch_spectra(field)
 
     @lru_cache(maxsize=2)
@@ -150,7 +154,7 @@ def measure(volume: Volume, pairs: int = PAIRS) -> MeasuredAlignment:
         structured = _is_structured(read_field(z)[1]) & _is_structured(read_field(z + 1)[1])
         return np.asarray(structured | (surfaces(z).max((1, 2)) > TISSUE_MATCH))
 
-    measured = MeasuredAlignment((min(height, FIELD), min(width, FIELD)), {}, {}, {}, [])
+    measured = MeasuredAlignment((height, width), {}, {}, {}, [])
     chosen = _chosen_pairs(depth, pairs)
     for z in progress(chosen, len(chosen), "check the alignment", "pair"):
         blank |= {n for n in (z, z + 1) if np.ptp(read_field(n)[0]) == 0}
@@ -234,7 +238,7 @@ def judge(
             f"{needed:.0f} x {needed:.0f} are needed at this slice spacing"
         )
     elif not shifts:
-        verdict = "assumed to be aligned: their centres show too little structure to judge"
+        verdict = "assumed to be aligned: they show too little structure to judge"
     elif reasons:
         verdict = "not aligned: " + "; ".join(reasons)
     else:

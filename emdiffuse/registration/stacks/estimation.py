@@ -3,6 +3,7 @@
 * `poses` finds large rotations and mirroring, which become a fixed matrix per slice.
 * All other motion is a sum of `motion_modes`, measured by `patch_motion` from coarse to fine and solved for
   the whole stack by `trajectory`.
+* A small specimen is aligned by the box around it, and the canvas or resin moves with it.
 * A slice gets a non-rigid transform only if this improves the match of held-out patches.
 
 Neighbouring slices of a small field have little tissue in common. Estimated displacements are then mostly
@@ -22,9 +23,12 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import label
 
+from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.phase_correlation import BAND
+from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.imaging.warping import binning_for, smoothed
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.alignment_check import smallest_field
 from emdiffuse.registration.stacks.motion_modes import MODE_COUNTS, matrix_of_modes, mode_basis
@@ -33,6 +37,7 @@ from emdiffuse.registration.stacks.poses import coarse_matrices
 from emdiffuse.registration.stacks.trajectory import TissueLimits, solve_displacements
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.transforms import Transforms
+from emdiffuse.writers.from_source import voxels_of
 
 SIDE = 512
 """Maximum side of a slice at the coarsest level, in binned pixels."""
@@ -116,6 +121,19 @@ def estimate(
     journal: Journal = NO_JOURNAL,
 ) -> StackAlignment:
     """Estimate the alignment of a stack; see `align_stack.aligned` for the parameters."""
+    y, x = tissue_region(voxels_of(source))
+    specimen = Corrected(source, Corrections())
+    specimen.crop(Crop(y=(y.start, y.stop), x=(x.start, x.stop)))
+    if specimen.shape == source.shape:
+        return _estimate(source, spacing, method, tolerance, journal)
+    alignment = _estimate(specimen, spacing, method, tolerance, journal)
+    return replace(alignment, transforms=alignment.transforms.extended((y.start, x.start), source.shape[1:]))
+
+
+def _estimate(
+    source: Source, spacing: float, method: str, tolerance: float, journal: Journal
+) -> StackAlignment:
+    """Estimate the alignment of a stack from the whole area of its slices."""
     depth, *sides = source.shape
     size = (sides[0], sides[1])
     still = Transforms.still(depth, size)

@@ -202,7 +202,7 @@ def _fit_slices(
                 continue
             shifts, heights = _match_patches(earlier, current)
             motions[z - k, k] = shifts * patches.binning, np.maximum(heights, 1e-3) ** 2
-            fits.similarity[k] = float(np.median(heights))
+            fits.similarity[k] = float(np.median(heights[heights != 0])) if heights.any() else 0.0
             fits.steps[k] = fit_modes(*motions[z - k, k], basis, stages)
             if (z - 2 * k, k) in motions:
                 patch_offsets = _patch_offsets(motions[z - 2 * k, k], motions[z - k, k])
@@ -217,16 +217,20 @@ def _fit_slices(
 
 
 def _match_patches(before: NDArray[np.float32], after: NDArray[np.float32]) -> tuple[Values, Values]:
-    """Return the shifts (patches, 2) of patches between two slices, and their peak correlations."""
+    """Return the shifts (patches, 2) of patches between two slices, and their peak correlations.
+
+    That of blank canvas is 0.
+    """
+    templates = before[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS]
     surfaces = np.stack(
         [
             cv2.matchTemplate(search_area, np.ascontiguousarray(template), cv2.TM_CCOEFF_NORMED)
-            for template, search_area in zip(
-                before[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS], after, strict=True
-            )
+            for template, search_area in zip(templates, after, strict=True)
         ]
     )
-    return peaks(np.nan_to_num(surfaces, posinf=0, neginf=0))
+    shifts, heights = peaks(np.nan_to_num(surfaces, posinf=0, neginf=0))
+    blank = (np.ptp(templates, axis=(1, 2)) == 0) | (np.ptp(after, axis=(1, 2)) == 0)
+    return shifts, np.where(blank, 0, heights)
 
 
 def _patch_offsets(before: tuple[Values, Values], after: tuple[Values, Values]) -> tuple[Values, Values]:

@@ -11,13 +11,14 @@ import numpy as np
 
 from emdiffuse.acquisition.slice_comparison import features_of, overlap_correlation
 from emdiffuse.config.datasets import MAXIMUM_FACTOR
-from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
+from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.progress import logger
+from emdiffuse.writers.from_source import voxels_of
 
 PAIRS, SIDE = 9, 192
-"""Number of slice pairs that are compared, and the side of their central field in pixels."""
+"""Number of slice pairs that are compared, and the side of their field in pixels."""
 MIN_ESTIMATE = 3
 """Smaller estimates count as 1, since noise alone produces them in isotropic volumes."""
 
@@ -30,8 +31,8 @@ def spacing_of(source: Source) -> float:
     depth, *sides = source.shape
     if depth < 2 or min(sides) < 4 * MAXIMUM_FACTOR:
         return 1.0
-    firsts = np.unique(np.linspace(0, depth - 2, PAIRS).astype(int)).tolist()
-    spacing = float(np.median([_equivalent_lag(source, first) for first in firsts]))
+    windows = central_windows(voxels_of(source), range(depth - 1), SIDE, PAIRS)
+    spacing = float(np.median([_equivalent_lag(source, *window) for window in windows] or [1]))
     if spacing < MIN_ESTIMATE:
         return 1.0
     logger.info(
@@ -42,10 +43,9 @@ def spacing_of(source: Source) -> float:
     return spacing
 
 
-def _equivalent_lag(source: Source, z: int) -> int:
+def _equivalent_lag(source: Source, z: int, y: slice, x: slice) -> int:
     """Return the lateral shift at which slice z differs from itself as much as from slice z + 1."""
-    centre = central_box(source.shape[1:], SIDE)
-    first, second = map(features_of, np.nan_to_num(source.read(z, z + 2, *centre)))
+    first, second = map(features_of, np.nan_to_num(source.read(z, z + 2, y, x)))
     shift = integer_peak(np.abs(phase_correlation(first.spectrum, second.spectrum, band=None)))
     axial = abs(overlap_correlation(first.texture, second.texture, shift))
     for lag in range(1, MAXIMUM_FACTOR):

@@ -12,8 +12,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import central_box
+from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.figures import draw_panel
+from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.imaging.warping import normalised
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.figures import overlay
@@ -22,6 +23,7 @@ from emdiffuse.runtime.files.atomic import scratch
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.stores.transforms import Transforms
+from emdiffuse.writers.from_source import voxels_of
 
 SIDE = 360
 """Side of the part of a slice that is shown, in pixels."""
@@ -37,14 +39,14 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
 
     moved = np.stack([after.transforms.displacement(z) for z in range(before.shape[0])])
     worst = _most_moved(moved, set(before.missing))
-    frames = []
+    frames, field = [], tissue_field(voxels_of(before), SIDE)
     for name, stack in (("before", before), ("after", after)):
         figure = Figure(figsize=(11, 7.4), dpi=90, layout="constrained")
         halves: Any = figure.subfigures(2, 1, height_ratios=(1, 1.5))
         top, bottom = halves
         _plot_transforms(top, after.transforms, worst)
         for axis, z in zip(np.atleast_1d(bottom.subplots(1, max(len(worst), 1))), worst, strict=False):
-            image, neighbour = (normalised(_read_centre(stack, at)) for at in (z, z - 1 if z else 1))
+            image, neighbour = (normalised(_read(stack, at, field)) for at in (z, z - 1 if z else 1))
             draw_panel(axis, overlay(image, neighbour), f"slice {z} on its neighbour: {name}")
         figure.suptitle(title, fontsize="medium", wrap=True)
         canvas = FigureCanvasAgg(figure)
@@ -81,10 +83,9 @@ def _most_moved(moved: NDArray[np.float64], missing: set[int]) -> list[int]:
     return sorted(ranked[:OVERLAYS])
 
 
-def _read_centre(stack: Source, z: int) -> NDArray[np.float32]:
-    """Return the centre of a slice."""
-    y, x = central_box(stack.shape[1:], SIDE)
-    return np.nan_to_num(stack.read(z, z + 1, y, x)[0].astype(np.float32))
+def _read(stack: Source, z: int, field: Box) -> NDArray[np.float32]:
+    """Return a field (y, x) of a slice."""
+    return np.nan_to_num(stack.read(z, z + 1, *field)[0].astype(np.float32))
 
 
 def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> None:

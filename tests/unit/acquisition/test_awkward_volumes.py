@@ -1,0 +1,110 @@
+"""Statistics of acquisition describe the tissue, wherever it lies."""
+
+import numpy as np
+import pytest
+from awkward import KINDS, awkward, sections
+from scipy.ndimage import gaussian_filter
+
+from emdiffuse.acquisition.brightness import Evened
+from emdiffuse.acquisition.frames.combined import FusedDetectors
+from emdiffuse.acquisition.odd_slices import OddSlices
+from emdiffuse.acquisition.screening import classify, screened
+from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.acquisition.stripes import find_artefacts
+from emdiffuse.config.reading import Reading
+from emdiffuse.readers.arrays import ArraySource
+
+pytestmark = pytest.mark.slow
+CANVAS, WIDE = (256, 640), (210, 1400)
+"""Sizes of slices; in the wide ones, no central window reaches the tissue."""
+
+
+def repaired(values):
+    source = ArraySource(values)
+    source.repair = True
+    return screened(source).read(0, len(values))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_intensity_range_covers_the_tissue(kind):
+    volume, statistics = awkward(kind, canvas=WIDE), Statistics(np.dtype(np.uint8))
+    for image in volume.values:
+        statistics.add_image(image)
+    assert not any(statistics.doubtful().values())
+    intensity = statistics.intensity(kind)
+    for z in (5, 10):
+        low, high = np.percentile(volume.values[z][volume.tissue[z]], (5, 95))
+        assert intensity.lows[z] <= low and high <= intensity.highs[z]
+        assert intensity.highs[z] - intensity.lows[z] < 2 * (high - low)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_intact_slices_are_neither_odd_nor_damaged(kind):
+    assert classify(ArraySource(awkward(kind, canvas=CANVAS).values))[0] == OddSlices()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_inverted_and_blurred_slices_are_found(kind):
+    specimen = sections().copy()
+    specimen[5] = gaussian_filter(specimen[5], 2.5)
+    values = awkward(kind, specimen, noise=4, canvas=CANVAS).values
+    values[9] = 255 - values[9]
+    assert classify(ArraySource(values))[0] == OddSlices(inverted=(9,), blurred=(5,))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_repair_changes_a_fold_and_nothing_else(kind):
+    specimen = sections().copy()
+    specimen[6, 88:104] /= 4
+    volume, intact = awkward(kind, specimen, canvas=CANVAS), awkward(kind, canvas=CANVAS)
+    result, fold = repaired(volume.values), volume.clean != intact.clean
+    assert np.median(np.abs(result - intact.clean)[fold]) < 15
+    assert not (result != volume.values)[gaussian_filter(1.0 * fold, (0, 4, 4)) == 0].any()
+
+
+@pytest.mark.parametrize("surroundings", ["black", "white", "oblique", "noisy", "resin", "round"])
+def test_outline_of_a_specimen_is_no_fold(surroundings):
+    tissue = awkward("ordinary", noise=5).values[:5]
+    _, y, x = np.indices(tissue.shape)
+    width, noise = np.reshape([4, 30, 6, 34, 20], (5, 1, 1)), np.random.default_rng(0).normal(0, 2, x.shape)
+    outside, ground = {
+        "black": (x < width, 0),
+        "white": ((x < width) | (y > 191 - width[::-1]), 255),
+        "oblique": (y < (width - 15) * (x - 96) / 150 + 8, 0),
+        "noisy": (x < width, 20 + noise),
+        "resin": (x > 90, tissue.mean() + noise),
+        "round": (np.hypot(y - 96, x - 90 - width / 4) > 76, 200 + noise),
+    }[surroundings]
+    values = np.where(outside, ground, tissue).round().astype(np.uint8)
+    np.testing.assert_array_equal(repaired(values), values)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_stripes_are_measured_in_the_tissue(kind):
+    volume = awkward(kind, canvas=WIDE)
+    assert not find_artefacts(ArraySource(volume.values))
+    stripes = np.random.default_rng(1).normal(0, 6, (len(volume.values), 1, volume.values.shape[2]))
+    (found,) = find_artefacts(ArraySource((volume.values + stripes * volume.tissue).astype(np.float32)))
+    assert found.kind == "vertical stripes" and found.amount == pytest.approx(6, rel=0.25)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_evened_slices_have_the_same_tissue(kind):
+    volume = awkward(kind, canvas=CANVAS)
+    values = volume.values.copy()
+    values[6] = 0.7 * values[6]
+    evened, present = Evened(ArraySource(values), 1).read(0, len(values)), volume.tissue.any((1, 2))
+    for measure, tolerance in ((np.mean, 0.08), (np.std, 0.2)):
+        levels = [measure(evened[z][volume.tissue[z]]) for z in np.flatnonzero(present)]
+        assert np.ptp(levels) < tolerance * np.mean(levels)
+    np.testing.assert_array_equal(evened[~present], values[~present])
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_detectors_are_matched_in_the_tissue(kind):
+    volume = awkward(kind, canvas=WIDE)
+    noise = np.random.default_rng(1).normal(0, 8, volume.clean.shape) * (volume.clean > 0)
+    channels = [ArraySource(each.astype(np.float32)) for each in (volume.values, volume.clean + noise)]
+    fused = FusedDetectors(channels, Reading()).read(5, 6)[0]
+    before, after = ((each - volume.clean[5])[volume.tissue[5]].std() for each in (volume.values[5], fused))
+    assert after < 0.85 * before

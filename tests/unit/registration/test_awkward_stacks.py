@@ -1,0 +1,65 @@
+"""Slices are compared and aligned in their tissue, wherever it lies."""
+
+import numpy as np
+import pytest
+import tifffile
+from awkward import KINDS, SPACING, awkward, sections
+
+from emdiffuse.project.creation.survey import survey
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.quick_check import check_stack
+from emdiffuse.registration.stacks.spacing import spacing_of
+from emdiffuse.stores.transforms import Transforms, matrix_of
+
+WIDE = (210, 1700)
+"""A size of slices in which no central window reaches the tissue."""
+
+
+def displaced(values):
+    moved = values.copy()
+    moved[6] = np.roll(values[6], (4, -4), (0, 1))
+    return moved
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_check_and_spacing_are_those_of_the_tissue(kind):
+    aligned = ArraySource(awkward(kind, canvas=WIDE).values)
+    verdict = check_stack(aligned, SPACING)
+    assert verdict.conclusive and not verdict.needs_alignment
+    assert spacing_of(aligned) == pytest.approx(spacing_of(ArraySource(awkward("ordinary").values)), abs=1)
+    moved = ArraySource(awkward(kind, displaced(sections()), canvas=WIDE).values)
+    moved.odd_slices = "keep"
+    assert "slice 6 by 5" in check_stack(moved, SPACING).sentence
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_displaced_slice_is_put_back(kind):
+    volume = awkward(kind, displaced(sections()), canvas=(256, 640))
+    transforms = estimate(ArraySource(volume.values[3:10]), SPACING, "rigid").transforms
+    centre = np.argwhere(volume.tissue[6]).mean(0)[:, None, None]
+    moves = np.array([transforms.origin(z, centre) - centre for z in range(7)])[..., 0, 0]
+    np.testing.assert_allclose(moves[3] - moves[[2, 4]].mean(0), (4, -4), atol=0.7)
+    assert np.abs(np.delete(moves, 3, 0)).max() < 1
+
+
+def test_extended_transforms_move_the_specimen_alike():
+    rows, columns = np.mgrid[-1:1:9j, -1:1:9j]
+    bends = 2 * np.stack([rows**2, rows * columns], dtype=np.float32)[None]
+    small = Transforms((200, 160), matrix_of((200, 160), (3, -2), 4)[None], bends, (0,))
+    corner, points = np.array([[50], [700]]), np.random.default_rng(0).uniform(30, 130, (2, 20))
+    large = small.extended((50, 700), (400, 1000))
+    inner, outer = points[..., None], (points + corner)[..., None]
+    np.testing.assert_allclose(large.origin(0, outer) - outer, small.origin(0, inner) - inner, atol=0.1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("related", [True, False])
+def test_init_tells_a_volume_from_separate_images(kind, related, tmp_path):
+    specimen = sections() if related else np.stack([np.rot90(s, z) for z, s in enumerate(sections())])
+    for z, image in enumerate(awkward(kind, specimen, canvas=(210, 1000)).values):
+        tifffile.imwrite(tmp_path / f"{z:02}.tif", image)
+    assert len(survey(str(tmp_path), tmp_path)) == (1 if related else len(specimen))
