@@ -56,9 +56,8 @@ TEXTURE, PLAIN, NEARLY_ALL = 4.0, 0.2, 0.8
 pixel is resin; and the fraction of tissue above which resin is not told from pale tissue."""
 WIDEST_TEAR, PADDING_EDGE, RESIN_EDGE = 20, 2, 10
 """Half the width up to which a gap belongs to the specimen, and the widths of its edges, in pixels."""
-SMOOTH, DISTINCT, MIN_GROUND = 0.35, 0.75, 0.02
-"""A ground has at most this fraction of the usual gradient, differs from the median by so many interquartile
-ranges, and covers this fraction of a slice."""
+SMOOTH, MIN_GROUND = 0.35, 0.02
+"""A ground has at most this fraction of the usual gradient, and covers at least this fraction of a slice."""
 Shift = NDArray[np.int64]
 
 
@@ -95,9 +94,12 @@ def _ground(thumbnail: Image) -> Mask:
     """Return a dark or bright margin that has noise, such as the bare support beside a section."""
     image = smoothed(thumbnail, SIGMA)
     gradient = cv2.blur(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((3, 3))), (5, 5))
-    first, median, third = np.percentile(image[::2, ::2], (25, 50, 75))
-    plain = gradient < SMOOTH * np.median(gradient[::2, ::2])
-    ground = _outside(plain & (np.abs(image - median) > DISTINCT * (third - first)))
+    distance = np.abs(image - np.median(image[::2, ::2]))
+    plain, distinct = (
+        gradient < SMOOTH * np.median(gradient[::2, ::2]),
+        distance > np.median(distance[::2, ::2]),
+    )
+    ground = _outside(plain & distinct)
     return dilate(ground, RESIN_EDGE) if coverage(ground) >= MIN_GROUND else np.zeros_like(ground)
 
 
@@ -117,7 +119,7 @@ def _tissue(slices: Sequence[Appearance]) -> tuple[Mask, list[Mask]]:
     resin = [each.texture <= limit for each in slices]
     content = ~np.any([each.margin for each in slices], axis=0)
     tissue = content & ~resin[0] & ~resin[2]
-    if tissue.sum() >= NEARLY_ALL * content.sum():
+    if content.all() and coverage(tissue) >= NEARLY_ALL:
         return content, [each.margin for each in slices]
     edges = (dilate(_outside(plain), RESIN_EDGE) for plain in resin)
     return tissue, [each.margin | edge for each, edge in zip(slices, edges, strict=True)]

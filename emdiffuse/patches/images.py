@@ -31,8 +31,9 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.boxes import ceil_to, central_slice
+from emdiffuse.core.boxes import ceil_to
 from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.patches.origins import (
     BLANK,
     MAX_POSITIONS,
@@ -292,11 +293,10 @@ class NoisySource(FieldSource):
         return tissue_range(self.volume, 1), tissue_range(self.volume, 2)
 
     def samples(self, count: int) -> Iterator[NDArray[np.float32]]:
-        """Yield the centre of up to `count` evenly chosen images, in [-1, 1]."""
-        for z in np.unique(np.linspace(0, self.count - 1, count).astype(int)).tolist():
-            box = [central_slice(stop - start, SAMPLE, start) for start, stop in self.area(z)]
-            number = self.slices[z]
-            values = self.volume.array[slice(number, number + 1), *box]
+        """Yield the centre of the tissue in up to `count` evenly chosen images, in [-1, 1]."""
+        area = tuple(slice(*side) for side in self.area(0))
+        for number, y, x in central_windows(self.volume.array, self.slices, SAMPLE, count, area):
+            values = self.volume.array[slice(number, number + 1), y, x]
             yield network_input(values, self.volume.intensity.at([number]))[0]
 
     def usable(self, origin: Origin) -> bool:

@@ -17,8 +17,9 @@ from neuroglancer.chunks import encode_npz
 from neuroglancer.downsample import downsample_with_averaging
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.figures import display_range
+from emdiffuse.imaging.sampling import tissue_field
+from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.array import Box
 from emdiffuse.viewing.live import LiveView
@@ -115,11 +116,16 @@ class Levels(neuroglancer.LocalVolume):
         return np.pad(values, padding, mode="edge")  # a level whose last voxel was left out
 
     def contrast(self) -> tuple[float, float] | None:
-        """Return intensities to show as black and white, from the middle of the coarsest level."""
+        """Return intensities to show as black and white, from the tissue in the coarsest level."""
         level = self.levels[-1]
         sides = [slice(n // 2, n // 2 + 1) for n in level.shape[:-2]]
-        sides += central_box(level.shape[-2:], SAMPLE_SIZE)
-        low, high = display_range(np.asarray(level[tuple(sides)], np.float64))
+
+        def read(box: Sequence[slice]) -> NDArray[Any]:
+            values = np.asarray(level[(*sides, *box[-2:])], np.float64)
+            return values.reshape(1, *values.shape[-2:])
+
+        middle = LazyVoxels((1, *level.shape[-2:]), np.dtype(np.float64), read)
+        low, high = display_range(read(tissue_field(middle, SAMPLE_SIZE)))
         return (low, high) if low < high else None
 
 

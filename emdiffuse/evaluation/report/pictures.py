@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.boxes import central_box
+from emdiffuse.core.boxes import central_slice
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.methods import beside, is_beside
@@ -34,6 +34,7 @@ from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.truth_alignment import view_of
 from emdiffuse.imaging import figures
+from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.volume import Volume, open_volume
@@ -123,7 +124,7 @@ def affordable_side(budget: int) -> int:
 
 
 def open_view(config: Config, item: Restoration, truth: str | None, results: Path, side: int) -> View:
-    """Open the volumes of a restoration, and choose the central region of at most `side` voxels a side."""
+    """Open the volumes of a restoration, and choose a region in the tissue, at most `side` voxels a side."""
     restored = layout.restored(results, item.dataset, item.model)
     source = layout.registered(results, config.input_store(item))
     if item.real_slices:
@@ -145,7 +146,8 @@ def open_view(config: Config, item: Restoration, truth: str | None, results: Pat
     if TASKS[config.models[item.model].task].volumetric:
         grid = slice_grid(volumes["input"])
     shape = (grid.length, *volumes["restored"].array.shape[1:])
-    box = [range(part.start, part.stop) for part in central_box(shape, side)]
+    sides = central_slice(shape[0], side), *tissue_field(volumes["restored"].array, side)
+    box = [range(part.start, part.stop) for part in sides]
     filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
     generated = grid.generated(filled[len(filled) // 2])
     middle = (generated[len(generated) // 2], *((r.start + r.stop) // 2 for r in box[1:]))

@@ -25,7 +25,7 @@ from scipy.ndimage import label
 
 from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.phase_correlation import BAND
-from emdiffuse.imaging.sampling import tissue_region
+from emdiffuse.imaging.sampling import is_padded, tissue_region
 from emdiffuse.imaging.warping import binning_for, smoothed
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
@@ -151,8 +151,9 @@ def _estimate(
     coefficients = np.zeros((depth, 6))
     coefficients[:, :2] = _large_steps(shifts, SEARCH_RADIUS * binnings[0] / 2)
     stage_of_slice, order = np.zeros(depth, int), np.arange(depth)
+    padded = is_padded(voxels_of(source))
     for number, binning in enumerate([*binnings, 1]):
-        patches = PatchGrid(size, binning)
+        patches = PatchGrid(size, binning, padded)
         last = number == len(binnings)
         degree = _degree(len(patches.centres)) if stages[-1] == "elastic" and last else 1
         counts = tuple(MODE_COUNTS[stage] for stage in stages if stage in MODE_COUNTS)

@@ -49,10 +49,14 @@ Values = NDArray[np.float64]
 
 @dataclass(frozen=True)
 class PatchGrid:
-    """A regular grid of patches on a slice of `size` (y, x) pixels, at a given `binning`."""
+    """A regular grid of patches on a slice of `size` (y, x) pixels, at a given `binning`.
+
+    If the slices are `padded`, patches that reach the padding are ignored: it does not move with the tissue.
+    """
 
     size: tuple[int, int]
     binning: int = 1
+    padded: bool = False
 
     @property
     def side(self) -> int:
@@ -201,6 +205,8 @@ def _fit_slices(
             if earlier is None or current is None:
                 continue
             shifts, heights = _match_patches(earlier, current)
+            if patches.padded:
+                heights[_in_padding(earlier) | _in_padding(current)] = 0
             motions[z - k, k] = shifts * patches.binning, np.maximum(heights, 1e-3) ** 2
             fits.similarity[k] = float(np.median(heights[heights != 0])) if heights.any() else 0.0
             fits.steps[k] = fit_modes(*motions[z - k, k], basis, stages)
@@ -217,20 +223,22 @@ def _fit_slices(
 
 
 def _match_patches(before: NDArray[np.float32], after: NDArray[np.float32]) -> tuple[Values, Values]:
-    """Return the shifts (patches, 2) of patches between two slices, and their peak correlations.
-
-    That of blank canvas is 0.
-    """
-    templates = before[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS]
+    """Return the shifts (patches, 2) of patches between two slices, and their peak correlations."""
     surfaces = np.stack(
         [
             cv2.matchTemplate(search_area, np.ascontiguousarray(template), cv2.TM_CCOEFF_NORMED)
-            for template, search_area in zip(templates, after, strict=True)
+            for template, search_area in zip(
+                before[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS], after, strict=True
+            )
         ]
     )
-    shifts, heights = peaks(np.nan_to_num(surfaces, posinf=0, neginf=0))
-    blank = (np.ptp(templates, axis=(1, 2)) == 0) | (np.ptp(after, axis=(1, 2)) == 0)
-    return shifts, np.where(blank, 0, heights)
+    return peaks(np.nan_to_num(surfaces, posinf=0, neginf=0))
+
+
+def _in_padding(areas: NDArray[np.float32]) -> NDArray[np.bool_]:
+    """Return which search areas (patches, rows, columns) have a side of equal values."""
+    sides = np.concatenate([areas[:, [0, -1]], areas.swapaxes(1, 2)[:, [0, -1]]], axis=1)
+    return np.asarray((np.ptp(sides, axis=2) == 0).any(1))
 
 
 def _patch_offsets(before: tuple[Values, Values], after: tuple[Values, Values]) -> tuple[Values, Values]:

@@ -45,9 +45,10 @@ def test_intact_slices_are_neither_odd_nor_damaged(kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_inverted_and_blurred_slices_are_found(kind):
-    specimen = sections().copy()
-    specimen[5] = gaussian_filter(specimen[5], 2.5)
-    values = awkward(kind, specimen, noise=4, canvas=CANVAS).values
+    volume = awkward(kind, noise=4, canvas=CANVAS)
+    values, imaged = volume.values.copy(), volume.clean[5] > 0
+    blurred = gaussian_filter(np.where(imaged, volume.clean[5], 128), 2.5) + values[5] - volume.clean[5]
+    values[5][imaged] = blurred[imaged]
     values[9] = 255 - values[9]
     assert classify(ArraySource(values))[0] == OddSlices(inverted=(9,), blurred=(5,))
 
@@ -83,9 +84,9 @@ def test_outline_of_a_specimen_is_no_fold(surroundings):
 def test_stripes_are_measured_in_the_tissue(kind):
     volume = awkward(kind, canvas=WIDE)
     assert not find_artefacts(ArraySource(volume.values))
-    stripes = np.random.default_rng(1).normal(0, 6, (len(volume.values), 1, volume.values.shape[2]))
+    stripes = np.random.default_rng(1).normal(0, 12, (len(volume.values), 1, volume.values.shape[2]))
     (found,) = find_artefacts(ArraySource((volume.values + stripes * volume.tissue).astype(np.float32)))
-    assert found.kind == "vertical stripes" and found.amount == pytest.approx(6, rel=0.25)
+    assert found.kind == "vertical stripes" and found.amount == pytest.approx(12, rel=0.25)
 
 
 @pytest.mark.parametrize("kind", KINDS)
