@@ -121,8 +121,8 @@ def _tissue(slices: Sequence[Appearance]) -> tuple[Mask, list[Mask]]:
     tissue = content & ~resin[0] & ~resin[2]
     if content.all() and coverage(tissue) >= NEARLY_ALL:
         return content, [each.margin for each in slices]
-    edges = (dilate(_outside(plain), RESIN_EDGE) for plain in resin)
-    return tissue, [each.margin | edge for each, edge in zip(slices, edges, strict=True)]
+    sides = zip(slices, resin, strict=True)
+    return tissue, [each.margin | dilate(_outside(plain) & ~each.margin, RESIN_EDGE) for each, plain in sides]
 
 
 def _scaled(image: Image, tissue: Mask, outside: Mask) -> Scaled:

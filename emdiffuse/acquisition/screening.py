@@ -68,8 +68,9 @@ class Region(NamedTuple):
         """Choose the region of a stack so that a small specimen fills it."""
         voxels = voxels_of(source)
         box = widened(tissue_region(voxels, source.valid), source.valid)
-        windows = central_windows(voxels, range(source.shape[0]), THUMBNAIL, 3, box)
-        return cls(box, windows[len(windows) // 2][1:] if windows else central_box(shape_of(box), THUMBNAIL))
+        side = THUMBNAIL if box == source.valid else min(THUMBNAIL, min(shape_of(box)) // 2)
+        windows = central_windows(voxels, range(source.shape[0]), side, 3, box)
+        return cls(box, windows[len(windows) // 2][1:] if windows else central_box(shape_of(box), side))
 
 
 class Preview(NamedTuple):
