@@ -80,7 +80,7 @@ def unshared(values: Images) -> Images:
 
 def disturbances_of(stack: Images) -> tuple[float, ...]:
     """Return the noise, jump, flicker, contrast and warp of a stack."""
-    noise = row_difference_noise_ratio(stack, (slice(0, stack.shape[1]), slice(0, stack.shape[2])))
+    noise = row_difference_noise_ratio(stack)
     stack = (stack.astype(np.float32) - stack.mean()) / stack.std()
     means, contrasts = stack.mean((1, 2), keepdims=True), stack.std((1, 2), keepdims=True)
     flicker = gaussian_filter(unshared(stack - means), (0, FLICKER_WIDTH, FLICKER_WIDTH))

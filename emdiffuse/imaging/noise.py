@@ -1,25 +1,30 @@
-"""Estimate the noise level of single images.
+"""Estimate the noise level of images, and of the slices of a volume.
 
 The estimators are not interchangeable: thresholds and model descriptions depend on the arithmetic of each.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import central_box
-from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.imaging.fill import fill
 
-WINDOW, PART = 256, 64
-"""Sides of the central window that is measured and of its parts, in pixels."""
-SLICES = 5
-"""Number of slices on which row differences are measured."""
+PART = 64
+"""Side of the parts of an image whose noise is compared with their contrast, in pixels."""
 ORDER = 4
 """Order of the differences between rows; they multiply the variance of white noise by 70."""
+BLOCK = 16
+"""Side of the blocks whose spectra are measured, in pixels."""
+BANDS = {(0.7, np.inf): 1.0, (0.4, 0.7): 0.6, (0.2, 0.4): 0.14}
+"""Bands of frequencies, in multiples of the Nyquist frequency, and their weights. Coarse ones count less,
+because more of their power is tissue."""
+SHARED, LEAST_NOISE = 0.2, 0.3
+"""Fraction of the tissue's fine detail that adjacent slices share, and fraction of a band that always counts
+as noise, because an interpolated or resampled slice shares its noise too."""
 TINY = 1e-30
 
 
@@ -42,38 +47,72 @@ def haar_noise_ratio(images: NDArray[Any]) -> NDArray[np.float64]:
     return noise[contrast > 0] / contrast[contrast > 0]
 
 
-def median_haar_noise_ratio(array: Voxels, slices: Iterable[int]) -> float:
-    """Return the median `haar_noise_ratio` in the centre of some slices; 0 if they are blank."""
-    box = central_box(array.shape[1:], WINDOW)
-    per_slice = []
-    for z in slices:
-        window = array[(slice(z, z + 1), *box)][0]
-        parts = [
-            window[y : y + PART, x : x + PART]
-            for y in range(0, max(window.shape[0] - PART, 0) + 1, PART)
-            for x in range(0, max(window.shape[1] - PART, 0) + 1, PART)
-        ]
-        per_slice.append(haar_noise_ratio(np.stack(parts)))
-    ratios = np.concatenate(per_slice)
-    return float(np.median(ratios)) if ratios.size else 0.0
+def median_haar_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
+    """Return the median `haar_noise_ratio` in the parts of some images (y, x); 0 if they are blank."""
+    ratios = [ratio for part in _parts(images) for ratio in haar_noise_ratio(part[None])]
+    return float(np.median(ratios)) if ratios else 0.0
 
 
-def row_difference_noise_ratio(array: Voxels, valid: tuple[slice, slice]) -> float:
-    """Return the median ratio of noise to contrast in patches of some slices; 0 if they are blank.
+def row_difference_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
+    """Return the median ratio of noise to contrast in the parts of some images (y, x); 0 if they are blank.
 
     Differences between rows also detect noise that is correlated along the scan lines, which the diagonal
-    Haar detail misses; the larger of the two estimates counts. `valid` excludes a data bar.
+    Haar detail misses; the larger of the two estimates counts.
     """
-    rows, columns = central_box([side.stop for side in valid], WINDOW)
     ratios = []
-    for z in np.unique(np.linspace(0, array.shape[0] - 1, SLICES, dtype=int)).tolist():
-        window = array[slice(z, z + 1), rows, columns][0].astype(np.float64)
-        for strip in np.array_split(window, max(len(window) // PART, 1)):
-            for patch in np.array_split(strip, max(strip.shape[1] // PART, 1), axis=1):
-                if len(patch) > ORDER and patch.std() > 0:
-                    across = np.median(np.abs(np.diff(patch, ORDER, axis=0))) / (0.6745 * 70**0.5)
-                    ratios.append(max(across / patch.std(), *haar_noise_ratio(patch[None])))
+    for part in _parts(images):
+        if len(part) > ORDER and part.std() > 0:
+            across = np.median(np.abs(np.diff(part, ORDER, axis=0))) / (0.6745 * 70**0.5)
+            ratios.append(max(across / part.std(), *haar_noise_ratio(part[None])))
     return float(np.median(ratios)) if ratios else 0.0
+
+
+def _parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:
+    """Divide images (y, x) into parts of about `PART` pixels a side."""
+    for image in images:
+        for strip in np.array_split(image.astype(np.float64), max(len(image) // PART, 1)):
+            yield from np.array_split(strip, max(strip.shape[1] // PART, 1), axis=1)
+
+
+def slice_noise_ratio(stack: NDArray[Any]) -> float | None:
+    """Return the noise of the first slice of a stack (n, y, x) relative to its contrast; None if it is blank.
+
+    The other slices are its neighbours. In each band, noise is the power that is left without the tissue,
+    which is estimated from what the slices share. The band with the most noise counts, so that noise with a
+    wide grain is found too. Padding is left out.
+    """
+    from scipy.fft import dctn
+
+    blocks = _blocks(stack.astype(np.float64))
+    usable = np.isfinite(blocks).all((2, 3)) & ~_blocks(np.stack([fill(each) for each in stack])).any((2, 3))
+    if not (usable[0].any() and (variance := blocks[0, usable[0]].var())):
+        return None
+    own, *neighbours = dctn(blocks, axes=(2, 3), norm="ortho")
+    pairs = [(own[both], other[both]) for other, both in zip(neighbours, usable[1:] & usable[0], strict=True)]
+    noise = []
+    for band, weight in BANDS.items():
+        power = _power(own[usable[0]], band)
+        shared = min((_covariance(*pair, band) for pair in pairs if len(pair[0])), default=0)
+        noise.append(weight**2 * np.clip(power - shared / SHARED, LEAST_NOISE * power, power))
+    return float(np.sqrt(max(noise) / variance))
+
+
+def _blocks(images: NDArray[Any]) -> NDArray[Any]:
+    """Cut images (n, y, x) into whole blocks (n, block, y, x)."""
+    rows, columns = (side // BLOCK for side in images.shape[1:])
+    grid = images[:, : rows * BLOCK, : columns * BLOCK].reshape(len(images), rows, BLOCK, columns, BLOCK)
+    return grid.swapaxes(2, 3).reshape(len(images), rows * columns, BLOCK, BLOCK)
+
+
+def _power(spectra: NDArray[np.float64], band: tuple[float, float]) -> float:
+    """Return the median power of spectra (block, y, x) in a band; for white noise it is the variance."""
+    frequency = np.hypot(*np.indices((BLOCK, BLOCK))) / BLOCK
+    return float(np.median(np.mean(spectra[:, (band[0] < frequency) & (frequency <= band[1])] ** 2, 1)))
+
+
+def _covariance(first: NDArray[np.float64], second: NDArray[np.float64], band: tuple[float, float]) -> float:
+    """Return the covariance of two sets of spectra in a band, from median powers."""
+    return (_power(first, band) + _power(second, band) - _power(first - second, band)) / 2
 
 
 def laplacian_noise_variance(image: NDArray[np.float32]) -> float:

@@ -73,6 +73,13 @@ every metric (``benchmarks/README.md``)."""
 DOMAIN_TOLERANCE = 2.0
 """Factor by which pixel size or noise may leave the training range before the user is warned."""
 
+REVISION = 1
+"""The `Description.revision` of new models. Raise it when the steps around a network change voxels.
+
+1. Noise is measured in the tissue, slice by slice (`corrections.trust`), and interpolated slices are not used
+   as neighbours (`neighbours.covariance`).
+"""
+
 CORRECTING: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
 """Keys of the description of a volume model that was trained on disturbed slices."""
 
@@ -94,6 +101,7 @@ class Description(Record):
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * untrained_sampler: whether only the mean was trained, so that samples would be meaningless.
+    * revision: the version of the steps around the network, which a model keeps for good; see `REVISION`.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
     * made: provenance; None for models of earlier versions.
     """
@@ -119,6 +127,7 @@ class Description(Record):
     neighbours: bool = added_field(False)
     student: bool = added_field(False)
     untrained_sampler: bool = added_field(False)
+    revision: int = added_field(0, ge=0, le=REVISION)
 
     @model_validator(mode="after")
     def _network_of_the_task(self) -> Description:

@@ -7,10 +7,18 @@ from typing import NamedTuple
 import numpy as np
 from torch import Tensor
 
+from emdiffuse.models.description import REVISION
 from emdiffuse.models.neighbours.bands import CENTRES, Floats, as_tensor, bands_of
 
 COPY = 0.9
 """Correlation in the finest band above which two slices have the same noise."""
+MIXED, SOURCE = 0.1, 0.3
+"""A slice is interpolated if the others predict all but this fraction of its power in one of `DIAGONAL`.
+It was made from those that have at least this correlation with it."""
+HALF_MIXED = 0.6
+"""A neighbour with one source in the stack has less than this times the unpredictable share of the slice."""
+DIAGONAL = [n * (len(CENTRES) + 1) for n, centre in enumerate(CENTRES) if centre > 0.4]
+"""Bands in which measured slices differ much; noise with a wide grain is absent from the finest of them."""
 BLANK = 1e-4
 """Power of a neighbour, relative to that of the slice, below which it shows nothing."""
 RIDGE = 1e-6
@@ -36,15 +44,18 @@ class Evidence(NamedTuple):
 
 
 class StackCovariance:
-    """The spectra and covariances of a stack (n, y, x), without neighbours that are blank or copies."""
+    """The spectra and covariances of a stack (n, y, x), without neighbours that are blank or copies.
 
-    def __init__(self, stack: Tensor | Floats) -> None:
+    Interpolated neighbours are left out too, unless the model's `revision` is 0.
+    """
+
+    def __init__(self, stack: Tensor | Floats, revision: int = REVISION) -> None:
         stack = as_tensor(stack)
         self.image, self.bands = stack[0], bands_of(tuple(stack.shape[1:]), stack.device)
         spectra = self.bands.spectra(stack)
         covariance = self.bands.covariances(spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
-        usable = _independent(covariance)
+        usable = _independent(covariance, _unmixed(covariance) if revision else list(range(len(stack))))
         rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
         self.slices, self.spectra = stack[rows], spectra[rows]
         self.covariance = covariance[:, usable][:, :, usable]
@@ -106,11 +117,32 @@ def _precision(covariance: Floats, samples: Floats) -> Floats:
     return np.asarray(np.einsum("bnk,bk,bmk->bnm", vectors, 1 / smoothed, vectors))
 
 
-def _independent(covariance: Floats) -> list[int]:
-    """Return the first slice, and those that are neither blank nor a copy of another."""
+def _unmixed(covariance: Floats) -> list[int]:
+    """Return the first slice, and those that remain when none is interpolated from the others.
+
+    An interpolated slice repeats the noise of its sources, which would pass for tissue. If it is the first
+    slice, its sources are left out instead.
+    """
+    correlation, kept = _correlation(covariance[DIAGONAL]), list(range(covariance.shape[1]))
+    while True:
+        unpredictable = 1 / np.einsum("bnn->bn", np.linalg.inv(correlation[:, kept][:, :, kept]))
+        (band, worst), finest = divmod(int(unpredictable.argmin()), len(kept)), unpredictable[-1]
+        if unpredictable.min() < MIXED and worst == 0:
+            likeness = np.abs(correlation[band, 0, kept[1:]])
+            kept = [0, *np.compress(likeness < min(SOURCE, likeness.max()), kept[1:]).tolist()]
+        elif unpredictable.min() < MIXED:
+            del kept[worst]
+        elif finest.min() < HALF_MIXED * finest[0]:
+            del kept[finest.argmin()]
+        else:
+            return kept
+
+
+def _independent(covariance: Floats, slices: list[int]) -> list[int]:
+    """Return the first of some slices, and those that are neither blank nor a copy of another."""
     power, correlation = covariance[-1].diagonal(), np.abs(_correlation(covariance)[-1])
     usable = [0]
-    for n in range(1, len(power)):
+    for n in slices[1:]:
         if power[n] > BLANK * power[0] and correlation[n, usable].max() < COPY:
             usable.append(n)
     return usable

@@ -51,11 +51,11 @@ class Draft(NamedTuple):
     context: Tensor
 
 
-def fuse_by_refiner(stack: Tensor, denoise: Operator, refine: Operator) -> Fusion[Tensor]:
+def fuse_by_refiner(stack: Tensor, denoise: Operator, refine: Operator, revision: int) -> Fusion[Tensor]:
     """Denoise the first slice of a stack (n, y, x), given a denoiser of images and the refiner."""
     image = stack[0]
     alone = denoise(image)
-    wiener = WienerFilter(stack, alone)
+    wiener = WienerFilter(stack, alone, revision)
     share = float(np.interp(wiener.gain, GAINS, (0, 1)))
     if not share:
         return Fusion(alone, image, 0.0)

@@ -40,7 +40,7 @@ from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.restoration.corrections.reach import required_box
 from emdiffuse.restoration.output.assembly import Part, assemble, blend
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.planning.planner import prepare
+from emdiffuse.restoration.planning.planner import prepare, with_noise
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import Stopped, silenced
@@ -148,7 +148,7 @@ def _restoration_speed(cost: RestorationCost, target: torch.device) -> Speed:
         if cost.folder is None:
             save_model(folder, build_network(cost.description.network), cost.description)
         volume = lazy.measured_around(0, len(values) - 1)
-        plan = prepare(volume, folder, item)
+        plan = with_noise(prepare(volume, folder, item), volume)
         assembly = _assembly_seconds(plan, volume)
         gaps = [gap for gap in range(plan.grid.z.gaps) if plan.grid.z.generated(gap)]
         engine, tiles = Engine(lambda: RestorationModel.load(folder, str(target))), cycle(gaps)

@@ -45,11 +45,11 @@ def fuse(model: RestorationModel, stack: Floats) -> Fusion[Floats]:
 @torch.inference_mode()
 def fuse_tensors(model: RestorationModel, stack: Tensor, ensemble: int = 1) -> Fusion[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others, as the model specifies."""
-    alone = partial(denoise, model, ensemble=ensemble)
+    alone, revision = partial(denoise, model, ensemble=ensemble), model.description.revision
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-        return fuse_by_student(stack, alone, student)
-    return fuse_by_refiner(stack, alone, partial(estimate_error, model, "refiner"))
+        return fuse_by_student(stack, alone, student, revision)
+    return fuse_by_refiner(stack, alone, partial(estimate_error, model, "refiner"), revision)
 
 
 def restore_with_neighbours(

@@ -22,9 +22,10 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, central_box, shape_of
+from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
@@ -45,7 +46,7 @@ STRUCTURED = 2.0
 HALO = BLOCK * (RADIUS + 3)
 """Input pixels needed around a box: the window, plus blocks for differences and interpolation."""
 PROBED = 1024
-"""Side of the central field in which empty regions are looked for ahead of a restoration, in pixels."""
+"""Side of the fields in which empty regions are looked for ahead of a restoration, in pixels."""
 
 Blocks = NDArray[np.float64]
 Image = NDArray[np.float32]
@@ -130,6 +131,9 @@ class EmptyRegions:
 
 
 def has_empty_regions(plan: Plan, volume: Volume) -> bool:
-    """Return whether a hundredth of the first, the middle or the last gap of a volume is empty."""
-    regions, last = EmptyRegions(plan, volume, central_box(plan.shape[1:], PROBED)), volume.array.shape[0] - 2
-    return any(np.mean(regions.weights((z, z + 1)) == 0) > 0.01 for z in {0, last // 2, last})
+    """Return whether a hundredth of one of a few gaps is empty, in and around the tissue."""
+    for z, *window in spread_windows(volume, range(plan.slices - 1), PROBED // 2, 3):
+        regions = EmptyRegions(plan, volume, expand(tuple(window), PROBED // 4, plan.shape[1:]))
+        if np.mean(regions.weights((z, z + 1)) == 0) > 0.01:
+            return True
+    return False

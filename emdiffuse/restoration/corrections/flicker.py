@@ -18,6 +18,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.restoration.corrections.cells import CELL, RADIUS, cell_moments, cells_around, smooth_cells
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.intensity import Intensity, firm_threshold
 from emdiffuse.stores.volume import Volume
 
@@ -32,10 +33,14 @@ def reference_slices(z: int, count: int) -> list[int]:
     return [min(max(n, 0), count - 1) for n in range(z - REACH, z + REACH + 1)]
 
 
-def with_steady_ranges(volume: Volume) -> Volume:
-    """Return a volume in which each slice is scaled by the median range of its `reference_slices`."""
-    padded = np.pad(volume.intensity.ranges, ((0, 0), (REACH, REACH)), mode="edge")
-    lows, highs = np.median(sliding_window_view(padded, 2 * REACH + 1, axis=1), -1).tolist()
+def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
+    """Return a volume whose corrected slices are scaled by the median range of their `reference_slices`."""
+    if not plan.corrects_slices:
+        return volume
+    ranges = volume.intensity.ranges
+    padded = np.pad(ranges, ((0, 0), (REACH, REACH)), mode="edge")
+    steady = np.median(sliding_window_view(padded, 2 * REACH + 1, axis=1), -1)
+    lows, highs = np.where([plan.corrects(z) for z in range(ranges.shape[1])], steady, ranges).tolist()
     intensity = Intensity.model_validate(volume.intensity.as_facts() | {"lows": lows, "highs": highs})
     return replace(volume, facts=volume.facts.model_copy(update={"intensity": intensity}))
 

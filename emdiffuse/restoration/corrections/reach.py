@@ -29,7 +29,7 @@ def required_box(plan: Plan, box: Box) -> Box:
     grid, sampler, zs = plan.grid.z, plan.sampler, box[0]
     if sampler.even:
         zs = with_even_neighbours(grid, zs)
-    if plan.consistency:
+    if plan.has_consistency:
         zs = with_thick_slices(grid, zs)
     return (zs, *expand(box[1:], UNCERTAINTY_RADIUS if sampler.smooth_uncertainty else 0, plan.shape[1:]))
 

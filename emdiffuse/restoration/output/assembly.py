@@ -140,7 +140,7 @@ class _Assembly:
 
     def restored(self, zs: slice) -> Tensor:
         """Return the rounded result, with the real slices as measured."""
-        estimate = self._consistent_estimate(zs) if self.plan.consistency else self._estimate(zs)
+        estimate = self._consistent_estimate(zs) if self.plan.has_consistency else self._estimate(zs)
         for slices, gap, weight in self._faded_gaps(self.fades.border, estimate, zs):
             images = [_like(estimate, input_image(self.plan, self.volume, z, self.sides)) for z in slices]
             estimate[gap].mul_(weight).add_(self._interpolated(images, _indices(zs)[gap]).mul_(1 - weight))
@@ -201,10 +201,12 @@ class _Assembly:
         values = self._estimate(padded)
         correction = torch.zeros_like(values)
         for z, (first, weights) in thick_slices(self.grid, zs).items():
+            if not (consistency := self.plan.consistency(z)):
+                continue
             window = slice(first - padded.start, first - padded.start + len(weights))
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
             residual = _like(values, self._slice(self.volume, z)) - average
-            shares = self.plan.consistency * weights / np.sum(weights**2)
+            shares = consistency * weights / np.sum(weights**2)
             correction[window].add_(_like(values, shares)[:, None, None] * residual)
         return values.add_(correction)[relative_to((zs,), (padded,))]
 

@@ -24,7 +24,7 @@ from fractions import Fraction
 from functools import lru_cache
 from math import ceil
 from pathlib import Path
-from typing import Any, Literal, cast
+from typing import Annotated, Any, Literal, cast
 
 import numpy as np
 from pydantic import Field
@@ -56,6 +56,9 @@ SHARED_SLABS = 4
 """Slabs of whole slices that a shard may need: with so many in the cache, tiles are read from them too."""
 WORK_PREFIX = ".work-"
 MARKS = {"restore": "restored-*.done", "stitch": "stitched-*.done"}
+Share = Annotated[float, Field(ge=0, le=1)]
+PerSlice = Share | tuple[Share, ...]
+"""A share for each input slice, or one for all."""
 
 
 class Plan(Record):
@@ -72,7 +75,7 @@ class Plan(Record):
       what it began is finished in the same way.
     * denoiser: shipped model that denoises the slices around a gap before the network sees them.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
-    * trust: for thick slices that the model corrects, how far they are trusted; see `trust.slice_trust`.
+    * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * cubic: whether gaps of less than two pixels get cubic interpolation, which beats the network there.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
     * skipped: estimated share of the tiles that need no network call; see `skipping`.
@@ -97,8 +100,8 @@ class Plan(Record):
     memory_mb: dict[str, int] = Field(default_factory=dict)
     evened: bool = added_field(True)
     denoiser: str | None = added_field(None)
-    denoised: float = added_field(1.0, gt=0, le=1)
-    trust: float | None = added_field(None, ge=0, le=1)
+    denoised: PerSlice = added_field(1.0)
+    trust: PerSlice | None = added_field(None)
     cubic: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
     skipped: float = added_field(0.0, ge=0, le=1)
@@ -145,15 +148,27 @@ class Plan(Record):
         assert self.facts.sampler is not None
         return self.facts.sampler
 
+    def consistency(self, z: int) -> float:
+        """Return the share of the difference between the result and a thick slice that is put back."""
+        return 1.0 if self.sampler.consistent else _of_slice(self.trust or 0.0, z)
+
     @property
-    def consistency(self) -> float:
-        """Share of the difference between the result and the thick slices that is put back, 0 to 1."""
-        return 1.0 if self.sampler.consistent else self.trust or 0.0
+    def has_consistency(self) -> bool:
+        """Whether any slice has a `consistency` above 0."""
+        return bool(self.sampler.consistent or self.trust)  # a tuple has different values
+
+    def corrects(self, z: int) -> bool:
+        """Return whether the result may depart from a thick slice, to remove its noise, flicker and warps."""
+        return self.trust is not None and _of_slice(self.trust, z) < 1
 
     @property
     def corrects_slices(self) -> bool:
-        """Whether the result may depart from thick slices, to remove their noise, flicker and warps."""
-        return self.trust is not None and self.trust < 1
+        """Whether the plan `corrects` any slice."""
+        return self.trust not in (None, 1)
+
+    def denoised_share(self, z: int) -> float:
+        """Return the share of the denoiser's result in what the network sees of a slice."""
+        return _of_slice(self.denoised, z) if self.denoiser else 0.0
 
     @property
     def intensity(self) -> Intensity:
@@ -221,6 +236,10 @@ class Plan(Record):
         for pattern in (f".{MARKS[stage]}.partial-*", MARKS[stage]):  # first those that are being written
             for mark in self.folder.glob(pattern):
                 mark.unlink(missing_ok=True)
+
+
+def _of_slice(shares: PerSlice, z: int) -> float:
+    return shares[z] if isinstance(shares, tuple) else shares
 
 
 @lru_cache(16)  # a grid caches the positions of its slices and tiles

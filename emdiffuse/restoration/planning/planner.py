@@ -2,14 +2,15 @@
 
 Conventions
 -----------
-* `prepare` decides everything, and writes nothing. Every restoration begins with it: those of stores by a
-  workflow, and those whose voxels are computed when they are read (`on_demand`).
+* `prepare` decides all that the provenance records, and writes nothing. Every restoration begins with it:
+  those of stores by a workflow, and those whose voxels are computed when they are read (`on_demand`).
+* The noise of the slices is judged afterwards: for a store at once (`with_noise`), otherwise when needed.
 """
 
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterable
+from collections.abc import Sequence
 from fractions import Fraction
 from math import ceil, prod
 from pathlib import Path
@@ -32,7 +33,7 @@ from emdiffuse.models.description import (
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.corrections.flicker import with_steady_ranges
-from emdiffuse.restoration.corrections.trust import denoising, slice_trust
+from emdiffuse.restoration.corrections.trust import SliceTrust, denoising, judges_slices, volume_trust
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
@@ -48,6 +49,7 @@ from emdiffuse.restoration.planning.plan import (
     restored_voxel_size,
     write_plan,
 )
+from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
@@ -88,7 +90,8 @@ def make_plan(
     inputs = [path for path in (dataset, model, calibration) if path is not None]
     require_free(out, inputs, overwrite=None)
     volume = masked(open_volume(dataset), tissue_mask)
-    plan = prepare(volume, model, settings, calibration).model_copy(update={"folder": out.parent})
+    plan = with_noise(prepare(volume, model, settings, calibration), volume)
+    plan = plan.model_copy(update={"folder": out.parent})
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
         sources = tuple({(file.sha256, file.kept_every, file.seen_as): file for file in files}.values())
@@ -99,7 +102,7 @@ def make_plan(
     if plan.denoiser:
         logger.info("%s: its slices are noisy, so gaps are filled from denoised ones", dataset)
     else:
-        warn_if_noisy(volume, description, sorted({0, plan.slices // 2, plan.slices - 1}))
+        warn_if_noisy(volume, description, range(plan.slices))
     logger.info(
         "%s voxels; shards: %d; tiles of %d x %d pixels; network evaluations per tile: %d",
         " x ".join(map(str, plan.shape)), _shard_count(plan), plan.grid.y.tile, plan.grid.x.tile,
@@ -154,7 +157,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
         facts=facts,
         denoiser=description.denoiser if denoised else None,
         denoised=denoised or 1.0,
-        trust=slice_trust(volume, description, sampler, grid.thick),
+        trust=volume_trust(volume, description, sampler, grid.thick),
         cubic=cubic,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
@@ -163,19 +166,24 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
     return with_facts(plan.model_copy(update=estimates), volume)
 
 
-def warn_if_noisy(volume: Volume, description: Description, slices: Iterable[int]) -> None:
+def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int]) -> None:
     """Warn if slices are much noisier than those that a model learned from."""
     if description.noise is None:
         return
-    if warning := description.noise_warning(median_haar_noise_ratio(volume.array, slices)):
+    windows = spread_windows(volume, slices, side=256, count=3)
+    if warning := description.noise_warning(median_haar_noise_ratio(each.read(volume) for each in windows)):
         logger.warning("%s: %s", volume.path, warning)
+
+
+def with_noise(plan: Plan, volume: Volume) -> Plan:
+    """Return a plan that has judged the noise of all slices of a volume."""
+    return with_facts(SliceTrust(plan, lambda z: volume).plan_for(range(plan.slices)), volume)
 
 
 def with_facts(plan: Plan, volume: Volume) -> Plan:
     """Return a plan with the missing slices and intensity ranges of a volume, or of its measured part."""
     plan = plan.model_copy(update={"missing": () if plan.images else volume.facts.missing})
-    scaled = with_steady_ranges(volume) if plan.corrects_slices else volume
-    intensity = output_intensity(scaled.intensity, plan.grid.z)
+    intensity = output_intensity(with_steady_ranges(plan, volume).intensity, plan.grid.z)
     return plan.model_copy(update={"facts": plan.facts.model_copy(update={"intensity": intensity})})
 
 
@@ -246,7 +254,7 @@ def resolve_sampler(
 ) -> tuple[Sampler, float]:
     """Return a sampler with the defaults of model and data, and how much the input is denoised."""
     description = read_description(model)
-    denoised = denoising(volume, description, sampler, grid.thick)
+    denoised = 0.0 if judges_slices(description) else denoising(volume, description, sampler, grid.thick)
     sampler = complete_sampler(sampler, description, bool(denoised), grid.thick)
     description.require_ensemble(sampler, model)
     if sampler.neighbours and not denoises_images(description):

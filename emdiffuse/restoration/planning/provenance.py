@@ -10,7 +10,7 @@ from emdiffuse.stores.provenance import Link, made_by
 def complete_sampler(sampler: Sampler, description: Description, denoised: bool, thick: bool) -> Sampler:
     """Return a sampler with the defaults for a model, and for slices that are `denoised` first or `thick`.
 
-    `consistent` stays open for thick slices that the model corrects; see `trust.slice_trust`.
+    `consistent` stays open for thick slices that the model corrects; see `corrections.trust`.
     """
     cleaned = denoised or description.corrects_slices
     if cleaned and sampler.empty is None and description.native and not sampler.draws:

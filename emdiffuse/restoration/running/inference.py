@@ -154,7 +154,7 @@ class Inference:
     @cached_property
     def _scaled(self) -> Volume:
         """The input, with the intensity ranges that the plan maps back."""
-        return with_steady_ranges(self.volume) if self.plan.corrects_slices else self.volume
+        return with_steady_ranges(self.plan, self.volume)
 
     @cached_property
     def _shape(self) -> tuple[int, int]:
@@ -171,7 +171,7 @@ class Inference:
 
         def image(z: int) -> Tensor:
             pixels = self._upload(read_image(volume, z, origin, self._shape, plan.scale)[0])
-            return self._without_flicker(pixels, z, origin) if plan.corrects_slices else pixels
+            return self._without_flicker(pixels, z, origin) if plan.corrects(z) else pixels
 
         def brightness(z: int) -> Brightness:
             return local_brightness(volume, z, origin, self._shape, self.model.working_device)
@@ -184,7 +184,7 @@ class Inference:
         elif plan.context:
             numbers = context_slices(tile.gap, plan.slices, volume.facts.missing)
         slices = [(z, self.recent.get(("image", z, origin), partial(image, z))) for z in numbers]
-        matched = numbers if plan.evened and not (plan.images or plan.corrects_slices) else []
+        matched = numbers if plan.evened and not (plan.images or any(map(plan.corrects, numbers))) else []
         fields = [self.recent.get(("brightness", z, origin), partial(brightness, z)) for z in matched]
         return Inputs(tile, slices, fields)
 
@@ -200,14 +200,16 @@ class Inference:
     def _condition(self, tile: Tile, slices: Sequence[tuple[int, Tensor]]) -> list[Tensor]:
         """Return the slices that the network sees, denoised if the plan says so."""
         denoiser, origin = self.plan.denoiser, self._origin(tile)
-        if denoiser is None:
-            return [image for _, image in slices]
 
-        def denoise(image: Tensor) -> Tensor:
-            denoised = denoise_first(denoiser, self.model, image)
-            return denoised if self.plan.denoised == 1 else torch.lerp(image, denoised, self.plan.denoised)
+        def seen(z: int, image: Tensor) -> Tensor:
+            if not (denoiser and (share := self.plan.denoised_share(z))):
+                return image
+            denoised = self.recent.get(
+                (denoiser, z, origin), lambda: denoise_first(denoiser, self.model, image)
+            )
+            return denoised if share == 1 else torch.lerp(image, denoised, share)
 
-        return [self.recent.get((denoiser, z, origin), partial(denoise, image)) for z, image in slices]
+        return [seen(z, image) for z, image in slices]
 
     def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
         """Return the condition (C, H, W) of a tile, and how its brightness was matched."""

@@ -28,6 +28,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.corrections.flicker import reference_slices
 from emdiffuse.restoration.corrections.reach import EVEN_REACH, required_box
+from emdiffuse.restoration.corrections.trust import SliceTrust
 from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
 from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_facts
 from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image
@@ -83,7 +84,8 @@ class RestoredVolume:
         annotations = None
         if settings.sampler.hide_annotations:
             annotations = Annotations(header.array, header.valid, str(header.path), self.plan.single_images)
-        self.around = lru_cache(64)(partial(_around, source, self.plan, annotations, self.tissue_mask))
+        trust = SliceTrust(self.plan, partial(_measured_at, source, self.tissue_mask))
+        self.around = lru_cache(64)(partial(_around, source, trust, annotations, self.tissue_mask))
         self._is_computed: Memo[bool] = Memo(DECIDED_TILES)
         self._first_read = threading.Lock()
 
@@ -215,24 +217,28 @@ def _draft_volume(header: Header) -> Volume:
     return Volume(header.path, cast(Array, header.array), header.voxel_size, facts, header.translation)
 
 
+def _measured_at(source: LazyVolume, tissue: TissueMask | None, z: int) -> Volume:
+    return replace(source.measured_around(z, z), tissue_mask=tissue)
+
+
 def _around(
     source: LazyVolume,
-    plan: Plan,
+    trust: SliceTrust,
     annotations: Annotations | None,
     tissue: TissueMask | None,
     begin: int,
     end: int,
 ) -> tuple[Plan, Volume]:
     """Return the plan and its input with all slices measured that the output slices depend on."""
-    grid = plan.grid.z
+    grid = trust.plan.grid.z
     first, last = grid.preceding(begin), grid.preceding(end - 1)
     while True:
         volume = source.measured_around(first, last)
-        updated = with_facts(plan, volume)
-        needed = _slices_for(updated, volume, begin, end)
+        needed = _slices_for(with_facts(trust.plan, volume), volume, begin, end)
         if first <= min(needed) and max(needed) <= last:
             hidden = annotations and annotations.reading(volume.array)
-            return updated, replace(volume, annotations=hidden, tissue_mask=tissue)
+            plan = with_facts(trust.plan_for(range(first, last + 1)), volume)
+            return plan, replace(volume, annotations=hidden, tissue_mask=tissue)
         first, last = min(first, *needed), max(last, *needed)
 
 
@@ -252,7 +258,7 @@ def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
     ends = (max(begin - reach, 0), min(end - 1 + reach, grid.length - 1))
     slices = [grid.preceding(index) for index in ends]
     slices += [z for index in ends for z in grid.around(grid.gap_of(index))]
-    return [n for z in slices for n in reference_slices(z, plan.slices)] if plan.corrects_slices else slices
+    return slices if plan.trust is None else [n for z in slices for n in reference_slices(z, plan.slices)]
 
 
 def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:

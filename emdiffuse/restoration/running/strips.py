@@ -85,7 +85,7 @@ def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> Packed:
     """Return the arrays that represent a part of a tile; `volume` is the plan's input."""
     (box, values), dtype = part, volume.array.dtype
     packed = {"corner": np.array([side.start for side in box])}
-    if dtype.kind != "f" and not plan.consistency:
+    if dtype.kind != "f" and not plan.has_consistency:
         mixed = _mixed(plan, volume, tile, box)
         restored, values = values[0].clone(memory_format=torch.contiguous_format), values[1:]
         pixels = upload(np.flatnonzero(mixed), restored.device)

@@ -20,7 +20,7 @@ def test_noise_is_estimated_relative_to_contrast(specimen, strength):
     np.testing.assert_allclose(haar_noise_ratio(images), 1, rtol=0.05)
     assert len(haar_noise_ratio(np.zeros((2, 64, 64)))) == 0  # blank
     lost = np.where(np.arange(100) < 9, np.nan, images)
-    assert median_haar_noise_ratio(lost, [0, 2]) == median_haar_noise_ratio(images[:, :1], [0]) == 0
+    assert median_haar_noise_ratio(lost) == median_haar_noise_ratio(images[:, :1]) == 0
     tissue = specimen[:3, :99, :100] + images
     assert abs(haar_noise(tissue) - np.hypot(strength, 4)).max() < 2  # it has grain of its own
 

@@ -20,7 +20,7 @@ from emdiffuse.core.networks.mean import PlainBlock
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import WEIGHTS_FILE, training_sources, weights_hash
+from emdiffuse.models.description import REVISION, WEIGHTS_FILE, training_sources, weights_hash
 from emdiffuse.models.filters import blur
 from emdiffuse.models.importing import import_model, imported_version
 from emdiffuse.models.inference import RestorationModel
@@ -145,6 +145,35 @@ def test_one_odd_neighbour_does_not_cancel_the_gain(model, spoil):
     assert gain(fuse(model, stack).denoised, posterior_mean(model, stack[0]), truth[0] / 128 - 1) > 0.7
 
 
+@pytest.mark.parametrize(
+    "sources",
+    [
+        {4: {3: 1 / 2, 5: 1 / 2}},
+        {4: {3: 2 / 3, 6: 1 / 3}, 5: {3: 1 / 3, 6: 2 / 3}},
+        {4: {2: -1 / 16, 3: 9 / 16, 5: 9 / 16, 6: -1 / 16}},
+        {z: {z - 1: 1 / 2, z + 1: 1 / 2} for z in (1, 3, 5, 7)},
+    ],
+    ids=["one", "two", "cubic", "every other"],
+)
+def test_interpolated_slices_do_not_pass_their_noise_off_as_tissue(sources):
+    truth = TISSUE[:9, :64, :64]
+    scan = noisy(truth)
+    for z, weights in sources.items():
+        scan[z] = np.rint(sum(weight * scan[n] for n, weight in weights.items())).clip(0, 255)
+    alone = np.asarray(emdiffuse.restore(scan, "emdiffuse-n"))
+    new, pinned = (
+        min(map(gain, np.asarray(emdiffuse.restore(scan, model, neighbours=True)), alone, truth))
+        for model in ("emdiffuse-n", "emdiffuse-n@5")
+    )
+    assert new > -1.5 and pinned < -3
+
+
+def test_ordinary_stack_has_the_same_voxels_in_versions_5_and_6():
+    scan = noisy(TISSUE[:7, :64, :64])
+    older, newer = (emdiffuse.restore(scan, f"emdiffuse-n@{n}", neighbours=True) for n in (5, 6))
+    assert np.array_equal(older, newer)
+
+
 @pytest.mark.parametrize("z", [0, 1])
 def test_particle_stays_in_its_own_slice(model, z):
     truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]].astype(float)
@@ -169,7 +198,7 @@ def test_student_keeps_structure_that_its_network_removes():
     def erase(context):
         return F.pad(torch.full((8, 8), -60.0), (40, 48, 40, 48))
 
-    denoised = fuse_by_student(stack, pytest.fail, erase).denoised
+    denoised = fuse_by_student(stack, pytest.fail, erase, REVISION).denoised
     assert abs((denoised - stack[0])[42:46, 42:46].mean()) < 12
 
 

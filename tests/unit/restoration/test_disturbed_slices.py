@@ -26,22 +26,34 @@ def restore(slices, model="vemdiffuse", **options):
     return emdiffuse.restore(slices, model, factor=FACTOR, thickness=1, **options)
 
 
+def measured(restored):
+    return restored.volume.around(0, len(restored))[0]
+
+
 def averaged(volume):
     volume = np.asarray(volume, float)
     return volume.reshape(-1, FACTOR, *volume.shape[1:]).mean(1)
 
 
 def test_trust_falls_gradually_with_the_noise(truth):
-    stacks = (thick_slices(truth, FACTOR, Disturbances(noise=noise)) for noise in (0, 0.09, 0.3))
-    clean, lightly, noisy = (restore(slices).volume.plan.trust for slices in stacks)
+    stacks = (thick_slices(truth, FACTOR, Disturbances(noise=noise)) for noise in (0, 0.11, 0.3))
+    clean, lightly, noisy = (np.mean(measured(restore(slices)).trust) for slices in stacks)
     assert 1 == clean > lightly > noisy == 0
 
 
-def test_denoising_rises_gradually_with_the_noise_unless_it_is_switched_off(truth):
-    stacks = [thick_slices(truth, FACTOR, Disturbances(noise=noise)) for noise in (0, 0.2, 0.5)]
-    clean, lightly, noisy = (restore(slices).volume.plan for slices in stacks)
-    assert clean.denoiser is None and 0 < lightly.denoised < noisy.denoised == 1
-    assert restore(stacks[2], denoise_first=False).volume.plan.denoiser is None
+def test_noisy_slices_are_denoised_in_full_unless_it_is_switched_off(truth):
+    stacks = [thick_slices(truth, FACTOR, Disturbances(noise=noise)) for noise in (0, 0.2)]
+    clean, noisy = (measured(restore(slices)) for slices in stacks)
+    assert clean.denoiser is None and noisy.denoiser and noisy.denoised == 1
+    assert measured(restore(stacks[1], denoise_first=False)).denoiser is None
+
+
+def test_version_3_keeps_its_one_figure_from_the_centre(truth):
+    slices = thick_slices(truth, FACTOR, Disturbances(noise=0.2))
+    plan = measured(restore(slices, "vemdiffuse@3"))
+    assert plan.trust == 0 and 0 < plan.denoised < 1
+    off_centre = measured(restore(np.pad(slices, ((0, 0), (0, 0), (0, 500))), "vemdiffuse@3"))
+    assert off_centre.trust == 1 and off_centre.denoiser is None
 
 
 @pytest.mark.parametrize(
@@ -77,7 +89,7 @@ def test_band_is_removed_but_step_and_particle_stay(truth):
     assert change[5, 47:50, 47:50].mean() > 50
 
 
-@pytest.mark.parametrize("noise", [0.09, 0.3])
+@pytest.mark.parametrize("noise", [0.11, 0.3])
 def test_slice_computed_alone_equals_the_written_one(truth, tmp_path, noise):
     slices = thick_slices(
         np.tile(truth, (4, 1, 1))[:, :64, :64], FACTOR, Disturbances(noise=noise, contrast=0.1)
