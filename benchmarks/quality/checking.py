@@ -18,7 +18,7 @@ import logging
 from collections.abc import Sequence
 from itertools import product
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import numpy as np
 import tifffile
@@ -46,7 +46,7 @@ GAPS = (
     *product(["C. elegans", "cortex, 30 nm"], [(3, False)]),
 )
 """Volumes, with the anisotropy factor and whether the slices are thick."""
-SECTIONS = {
+SECTIONS: dict[str, tuple[str, Any, tuple[float, float, float]]] = {
     "mouse cortex": ("mouse_cortex_atum_nw_63x480.tif", np.s_[20:44, 112:368, 112:368], (30, 6, 6)),
     "fly nerve cord": ("vnc_sections_20x96x256.tif", np.s_[:], (46, 4.6, 4.6)),
 }

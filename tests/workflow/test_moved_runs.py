@@ -112,7 +112,9 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
     project.run()
     page, numbers = (tmp_path / f"results/report.{suffix}" for suffix in ("html", "json"))
     assert "on left-out slices" in page.read_text() and "denoised with emdiffuse-n" in page.read_text()
-    assert json.loads(numbers.read_text())["checks"][0]["kind"] == "left-out slices"
+    (check,) = json.loads(numbers.read_text())["checks"]
+    assert check["kind"] == "left-out slices" and check["over_shipped"] is None
+    assert "vemdiffuse" in check["conclusion"] and check["conclusion"] in page.read_text()
     shutil.rmtree(tmp_path / ".snakemake")
     project.config["check"] = False
     assert project.pending() == {"report"}

@@ -50,7 +50,7 @@ class Answer(ABC):
     @property
     def over_shipped(self) -> Gain | None:
         """The gain of a trained model over the shipped one."""
-        return self.shipped and self.gain_over(self.shipped, "the shipped model")
+        return None if self.shipped is None else self.gain_over(self.shipped, "the shipped model")
 
     @property
     def _switch_to_shipped(self) -> str | None:

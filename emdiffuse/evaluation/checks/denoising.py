@@ -204,7 +204,7 @@ class NoiseCheck(Answer):
 
     @property
     def advice(self) -> str:
-        """What to do next; training is advised only for noise that the shipped model leaves in place."""
+        """What to do next; the settings that a measurement favours come first."""
         if self._switch_to_shipped:
             return self._switch_to_shipped
         if self.outcome == "erases":
@@ -216,14 +216,20 @@ class NoiseCheck(Answer):
         if self.gains and not self.neighbours and self.gains["volume"] > STACK_ACCURACY / 2:
             gain = f"{self.gains['volume']:+.2f} dB"
             return f"Check again with `--neighbours`, which denoises it as a volume (about {gain})."
-        if self.outcome == "ineffective" and self.strength == 1 and self.shipped is None:
+        if self._meets_unfamiliar_noise:
             command = "emdiffuse adapt" if self.adaptable else "emdiffuse init --train"
-            return f"If the images are noisy, the model does not know this noise: train it with `{command}`."
+            return f"The model does not know this noise: train it on these data with `{command}`."
         if self.outcome == "better":
             return "Restore it with the same options."
-        if self.outcome == "worse":
-            return "Use the result only if the picture convinces you; otherwise keep the scan as it is."
-        return "Judge by the picture."
+        if self.measurable and (reduction := self.error_reduction()) > ACCURACY:
+            return f"Judge by the picture; the model lowers the error of the scan by about {reduction:.0f} %."
+        return "Judge by the picture; the model gains little over the scan itself."
+
+    @property
+    def _meets_unfamiliar_noise(self) -> bool:
+        """Whether the shipped model leaves noise that a Gaussian removes, which is where training gains."""
+        beaten = self.measurable and self.comparisons[0].outcome == "worse"
+        return beaten and self.outcome == "ineffective" and self.strength == 1 and self.shipped is None
 
     @property
     def sentence(self) -> str:

@@ -212,6 +212,11 @@ class GapCheck(Answer):
                 f"The gaps to fill are half as wide as in this test: with slices only {self.factor:.2g} "
                 "pixels apart, expect a much smaller gain."
             )
+        if self.outcome == "same" and self.side and self.model != "linear":
+            remarks.append(
+                "The model may look sharper, but across these gaps its detail is not measurably closer to "
+                "the truth. The real gaps are easier, and the side view shows them."
+            )
         if self.clean_gain is not None and abs(self.clean_gain) > abs(self.gain) + HIDDEN:
             remarks.append(
                 f"The noise of the measured slices (sigma = {significant(self.noise)}) masks part of the "
@@ -233,7 +238,8 @@ class GapCheck(Answer):
             remark = "typical" if index == self.typical else "lowest gain"
             title = f"{self.model}: {self.gains[index]:+.1f} dB ({remark}); largest errors marked"
             rows.append(left_out_row(self.compared[index], self.baseline, title))
-        draw(path, self.conclusion, rows, self.pixel_size)
+        heading = f"{self.conclusion} {self.advice}" if self.displaced else self.conclusion
+        draw(path, heading, rows, self.pixel_size)
 
     def as_json(self) -> dict[str, Any]:
         """Return the figures and sentences as JSON data."""

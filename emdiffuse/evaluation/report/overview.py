@@ -79,8 +79,11 @@ def _training_summary(rows: list[dict[str, Any]]) -> list[str]:
     compared = [outcome for outcome in outcomes if outcome in ("better", "worse", "same")]
     if not compared:
         return ["Whether training gained anything over the shipped model is unknown."] if outcomes else []
-    count = f"{compared.count('better')} of {plural(len(compared), 'comparison')}"
-    return [f"Training gave a better result than the shipped model in {count}."]
+    better, count = compared.count("better"), len(compared)
+    if not better:
+        return ["Training did not improve on the shipped model."]
+    share = f" in {better} of {count} comparisons" if better < count else ""
+    return [f"Training improved on the shipped model{share}."]
 
 
 def _task_summary(config: Config, item: Restoration) -> str:

@@ -95,7 +95,7 @@ def _entry(
     # files from an earlier configuration may still exist
     evaluation = read_evaluation(results, item) if config.truth(item) else None
     check = read_check(results, item) if config.is_checked(item) else None
-    shipped = gain_of(item, tested[item.model], check) if item.model in tested else None
+    shipped = gain_of(config, item, tested[item.model], check) if item.model in tested else None
     return {
         "number": number,
         "name": item.dataset,

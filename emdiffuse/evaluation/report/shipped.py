@@ -34,14 +34,16 @@ def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gai
     return gains
 
 
-def gain_of(item: Restoration, tested: dict[str, Gain], check: dict[str, Any] | None) -> Gain:
+def gain_of(config: Config, item: Restoration, tested: dict[str, Gain], check: dict[str, Any] | None) -> Gain:
     """Return the best evidence on a restoration by a trained model.
 
     Its own ground truth comes first, then a clear result of its `check`, and then the other test data of the
     model, which are `tested`.
     """
     checked = Gain(**check["over_shipped"]) if check and check.get("over_shipped") else MISSING
-    checked = replace(checked, rival=f"{RIVAL} in a test without ground truth")
+    seen = item.dataset in config.models[item.model].datasets  # which favours the trained model
+    test = "a check of the training data, not of test data" if seen else "a check without ground truth"
+    checked = replace(checked, rival=f"{RIVAL} in {test}")
     if item.dataset in tested:
         return tested[item.dataset]
     if checked.outcome in ("better", "worse"):

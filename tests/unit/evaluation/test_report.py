@@ -11,6 +11,7 @@ import math
 import os
 import re
 import shutil
+from dataclasses import asdict
 from fractions import Fraction
 from pathlib import Path
 
@@ -32,12 +33,13 @@ from emdiffuse.evaluation.report.overview import overview_row, summary
 from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
 from emdiffuse.evaluation.report.restorations import model_origin
 from emdiffuse.evaluation.report.settings import flatten, parameters
+from emdiffuse.evaluation.report.shipped import gain_of
 from emdiffuse.evaluation.report.tables import as_csv, long_table, short_table
 from emdiffuse.evaluation.report.times import stage_times
 from emdiffuse.evaluation.report.verdicts import gains, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
 from emdiffuse.evaluation.report.write import write_report
-from emdiffuse.evaluation.verdict import short_verdict
+from emdiffuse.evaluation.verdict import Gain, short_verdict
 from emdiffuse.readers.simulation import SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
@@ -174,6 +176,18 @@ def test_trained_model_without_a_comparison_says_so(made):
     text = made[2]
     assert "Not compared with the shipped model" in text[: text.index("</table>")]
     assert text.index("They are not results on test data") < text.index("All 100 steps were completed")
+
+
+def test_trained_model_without_ground_truth_takes_the_best_evidence():
+    config = parse(Config, CONFIG)
+    item, tested = config.restorations[0], {"held": Gain("PSNR", "the shipped model", 0.5, 0.4, 0.6)}
+    unclear, worse = ({"over_shipped": asdict(Gain("PSNR", "", -0.2, -0.4, high))} for high in (0.1, -0.1))
+    assert gain_of(config, item, tested, unclear).rival == "the shipped model on held"
+    assert gain_of(config, item, tested, worse).outcome == "worse"
+    assert gain_of(config, item, {}, unclear).outcome == "same"
+    assert (
+        "not of test data" in gain_of(config, item.model_copy(update={"dataset": "train"}), {}, worse).rival
+    )
 
 
 def beside_shipped(folder: Path, ours: int, theirs: int, count: int, images: bool) -> str:

@@ -140,6 +140,7 @@ def test_advice_on_gaps_follows_from_a_measurement(result, words):
 def test_training_is_advised_only_for_noise_that_the_shipped_model_leaves(noise_checks):
     advised = [result for result in noise_checks if "train" in result.advice]
     assert advised and {result.outcome for result in advised} == {"ineffective"}
+    assert all(result.comparisons[0].outcome == "worse" for result in advised)
     assert "`emdiffuse adapt`" in replace(advised[0], adaptable=True).advice
     assert "train" not in replace(advised[0], model="adapted", shipped=advised[0]).advice
     assert not any("--neighbours" in result.advice for result in noise_checks if result.neighbours)
