@@ -123,24 +123,24 @@ InstrumentName = Annotated[
     ),
 ]
 Thickness = Annotated[
-    float | None,
+    float,
     typer.Option(
         min=0,
         max=1,
         metavar="T",
         help="Slice thickness as a fraction of the spacing; by default 0, or that of --instrument.",
+        show_default=False,
     ),
 ]
 Even = Annotated[
     bool,
     typer.Option(help="Give measured slices the texture of the new ones, which avoids rows of dots along z."),
 ]
-ViewedEven = Annotated[
-    bool | None,
-    typer.Option(help="Give measured slices the texture of the new ones. On for thin slices with --model."),
-]
 Align = Annotated[
-    bool | None, typer.Option(help="First align the slices of a volume; by default --instrument decides.")
+    bool,
+    typer.Option(
+        help="First align the slices of a volume; by default --instrument decides.", show_default=False
+    ),
 ]
 Frames = Annotated[bool, typer.Option("--frames", help=Reading.model_fields["frames"].description)]
 Override = Annotated[
@@ -193,7 +193,7 @@ def input_options(
     instrument: InstrumentName = None,
     factor: Factor = None,
     voxel_size: VoxelSize = None,
-    thickness: Thickness = None,
+    thickness: Thickness = 0.0,
     reading: Reading,
     repair: Repair = False,
     override: Override = False,
@@ -222,7 +222,7 @@ def enhancement_options(
     sampler: Sampler,
     fields: dict[str, Any],
     even: Even = False,
-    align: Align = None,
+    align: Align = False,
     frames: Frames = False,
     tile: Tile = 256,
     precision: NetworkPrecision = Precision.auto,
@@ -232,7 +232,7 @@ def enhancement_options(
 
     tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
     fields |= {"tiling": tiling, "precision": str(precision), "model_named": was_given(context, "model")}
-    settings = _enhancement(model, sampler, even, frames, align=align, **fields)
+    settings = _enhancement(context, model, sampler, even, frames, align=align, **fields)
     warn_of_ignored(settings)
     return settings
 
@@ -244,8 +244,8 @@ def viewing_options(
     model: ViewedModel = None,
     sampler: Sampler,
     fields: dict[str, Any],
-    even: ViewedEven = None,
-    align: Align = None,
+    even: Even = True,
+    align: Align = False,
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
@@ -261,10 +261,11 @@ def viewing_options(
             "device",
         ]
         warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
-    elif even is None and model is not None and not fields["instrument"]:
-        even = fills_gaps(model) and fields["thickness"] != 1
+    if not was_given(context, "even"):  # with an instrument, the view shows what `enhance` writes
+        thin = not fields["instrument"] and fields["thickness"] != 1
+        even = model is not None and fills_gaps(model) and thin
     fields |= {"align": align, "model_named": model is not None}
-    settings = _enhancement(model or Path(), sampler, bool(even), frames, **fields)
+    settings = _enhancement(context, model or Path(), sampler, even, frames, **fields)
     warn_of_ignored(settings)
     return settings
 
@@ -274,15 +275,22 @@ def volume_options(
     context: typer.Context, *, model: StartingModel = Path("vemdiffuse"), fields: dict[str, Any]
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
-    return _enhancement(model, Sampler(), False, False, model_named=was_given(context, "model"), **fields)
+    fields["model_named"] = was_given(context, "model")
+    return _enhancement(context, model, Sampler(), even=False, frames=False, **fields)
 
 
 def _enhancement(
-    model: Path, sampler: Sampler, even: bool, frames: bool, reading: Reading, **fields: Any
+    context: typer.Context,
+    model: Path,
+    sampler: Sampler,
+    even: bool,
+    frames: bool,
+    reading: Reading,
+    **fields: Any,
 ) -> "Enhancement":
     from emdiffuse.enhance.settings import Enhancement, with_settings
 
-    acquisition = {key: fields.pop(key, None) for key in ("instrument", "thickness", "align")}
+    typed = {key: fields.pop(key) for key in ("instrument", "thickness", "align") if was_given(context, key)}
     reading = reading.model_copy(update={"frames": frames})
     settings = Enhancement(model, sampler.model_copy(update={"even": even}), reading=reading, **fields)
-    return with_settings(settings, acquisition)
+    return with_settings(settings, typed)
