@@ -14,6 +14,7 @@ from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains
 from emdiffuse.models.description import model_link
 from emdiffuse.stores.facts import RestoredFacts, VolumeFacts
+from emdiffuse.stores.provenance import Link
 from emdiffuse.version import __version__
 
 CITATION = "an independent implementation of EMDiffuse (Lu et al. 2024, doi 10.1038/s41467-024-49125-z)"
@@ -107,8 +108,14 @@ def _model(model: Model, facts: RestoredFacts) -> str:
 def _with_version(name: str, facts: RestoredFacts) -> str:
     """Return the name of a shipped model with the number of the version that made a result."""
     chain = [link for _, link in facts.made.chain()] if facts.made else []
-    used = next((link.inputs[1].hash for link in chain if link.stage == "restore"), None)
-    return version_used(name, lambda folder: model_link(folder).hash == used) or name
+    used = next((link.inputs[1] for link in chain if link.stage == "restore"), None)
+    if used is None:
+        return name
+
+    def identity(link: Link) -> object:  # without the checksum, because an import saves the weights anew
+        return link.settings | {"weights": None}, [origin.hash for origin in link.inputs]
+
+    return version_used(name, lambda folder: identity(model_link(folder)) == identity(used)) or name
 
 
 def _alignment(facts: VolumeFacts) -> list[str]:

@@ -176,7 +176,10 @@ def measure_motions(
     offsets, steps = (np.zeros((MAX_LAG, depth, count)) for _ in range(2))
     offset_errors, step_errors = (np.full_like(offsets, np.inf) for _ in range(2))
     gains, similarity = np.zeros((depth, len(stages))), np.zeros((MAX_LAG, depth))
-    fit, label = partial(_fit_slices, stack, patches, basis, stages), f"movements at 1:{patches.binning}"
+    fit, label = (
+        partial(_fit_slices, stack, patches, basis, stages),
+        f"measure motion at scale 1:{patches.binning}",
+    )
     for z, row in enumerate(journal.map(step, fit, depth, label, "slice", size=slices_per_task(stack.shape))):
         fits = _Fits(*row)
         for k, fitted in fits.steps.items():
