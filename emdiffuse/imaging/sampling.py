@@ -235,7 +235,7 @@ class Survey:
         if not tissue.any():
             return None
         rows, columns = (
-            np.diff(np.clip(edges, each.start, each.stop))
+            np.diff(np.clip(edges, each.start, each.stop)).astype(int)
             for edges, each in zip(self.edges, usual, strict=True)
         )
         if rows @ tissue @ columns >= MOSTLY * rows.sum() * columns.sum():
