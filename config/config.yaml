@@ -67,5 +67,6 @@ restorations:
   - {dataset: islet_noisy, model: emdiffuse-n}  # the report compares a trained model with the shipped one
   - {dataset: islet_coarse, model: emdiffuse-r}
   - {dataset: islet_held_noisy, model: emdiffuse-n-islet, sampler: *samples, tiling: *small}
+  - {dataset: islet_held_noisy, model: emdiffuse-n}
 
 title: Four tasks on simulated tissue and a real islet
