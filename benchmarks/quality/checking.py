@@ -7,8 +7,7 @@ DATA is the folder of public files (`config/pretrained/README.md`).
 * gaps: an isotropic volume is cut into thin or thick slices, and the check sees only these. The true gains
   are those on the slices in between, over the smoothed interpolation with the smallest error. *Grain* is the
   change of the membrane overlap in the check when noise with sigma = 5 is added to the model's slices.
-* denoising: noise is added to volumes that have little of their own. The true gain is that over the best
-  Gaussian, in 2-D or 3-D.
+* denoising: noise is added to a volume. The true gain is that over the best Gaussian, in 2-D or 3-D.
 * sections: real serial sections, which have no truth.
 """
 
@@ -72,7 +71,7 @@ def main(
             table.row(name, slices, *gaps_row(volumes[name][: 14 * factor], factor, thick))
     if "denoising" in parts:
         table = Table("volume", "sigma", "input", "verdict", "error", "true PSNR", "contrast")
-        for name, sigma, count in product(("medulla", "simulated"), (8, 24), (1, 10)):
+        for name, sigma, count in product(("medulla", "hemibrain"), (8, 24), (1, 10)):
             kind = "stack" if count > 1 else "image"
             table.row(name, sigma, kind, *denoising_row(volumes[name][:count], sigma))
     if "sections" in parts:
