@@ -36,6 +36,8 @@ DENOISE_THICK, DENOISE_THIN = 0.13, 0.17
 
 It is never denoised in part: the network would take it for clean, and keep the noise that is left.
 """
+DENOISE_CUBIC = (0.1, 0.28)
+"""Range of noise over which slices that are only interpolated (`Plan.cubic`) are denoised more and more."""
 STEPS = 8
 """Shares are rounded to so many steps, so that they hardly depend on which pixels were measured."""
 SEARCHED, MEASURED = 8, 256
@@ -75,11 +77,13 @@ class SliceTrust:
             return plan
         noise = np.pad([self.noise(z) for z in slices], (slices.start, plan.slices - slices.stop), "edge")
         noisy = noise > (DENOISE_THICK if plan.grid.z.thick else DENOISE_THIN)
+        distrust = [_ramp(each, DENOISE_CUBIC if plan.cubic else DISTRUST) for each in noise]
+        denoised = distrust if plan.cubic else noisy.tolist()
         decisions: dict[str, object] = {}
         if plan.grid.z.thick and plan.sampler.consistent is None:
-            decisions["trust"] = _per_slice([1 - _ramp(each, DISTRUST) for each in noise])
-        if noisy.any() and plan.sampler.denoise_first is not False:
-            decisions |= {"denoiser": self.description.denoiser, "denoised": _per_slice(noisy.tolist())}
+            decisions["trust"] = _per_slice([1 - each for each in distrust])
+        if any(denoised) and plan.sampler.denoise_first is not False:
+            decisions |= {"denoiser": self.description.denoiser, "denoised": _per_slice(denoised)}
         return plan.model_copy(update=decisions)
 
     def noise(self, z: int) -> float:

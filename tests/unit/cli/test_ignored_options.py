@@ -22,6 +22,7 @@ VALUES = {
     "sharpen": "0.5",
     "ensemble": "8",
     "seed": "1",
+    "instrument": "sbf-sem",
     "thickness": "1",
     "crop": "y=0:32",
     "without": "2",
@@ -41,8 +42,8 @@ NEED_SPECIAL_DATA = {
 """Options that every model honours, but which change nothing in a small and healthy stack."""
 FOR_ONE_KIND = {
     "gaps": {"repair", "odd_slices", "align", "denoise_first"},
-    "emdiffuse-n": {"particles", "neighbours"},
-    "emdiffuse-r": set(),
+    "emdiffuse-n": {"particles", "neighbours", "instrument"},
+    "emdiffuse-r": {"instrument"},
 }
 """The same, for options that only one kind of model honours."""
 NOT_SETTINGS = {"model", "factor", "voxel_size", "device", "out", "format", "overwrite"}
