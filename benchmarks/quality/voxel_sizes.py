@@ -1,6 +1,6 @@
 """PSNR at anisotropy factors that the model was not trained on, beside the best smoothed interpolation.
 
-    python -m benchmarks voxel_sizes VOLUME.tif ... [--factors 1.6 12.5 16] [--noise 0 0.3]
+    python -m benchmarks voxel_sizes VOLUME.tif ... [--factors 1.6 12.5 16] [--noise 0 0.15 0.3]
 
 The volumes are isotropic TIFFs (z, y, x). Thick slices average them over the whole spacing, and thin ones
 sample them by cubic splines. The noise is relative to the standard deviation of a volume. The interpolation
@@ -31,11 +31,12 @@ def main(
     volumes: Sequence[Path],
     *,
     factors: Sequence[float] = (1.6, 12.5, 16),
-    noise: Sequence[float] = (0, 0.3),
+    thicknesses: Sequence[int] = (0, 1),
+    noise: Sequence[float] = (0, 0.15, 0.3),
     model: str = "vemdiffuse",
 ) -> None:
     table = Table("volume", "factor", "slices", "noise", "interpolation", model, "gain")
-    for path, factor, thickness, sigma in product(volumes, factors, (0, 1), noise):
+    for path, factor, thickness, sigma in product(volumes, factors, thicknesses, noise):
         truth = tifffile.imread(path)[:, :SIDE, :SIDE].astype(np.float32)
         count = min(SLICES, int(len(truth) / factor))
         grid = SliceGrid(count, Fraction(str(factor)), thickness=Fraction(thickness))

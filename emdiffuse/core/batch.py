@@ -90,11 +90,16 @@ def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
     return torch.addcmul(before, t, after - before)
 
 
-def cubic_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
-    """Do what `linear_interpolation` does, by the Catmull-Rom spline through all four slices."""
-    a, b, c, d = condition.split(1, dim=1)
-    t = positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
-    return b + t / 2 * (c - a + t * (2 * a - 5 * b + 4 * c - d + t * (3 * (b - c) + d - a)))
+def cubic_interpolation(batch: Batch) -> Tensor:
+    """Interpolate the gaps of a batch by the Catmull-Rom spline through their four slices.
+
+    Averaging over a thickness T adds T^2 / 24 times the second derivative to a slice, which is taken away.
+    """
+    a, b, c, d = batch.condition.split(1, dim=1)
+    t = batch.positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
+    spline = b + t / 2 * (c - a + t * (2 * a - 5 * b + 4 * c - d + t * (3 * (b - c) + d - a)))
+    curvature = torch.lerp(a - 2 * b + c, b - 2 * c + d, t)
+    return spline - batch.thickness[:, None, None, None] ** 2 / 24 * curvature
 
 
 def cross(reach: Reach, radius: int) -> Tensor:

@@ -13,6 +13,7 @@ from emdiffuse.evaluation.report.checks import gains_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains
 from emdiffuse.models.description import model_link
+from emdiffuse.restoration.planning.planner import CUBIC
 from emdiffuse.stores.facts import RestoredFacts, VolumeFacts
 from emdiffuse.stores.provenance import Link
 from emdiffuse.version import __version__
@@ -132,7 +133,7 @@ def _options(item: Restoration, view: View) -> list[str]:
     """Describe the settings that change what becomes of the measured data."""
     sampler = view.facts.sampler or item.sampler
     evened = sampler.even and view.grid.real(0) is not None
-    gradual = sampler.consistent is None and view.grid.thick
+    gradual = sampler.consistent is None and view.grid.thick and view.facts.estimator != CUBIC
     options = (
         (item.real_slices, f"The measured slices were first denoised with the model {item.real_slices}."),
         (view.denoiser, f"The network was given slices denoised with {view.denoiser}."),

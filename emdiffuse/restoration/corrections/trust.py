@@ -77,11 +77,10 @@ class SliceTrust:
             return plan
         noise = np.pad([self.noise(z) for z in slices], (slices.start, plan.slices - slices.stop), "edge")
         noisy = noise > (DENOISE_THICK if plan.grid.z.thick else DENOISE_THIN)
-        distrust = [_ramp(each, DENOISE_CUBIC if plan.cubic else DISTRUST) for each in noise]
-        denoised = distrust if plan.cubic else noisy.tolist()
+        denoised = [_ramp(each, DENOISE_CUBIC) for each in noise] if plan.cubic else noisy.tolist()
         decisions: dict[str, object] = {}
-        if plan.grid.z.thick and plan.sampler.consistent is None:
-            decisions["trust"] = _per_slice([1 - each for each in distrust])
+        if plan.grid.z.thick and plan.sampler.consistent is None and not plan.cubic:
+            decisions["trust"] = _per_slice([1 - _ramp(each, DISTRUST) for each in noise])
         if any(denoised) and plan.sampler.denoise_first is not False:
             decisions |= {"denoiser": self.description.denoiser, "denoised": _per_slice(denoised)}
         return plan.model_copy(update=decisions)

@@ -157,7 +157,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
         facts=facts,
         denoiser=description.denoiser if denoised else None,
         denoised=denoised or 1.0,
-        trust=volume_trust(volume, description, sampler, grid.thick),
+        trust=None if cubic else volume_trust(volume, description, sampler, grid.thick),
         cubic=cubic,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )

@@ -140,7 +140,7 @@ class Inference:
         for n, match in enumerate(matches):
             values = [quantity[n] for quantity in quantities[: len(self.plan.quantities)]]
             if self.plan.cubic and grid.z.width(tiles[n].gap) < MINIMUM_FACTOR:
-                values[0] = cubic_interpolation(batch.condition[n, None], batch.positions[n, None])[0]
+                values[0] = cubic_interpolation(Batch(*(tensor[n, None] for tensor in batch)))[0]
             if match:
                 match.undo(grid.z.positions(tiles[n].gap).tolist(), *values)
             parts.append(self._windowed(tiles[n], values))
