@@ -33,13 +33,19 @@ PROMISED = {
         "4e8b5a225b358252022aa42dfdd5bc27",
         "3dde106c08870baf6c3b0a5229bf46c5",
         "ad9a956e88da70e63d3290034a1ea018",
+        "6b5bc3116c07a01e30459141ee41583f",
     ),
     "emdiffuse-r": (
         "6ea184e2eac1359e473e43fddc8175a3",
         "36e546f9852d254ab4bd9a30ec5b5593",
         "648bbb2c869de6e1d3c7b6b3697a4916",
     ),
-    "vemdiffuse": ("c2e18481187cc8c46602bc367c86d456", "7fd0eb875af1329d1d84fd5ae38b2327"),
+    "vemdiffuse": (
+        "c2e18481187cc8c46602bc367c86d456",
+        "7fd0eb875af1329d1d84fd5ae38b2327",
+        "108ad4ed07aa6b24396642f3416f96df",
+        "10996939a08797eb0783e49b09889e0c",
+    ),
 }
 """Hashes of all versions of the shipped models, which users' results record."""
 
