@@ -95,11 +95,14 @@ def forwarded(show: Callable[[str], object]) -> Iterator[None]:
                 show(record.getMessage())
 
     logger, handler = logging.getLogger("emdiffuse"), Forwarder()
+    level = logger.level
+    logger.setLevel(min(logger.getEffectiveLevel(), logging.INFO))  # which only the command line sets
     logger.addHandler(handler)
     try:
         yield
     finally:
         logger.removeHandler(handler)
+        logger.setLevel(level)
 
 
 def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> AbstractContextManager[None]:
