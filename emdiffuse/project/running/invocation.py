@@ -26,6 +26,7 @@ from emdiffuse.project.running.snapshot import Snapshot
 from emdiffuse.runtime.paths import absolute
 
 Made = TypeVar("Made")
+LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
 SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
 
 
@@ -102,7 +103,9 @@ class Invocation:
     def submits(self) -> bool:
         """Whether jobs are submitted to a scheduler, or would be if this were not a dry run."""
         if self.is_dry_run:
-            return self.may_submit and "mem_mb" in self._defaults
+            return self.may_submit and (
+                "mem_mb" in self._defaults or self._command_line.get("executor") not in LOCAL_EXECUTORS
+            )
         return self._executor_has("non_local_exec")
 
     @property
@@ -116,8 +119,9 @@ class Invocation:
         """The options ``--slurm-*``, without that prefix. A dry run has them only on its command line."""
         if self.uses_slurm:
             return dict(vars(self._workflow.executor_settings))
-        options = _options(*sys.argv[1:]) if self.may_submit else {}
-        given = {key: value for key, value in options.items() if isinstance(value, str | int | Path)}
+        given = {
+            key: value for key, value in self._command_line.items() if isinstance(value, str | int | Path)
+        }
         return {key.removeprefix("slurm_"): given[key] for key in given if key.startswith("slurm_")}
 
     @cached_property
@@ -127,7 +131,7 @@ class Invocation:
         if not (self.may_submit and (has_several or Path("profiles/default").exists())):
             return {}
         values: dict[str, str] = {}
-        for profile in _options(*sys.argv[1:]).get("profile") or ():
+        for profile in self._command_line.get("profile") or ():
             options = _options("--profile", str(profile), "--workflow-profile", "none")
             values |= _as_text(options.get("default_resources") or {})
         return {key: values[key] for key in SITE_RESOURCES if key in values and key not in self._defaults}
@@ -180,6 +184,10 @@ class Invocation:
         """Return the numbers of the jobs that have not succeeded so far."""
         dag = self._workflow.dag
         return [job.jobid for job in dag.needrun_jobs() if not dag.finished(job)]
+
+    @cached_property
+    def _command_line(self) -> dict[str, Any]:
+        return _options(*sys.argv[1:]) if self.may_submit else {}
 
     @cached_property
     def _defaults(self) -> dict[str, str]:
