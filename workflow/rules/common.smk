@@ -103,14 +103,14 @@ def gpus(rule):
     return lambda wildcards: SCHEDULING.gpus[rule]
 
 
-def requests(rule):
-    """Return the resources that every rule has: the time of its work, and the account of a site's profile."""
+def requests(name):
+    """Return the resources that all rules have, namely the time of their work and the account of a site's profile."""
 
     def runtime(wildcards, input, attempt):
         skipped = 0
-        if rule == "restore" and Path(input.plan).exists():
+        if name == "restore" and Path(input.plan).exists():
             skipped = json.loads(Path(input.plan).read_bytes()).get("skipped", 0)
-        return SCHEDULING.minutes(rule, dict(wildcards.items()), attempt, skipped)
+        return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, skipped)
 
     return {"runtime": runtime, **RUN.invocation.site_resources}
 

@@ -61,7 +61,7 @@ def registered_store(wildcards):
     return prefixed(registered(wildcards.dataset))
 
 
-def patch_volumes(wildcards, input):
+def own_inputs(wildcards, input):
     """Return the inputs without the output of the previous job in the group."""
     after = input.get("after")
     return list(input)[: -1 if after else None]

@@ -21,7 +21,7 @@ rule patches:
         **requests("patches"),
         mem_mb=memory(4000),
     params:
-        volumes=patch_volumes,
+        volumes=own_inputs,
         settings=patch_settings,
         masks=patch_masks,
     shell:

@@ -133,7 +133,8 @@ rule split_pairs:
         **requests("split_pairs"),
         mem_mb=memory(4000),
     params:
+        pairs=own_inputs,
         settings=alignment_settings,
     shell:
-        "emdiffuse --log {log:q} --threads {threads} split-pairs {input[0]:q} {output.images:q} {output.truth:q}"
+        "emdiffuse --log {log:q} --threads {threads} split-pairs {params.pairs:q} {output.images:q} {output.truth:q}"
         " --settings {params.settings:q}"
