@@ -54,14 +54,14 @@ WIDEST_GAP = 12
 """Largest factor of the gaps around a left-out slice; wider ones are presented to a model as this."""
 
 
-class Gain(NamedTuple):
+class Improvement(NamedTuple):
     """By how many dB one model is better than another, and the half width of the 95 % interval."""
 
     decibels: float
     error: float
 
     @classmethod
-    def of(cls, errors: Errors, others: Errors) -> Gain:
+    def of(cls, errors: Errors, others: Errors) -> Improvement:
         """Return the gain of a model over another, from their squared errors on the same blocks."""
         errors, others = (np.maximum(each, np.finfo(np.float32).tiny) for each in (errors, others))
         decibels = 10 * float(np.log10(others.mean() / errors.mean()))

@@ -43,7 +43,7 @@ from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, SourceFile
 from emdiffuse.training.blind_spot import self_supervision_summary
-from emdiffuse.training.comparison import Errors, Gain, sample_errors, squared_errors, trials_of
+from emdiffuse.training.comparison import Errors, Improvement, sample_errors, squared_errors, trials_of
 from emdiffuse.training.outlook import Choice, outlook
 from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import restored_patches
@@ -119,9 +119,9 @@ class _Comparison:
         if with_filter := _with_periodic_filter(description, self.start.description):
             filtered = self._loaded(network, with_filter, "filtered")
             filtered_errors = self._errors(filtered)
-            if (cost := Gain.of(errors, filtered_errors)).decibels - cost.error < FILTER_COST:
+            if (cost := Improvement.of(errors, filtered_errors)).decibels - cost.error < FILTER_COST:
                 trained, errors = filtered, filtered_errors
-        gain = Gain.of(errors, self._errors(self.start))
+        gain = Improvement.of(errors, self._errors(self.start))
         worse_samples = gain.clear and self._has_worse_samples(trained)
         data = "left-out slices" if self.model.task == "vemdiffuse-a" else "held-out regions"
         data = data if self.trials else "held-out patches"
@@ -142,7 +142,9 @@ class _Comparison:
         comparable = not (trained.description.mean_only or self.start.description.mean_only)
         if not (self.trials and comparable and _trains_sampler(self.model.training)):
             return False
-        return Gain.of(sample_errors(self.start, self.trials), sample_errors(trained, self.trials)).clear
+        return Improvement.of(
+            sample_errors(self.start, self.trials), sample_errors(trained, self.trials)
+        ).clear
 
 
 def _with_periodic_filter(trained: Description, start: Description) -> Description | None:

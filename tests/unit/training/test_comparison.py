@@ -22,7 +22,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.comparison import Gain, trials_of
+from emdiffuse.training.comparison import Improvement, trials_of
 from emdiffuse.training.train import train
 
 
@@ -37,9 +37,9 @@ def stated_gain(model):
 def test_equal_models_seldom_differ_clearly():
     random = np.random.default_rng(0)
     difficulty = random.lognormal(0, 0.5, 12)
-    gains = [Gain.of(*(difficulty * random.lognormal(0, 0.1, (2, 12)))) for _ in range(400)]
+    gains = [Improvement.of(*(difficulty * random.lognormal(0, 0.1, (2, 12)))) for _ in range(400)]
     assert np.mean([gain.clear for gain in gains]) < 0.05
-    better = Gain.of(0.9 * difficulty * random.lognormal(0, 0.02, 12), difficulty)
+    better = Improvement.of(0.9 * difficulty * random.lognormal(0, 0.02, 12), difficulty)
     assert better.clear and better.decibels == pytest.approx(0.46, abs=better.error + 0.02)
 
 
