@@ -1,8 +1,9 @@
 # The demo: all four tasks on the files that `emdiffuse samples` writes; `make demo` runs both.
 #   * Simulated tissue is cut into thick, noisy and imperfect slices. The shipped model makes it isotropic, and so does a
 #     copy that is fine-tuned on those slices alone.
-#   * A real SEM image of a pancreatic islet is super-resolved after halving its resolution, and denoised after adding noise.
-#     The denoiser is fine-tuned on a pair that RAFT registers, and its diffusion samples give calibrated intervals.
+#   * A real SEM image of a pancreatic islet is super-resolved after halving its resolution, and denoised after adding streaky
+#     noise, which the shipped denoiser does not know. It is fine-tuned on a pair that RAFT registers, and its diffusion samples
+#     give calibrated intervals.
 # No model was trained on the regions on which it is evaluated. `emdiffuse schema` explains every key.
 # config/demo-real.yaml runs on real volumes and real noise, and config/demo-train.yaml trains from scratch.
 datasets:
@@ -25,7 +26,7 @@ datasets:
     degrade: {dataset: islet, bin: 2, noise: {electrons: 200, gaussian: 0.02}}
     images: true
   islet_noisy:
-    degrade: {dataset: islet, noise: &fast {electrons: 30, gaussian: 0.065, correlation: 0.2}}  # like the pair
+    degrade: {dataset: islet, noise: &fast {gaussian: 0.12, correlation: 0.8}}  # like the pair
     images: true
   islet_held: {<<: *fields, source: samples/islet/calibration.tif}
   islet_held_noisy:
@@ -47,13 +48,15 @@ models:
     factor: 6
     thickness: 1
     patches: {size: 48, overlap: 0.5}
-    training: &tuning
+    training:
       {init_from: vemdiffuse, steps: 16, batch: 4, learning_rate: 1.0e-4, warmup: 4, ema: 0.8, mean_share: 0.75, validate_every: 16}
   emdiffuse-n-islet:
     task: emdiffuse-n
     datasets: [islet_pair]
-    patches: {size: 48, overlap: 0.25}
-    training: {<<: *tuning, init_from: emdiffuse-n}
+    patches: {size: 48, validation: 0.3}
+    augmentation: {transposition: false}
+    training:
+      {init_from: emdiffuse-n, steps: 150, batch: 4, optimizer: muon, learning_rate: 1.0e-3, warmup: 20, ema: 0.99, mean_share: 0.75, validate_every: 75}
 
 restorations:
   - {dataset: specimen_60nm, model: vemdiffuse}

@@ -22,14 +22,14 @@ datasets:
     images: true
     voxel_size: {z: 50, y: 5, x: 5, unit: nanometer}
   islet_test_noisy:
-    degrade: {dataset: islet_test_clean, noise: {electrons: 100, gaussian: 0.05, correlation: 0.2}}
+    degrade: {dataset: islet_test_clean, noise: {gaussian: 0.12, correlation: 0.8}}
     images: true
   islet_held_clean:
     source: samples/islet/calibration.tif
     images: true
     voxel_size: {z: 50, y: 5, x: 5, unit: nanometer}
   islet_held_noisy:
-    degrade: {dataset: islet_held_clean, noise: {electrons: 100, gaussian: 0.05, correlation: 0.2}, seed: 1}
+    degrade: {dataset: islet_held_clean, noise: {gaussian: 0.12, correlation: 0.8}, seed: 1}
     images: true
 
   # pairs of slices with synthetic noise and clean slices; and of noisy slices at half the resolution and clean slices

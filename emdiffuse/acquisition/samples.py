@@ -31,6 +31,8 @@ Image = NDArray[np.uint8]
 
 SLOW = Degrade(dataset="sample", noise=Noise(gaussian=0.012))
 FAST = Degrade(dataset="sample", noise=Noise(electrons=200, gaussian=0.03, correlation=0.2))
+STREAKY = Degrade(dataset="sample", noise=Noise(gaussian=0.12, correlation=0.8))
+"""A detector that lags behind the scan, whose noise the shipped denoiser does not know."""
 COARSE = Degrade(dataset="sample", bin=2, noise=Noise(electrons=800, gaussian=0.01))
 SECTIONING = Disturbances(noise=0.025, correlation=0.3, flicker=0.015, contrast=0.04, warp=0.5)
 FACTOR = 6
@@ -95,8 +97,8 @@ def _images() -> Iterator[tuple[str, Sample]]:
     for seed, name in enumerate(("scans/a", "scans/b", "incoming/c"), 10):
         yield f"{name}.tif", Sample(_scanned(_section((256, 256), seed), FAST, seed))
     for number in range(4):
-        noisy, clean = _pair(_section((192, 192), 20 + number), 20 + number)
-        yield f"pairs/noisy/{number}.tif", Sample(noisy)
+        clean = _section((192, 192), 20 + number)
+        yield f"pairs/noisy/{number}.tif", Sample(_scanned(_drifted(clean, 20 + number), FAST, 20 + number))
         yield f"pairs/clean/{number}.tif", Sample(_scanned(clean, SLOW, 30 + number))
 
 
@@ -120,7 +122,8 @@ def _islet() -> Iterator[tuple[str, Sample]]:
     def sample(values: Image, *simulated: str) -> Sample:
         return Sample(values, ISLET_PIXEL, simulated=simulated, credit=ISLET_CREDIT)
 
-    noisy, clean = _pair(image[ISLET_HELD_OUT - 352 : ISLET_HELD_OUT - 32, :384], 40)
+    clean = image[ISLET_HELD_OUT - 352 : ISLET_HELD_OUT - 32, :384]
+    noisy = degraded(_drifted(clean, 40), STREAKY, Scaling(*np.percentile(clean, (0.5, 99.5))), 40)
     yield "islet/pairs/noisy/0.tif", sample(noisy, DEGRADATION)
     yield "islet/pairs/clean/0.tif", sample(clean)
     fields = image[ISLET_HELD_OUT:][:256, :768].reshape(2, 128, 6, 128).swapaxes(1, 2)
@@ -151,11 +154,11 @@ def _sectioned(volume: Image) -> Sample:
     return Sample(cast_to(slices, volume.dtype), spacing=FACTOR * VOXEL_SIZE)
 
 
-def _pair(field: Image, seed: int) -> tuple[Image, Image]:
-    """Return a fast scan that has drifted by a few pixels and is slightly distorted, and the field itself."""
+def _drifted(field: Image, seed: int) -> Image:
+    """Return a field that has drifted by a few pixels and is slightly distorted."""
     y, x = np.indices(field.shape, float)
     positions = [y + 3 + 1.5 * np.sin(x / 50 + seed), x - 2 + 1.5 * np.sin(y / 40 + seed)]
-    return _scanned(ndimage.map_coordinates(field, positions, mode="mirror"), FAST, seed), field
+    return np.asarray(ndimage.map_coordinates(field, positions, mode="mirror"))
 
 
 def _write(path: Path, sample: Sample) -> None:
