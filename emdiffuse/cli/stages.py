@@ -159,14 +159,14 @@ def restore(
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
-    number, workers = parse_share(worker)
+    (number, workers), tiles = parse_share(worker), parse_batch(batch)
     with claimed_device(device, number) as chosen:
         run(
             read_plan(plan),
             number,
             workers,
             chosen,
-            batch=parse_batch(batch),
+            batch=tiles,
             compilation=compilation,
             precision=precision,
             done=done,
@@ -181,7 +181,8 @@ def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
-    run(read_plan(plan), *parse_share(worker), done)
+    number, workers = parse_share(worker)
+    run(read_plan(plan), number, workers, done)
 
 
 @app.command(rich_help_panel=STAGES)

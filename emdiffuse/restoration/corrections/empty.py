@@ -134,6 +134,6 @@ def has_empty_regions(plan: Plan, volume: Volume) -> bool:
     """Return whether a hundredth of one of a few gaps is empty, in and around the tissue."""
     for z, *window in spread_windows(volume, range(plan.slices - 1), PROBED // 2, 3):
         regions = EmptyRegions(plan, volume, expand(tuple(window), PROBED // 4, plan.shape[1:]))
-        if np.mean(regions.weights((z, z + 1)) == 0) > 0.01:
+        if any(np.mean(regions.weights((n, n + 1)) == 0) > 0.01 for n in {0, z, plan.slices - 2}):
             return True
     return False

@@ -21,7 +21,6 @@ from emdiffuse.core.boxes import ceil_to
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.sampling import spread_positions, tissue_windows
-from emdiffuse.models.neighbours.bands import Floats
 from emdiffuse.restoration.running.conditions import read_stack
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
@@ -102,13 +101,15 @@ SIDE = 192
 """Largest side of a window, in pixels."""
 
 
-def probe_stacks(volume: Volume, count: int, slices: Sequence[int] | None = None) -> list[Floats]:
+def probe_stacks(
+    volume: Volume, count: int, slices: Sequence[int] | None = None
+) -> list[NDArray[np.float32]]:
     """Return up to `count` stacks as `read_stack` does, spread over some slices or the whole volume."""
     usable = [z for z in slices or range(volume.array.shape[0]) if z not in volume.facts.missing]
     return [stack_at(volume, window) for window in spread_windows(volume, usable, SIDE, count)]
 
 
-def stack_at(volume: Volume, window: Window) -> Floats:
+def stack_at(volume: Volume, window: Window) -> NDArray[np.float32]:
     """Return a window and its neighbouring slices (n, y, x), padded to sides that networks accept."""
     height, width = (ceil_to(side.stop - side.start, TILE_MULTIPLE) for side in window[1:])
     return read_stack(volume, window.z, (window.y.start, window.x.start), (height, width))
