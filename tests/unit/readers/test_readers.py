@@ -270,7 +270,7 @@ class Blank(Source):
 def test_wrapper_inherits_every_attribute_of_its_source():
     source, wrapper = Blank(), Blank()
     names = [name for name in vars(source) if not name.startswith("_")]
-    for name in set(names) - {"shape"}:
+    for name in set(names) - {"shape", "recorded"}:  # a wrapper takes the `placement` instead
         setattr(source, name, object())
     wrapper.wrap(source)
     assert [name for name in names if getattr(wrapper, name) is not getattr(source, name)] == []
