@@ -27,7 +27,7 @@ from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.provenance import made_by
-from emdiffuse.stores.volume import Volume, open_volume, write_image
+from emdiffuse.stores.volume import Volume, open_volume, write_group, write_image
 
 FOLDER = "held_out"
 MOST_IMAGES, MOST_VOLUMES = 16, 6
@@ -58,6 +58,7 @@ def read_regions(store: Path) -> list[Region]:
 def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[Origin]) -> None:
     """Write regions that are spread evenly over the validation patches."""
     regions = list(_candidates(sources, patches))
+    (store / FOLDER).mkdir()
     most = MOST_VOLUMES if isinstance(sources[0], GapSource) else MOST_IMAGES
     for number, index in enumerate(np.linspace(0, len(regions) - 1, min(len(regions), most)).astype(int)):
         (source, field, box), group = regions[index], store / FOLDER / f"{number:02d}"
@@ -65,6 +66,8 @@ def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence
             _write_pair(group, source, field, box)
         else:
             _write(group / "truth", source.volume.array[box], source.volume, box[0].start)
+        write_group(group, {})
+    write_group(store / FOLDER, {})
 
 
 def _candidates(
