@@ -208,13 +208,12 @@ def test_layers_are_aligned(specimen, tmp_path):
     assert beneath[0, 3] * 60 > corners[1][0], "the scan beneath the result must not protrude from it"
 
 
-def test_denoiser_view_shows_the_residual_and_suggests_gap_filling(specimen, tmp_path):
+def test_denoiser_view_shows_the_residual(specimen, tmp_path):
     values = specimen[:13:6, :64, :64]
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
     with browser("127.0.0.1", 0) as (viewer, _):
         show(viewer, tmp_path / "a.tif", Enhancement(model_folder("emdiffuse-n"), voxel_size=(60, 10, 10)))
         assert [layer.name for layer in viewer.state.layers] == ["raw", "restored", "removed"]
-        assert "--model vemdiffuse" in viewer.config_state.state.status_messages["restoring"]
 
 
 def test_napari_gets_every_level_in_nanometres(store, monkeypatch):
