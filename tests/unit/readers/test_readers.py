@@ -269,8 +269,9 @@ class Blank(Source):
 
 def test_wrapper_inherits_every_attribute_of_its_source():
     source, wrapper = Blank(), Blank()
-    names = [name for name in vars(source) if not name.startswith("_")]
-    for name in set(names) - {"shape", "recorded"}:  # a wrapper takes the `placement` instead
+    names = ["placement", *(name for name in vars(source) if not name.startswith("_"))]
+    names.remove("recorded")  # it is part of the placement
+    for name in set(names) - {"shape"}:
         setattr(source, name, object())
     wrapper.wrap(source)
     assert [name for name in names if getattr(wrapper, name) is not getattr(source, name)] == []
