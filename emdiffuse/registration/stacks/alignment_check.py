@@ -156,7 +156,7 @@ def measure(volume: Volume, pairs: int = PAIRS) -> MeasuredAlignment:
 
     measured = MeasuredAlignment((height, width), {}, {}, {}, [])
     chosen = _chosen_pairs(depth, pairs)
-    for z in progress(chosen, len(chosen), "check the alignment", "pair"):
+    for z in progress(chosen, len(chosen), "checking the alignment", "slice pair"):
         blank |= {n for n in (z, z + 1) if np.ptp(read_field(n)[0]) == 0}
         if blank & {z, z + 1}:
             continue

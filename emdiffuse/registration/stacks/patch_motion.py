@@ -178,7 +178,7 @@ def measure_motions(
     gains, similarity = np.zeros((depth, len(stages))), np.zeros((MAX_LAG, depth))
     fit, label = (
         partial(_fit_slices, stack, patches, basis, stages),
-        f"measure motion at scale 1:{patches.binning}",
+        f"measuring shifts{f' ({patches.binning}-fold binned)' if patches.binning > 1 else ''}",
     )
     for z, row in enumerate(journal.map(step, fit, depth, label, "slice", size=slices_per_task(stack.shape))):
         fits = _Fits(*row)
