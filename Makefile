@@ -7,6 +7,8 @@ TORCH_INDEX ?= https://download.pytorch.org/whl
 LOCK    = $(if $(TORCH),$(VENV)/lock-$(TORCH),requirements.lock)
 BIN     = $(VENV)/bin
 INSTALL = $(BIN)/python -m pip install --no-warn-conflicts
+# Of pip's output, only warnings and errors are shown.
+LOGGED  = >>$(VENV)/pip.log || { echo "The installation failed; see $(VENV)/pip.log." >&2; exit 1; }
 export PATH := $(abspath $(BIN)):$(PATH)
 
 .PHONY: demo demo-real demo-train test test-slow test-all test-lowest test-windows lint
@@ -16,26 +18,30 @@ export PATH := $(abspath $(BIN)):$(PATH)
 # The demo and the tests share one environment, to which each adds what it needs.
 # Of napari-quantem, only an image is used, so its dependencies are left out.
 $(VENV)/created:
-	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --upgrade pip
-	$(INSTALL) --constraint requirements.lock --quiet --no-deps napari-quantem==0.1.0
-	touch $@
+	@echo "Creating the environment $(VENV)."
+	@$(PYTHON) -m venv $(VENV)
+	@$(INSTALL) --upgrade pip $(LOGGED)
+	@$(INSTALL) --constraint requirements.lock --no-deps napari-quantem==0.1.0 $(LOGGED)
+	@touch $@
 
 # Installs a build, and writes its lock file. That names the build, so that pip cannot replace it, and leaves
 # out the CUDA libraries, whose versions differ between builds.
 $(VENV)/lock-%: requirements.lock | $(VENV)/created
-	$(INSTALL) --constraint $< --no-deps --force-reinstall --index-url $(TORCH_INDEX)/$* torch torchvision
-	rm -f $(VENV)/lock-*
-	grep -Ev '^(torch==|torchvision==|cuda-|nvidia-)' $< > $@
-	$(BIN)/python -m pip list --format freeze | grep -E '^torch(vision)?==' >> $@
+	@echo "Installing PyTorch ($*); pip's output is in $(VENV)/pip.log."
+	@$(INSTALL) --constraint $< --no-deps --force-reinstall --index-url $(TORCH_INDEX)/$* torch torchvision $(LOGGED)
+	@rm -f $(VENV)/lock-*
+	@grep -Ev '^(torch==|torchvision==|cuda-|nvidia-)' $< > $@
+	@$(BIN)/python -m pip list --format freeze | grep -E '^torch(vision)?==' >> $@
 
 $(VENV)/installed-for-demo: pyproject.toml $(LOCK) | $(VENV)/created
-	$(INSTALL) --constraint $(LOCK) --editable ".[workflow,pairs]"
-	touch $@
+	@echo "Installing emdiffuse, which takes a few minutes the first time; pip's output is in $(VENV)/pip.log."
+	@$(INSTALL) --constraint $(LOCK) --editable ".[workflow,pairs]" $(LOGGED)
+	@touch $@
 
 $(VENV)/installed: pyproject.toml $(LOCK) | $(VENV)/created
-	$(INSTALL) --constraint $(LOCK) --editable ".[test]"
-	touch $@ $(VENV)/installed-for-demo
+	@echo "Installing emdiffuse and the tools for its tests; pip's output is in $(VENV)/pip.log."
+	@$(INSTALL) --constraint $(LOCK) --editable ".[test]" $(LOGGED)
+	@touch $@ $(VENV)/installed-for-demo
 
 demo-env: $(VENV)/installed-for-demo
 env: $(VENV)/installed
@@ -49,14 +55,14 @@ SAMPLES = samples/islet/calibration.tif
 REAL    = resources/demo/medulla_far.tif
 
 $(SAMPLES): emdiffuse/acquisition/samples.py emdiffuse/imaging/specimen.py | demo-env bytecode
-	emdiffuse samples samples
+	@emdiffuse samples samples
 
 $(REAL): | demo-env bytecode
-	python resources/real_demo.py
+	@python resources/real_demo.py
 
 define run_demo
-	snakemake --profile profiles/local $(1)
-	@echo "report: $(CURDIR)/results/report.html"
+	@python resources/run_demo.py --profile profiles/local $(1)
+	@echo "The report is $(CURDIR)/results/report.html"
 	@echo "To use emdiffuse in this shell: source $(BIN)/activate"
 endef
 

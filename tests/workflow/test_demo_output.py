@@ -1,0 +1,46 @@
+"""What `make demo` shows of a run: a line for each stage, the errors, or that there is nothing to do."""
+
+import re
+import subprocess
+import sys
+
+from helpers import ROOT
+
+from emdiffuse.config.stages import STAGES
+from emdiffuse.project.rules import RULES
+
+
+def demo(project):
+    command = [sys.executable, ROOT / "resources/run_demo.py", *project.command()[1:]]
+    return subprocess.run(command, cwd=project.folder, env=project.commands, capture_output=True, text=True)
+
+
+def test_every_rule_belongs_to_one_stage():
+    assert sorted(rule for rules in STAGES.values() for rule in rules) == sorted(RULES)
+
+
+def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
+    project.config["title"] = "Another title"
+    first, second = demo(project), demo(project)
+    assert first.returncode == second.returncode == 0 and not first.stderr, first.stderr
+    outcomes = re.findall(r"(?m)^ *\d+:\d\d  (\w+): (.*)", first.stdout)
+    current = [(stage, "up to date") for stage in STAGES if stage not in ("Calibration", "Report")]
+    assert outcomes == [*current, ("Report", "done (1 job)")]
+    assert len(first.stdout.splitlines()) == 1 + len(outcomes)
+    assert second.stdout.splitlines()[1:] == ["Nothing to do: all results are up to date."]
+    assert "rule report:" in (project.folder / "logs/demo.log").read_text(encoding="utf-8")
+
+
+def test_failures_show_their_cause_and_the_log(project):
+    raw = project.editable("test.tif")
+    raw.write_bytes(raw.read_bytes()[:1000])
+    done = demo(project)
+    assert done.returncode == 1 and "Conversion: failed for test" in done.stdout
+    assert "Report" not in done.stdout
+    cause, advice = done.stderr.splitlines()
+    assert "test.tif" in cause and "logs/acquire/test.log" in cause and "logs/demo.log" in advice
+
+    project.config["colour"] = "red"
+    done = demo(project)
+    assert done.returncode == 1 and "Nothing to do" not in done.stdout
+    assert "colour" in done.stderr and "test.tif" not in done.stderr
