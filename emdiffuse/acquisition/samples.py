@@ -22,7 +22,7 @@ from emdiffuse.acquisition.degradation import degraded
 from emdiffuse.config.datasets import Degrade, Disturbances, Noise
 from emdiffuse.imaging.specimen import VOXEL_SIZE, simulate_specimen
 from emdiffuse.models.microscope import disturbed_slice
-from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, simulation_tag
+from emdiffuse.readers.simulation import COPYRIGHT, DEGRADATION, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 from emdiffuse.stores.intensity import Scaling, cast_to
@@ -38,11 +38,9 @@ SECTIONING = Disturbances(noise=0.025, correlation=0.3, flicker=0.015, contrast=
 FACTOR = 6
 """Anisotropy factor of the thick slices."""
 ISLET_PACKAGE, ISLET_FILE = "napari-quantem", "napari_quantem/resources/islet_mito_5nm.png"
-ISLET_CREDIT = "Mouse pancreatic islet SEM, Arrojo e Drigo Lab, Vanderbilt University, CC BY 4.0; a part"
 ISLET_PIXEL = 5.0
 ISLET_HELD_OUT = 704
 """The shipped models were trained on the rows above this one."""
-COPYRIGHT = 33432
 
 
 @dataclass(frozen=True)

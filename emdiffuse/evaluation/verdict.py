@@ -122,6 +122,8 @@ def against_shipped(gain: Gain) -> str:
     if gain.mean is None:
         return NOT_COMPARED
     figures = f"{gain.measure} {gain.amount}, {gain.interval or 'no interval'}"
+    if gain.mean == gain.low == gain.high == 0:  # training kept the weights that it started from
+        figures = "the scores are identical"
     if gain.outcome == "unknown":
         return f"Too little data to tell whether it is better than {gain.rival} ({figures})"
     if gain.outcome == "better":

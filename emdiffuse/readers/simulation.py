@@ -9,7 +9,8 @@ from pathlib import Path
 import tifffile
 
 SPECIMEN, DEGRADATION = "specimen", "degradation"
-DOCUMENT_NAME = 269
+DOCUMENT_NAME, COPYRIGHT = 269, 33432
+ISLET_CREDIT = "Mouse pancreatic islet SEM, Arrojo e Drigo Lab, Vanderbilt University, CC BY 4.0; a part"
 PREFIX = "A sample of emdiffuse; simulated: "
 FILES_READ = 8
 """Number of files that are read in a folder; no folder of samples has more."""
@@ -25,13 +26,23 @@ def simulated_parts(source: str | Path) -> set[str]:
 
     Whatever is not a readable sample counts as real.
     """
+    texts = [text for text in _tags(source, DOCUMENT_NAME) if text.startswith(PREFIX)]
+    return {part for part in (SPECIMEN, DEGRADATION) if any(part in text for text in texts)}
+
+
+def shows_islet(source: str | Path) -> bool:
+    """Return whether a file or folder holds samples of the real islet."""
+    return ISLET_CREDIT in _tags(source, COPYRIGHT)
+
+
+def _tags(source: str | Path, code: int) -> set[str]:
+    """Return the values of a TIFF tag in a file, or in the first files of a folder."""
     path = Path(source)
     try:
         if path.is_dir():
             files = chain(path.glob("*.tif"), path.glob("*/*.tif"))
-            return set().union(*map(simulated_parts, islice(files, FILES_READ)))
+            return {text for file in islice(files, FILES_READ) for text in _tags(file, code)}
         with tifffile.TiffFile(path) as tif:
-            text = str(tif.pages.first.tags.valueof(DOCUMENT_NAME))
+            return {str(tif.pages.first.tags.valueof(code))}
     except (OSError, ValueError, IndexError):
         return set()
-    return {part for part in (SPECIMEN, DEGRADATION) if text.startswith(PREFIX) and part in text}

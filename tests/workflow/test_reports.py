@@ -4,17 +4,18 @@ import csv
 import json
 import re
 
-from emdiffuse.evaluation.report.times import STAGES
-
 
 def test_every_stage_was_timed(finished):
     numbers = json.loads((finished.folder / "results/report.json").read_text())
     rows = {row["stage"]: row for row in numbers["times"]}
-    assert list(rows) == list(STAGES)
+    assert " ".join(rows) == "acquire register patches train plan restore stitch pyramid baselines evaluate"
     assert all(row["seconds"] > 0 for row in rows.values())
     assert rows["restore"]["jobs"] == 2 and rows["acquire"]["jobs"] == 3
     trained = json.loads((finished.folder / "experiments/gap v1.2/best/metrics.json").read_text())
     assert rows["train"]["seconds"] == trained["seconds"]
+    text = (finished.folder / "results/report.html").read_text()
+    timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', text)
+    assert timed == ["Conversion", "Alignment", "Patches", "Models", "Restoration", "Evaluation"]
 
 
 def test_tables_are_written_beside_the_report(finished):

@@ -246,6 +246,15 @@ def test_two_modules_never_share_a_group(sheet):
     assert len(names) == len(set(names)) == 4, output
 
 
+def test_report_of_a_new_project_has_the_times_of_grouped_stages_and_names_the_model(sheet, tmp_path):
+    output = sheet(1, RUN)("--retries", "0")
+    assert "Short jobs are grouped" in output and (tmp_path / "results/report.html").exists(), output
+    files = {file.suffix: file.read_text(encoding="utf-8") for file in tmp_path.glob("results/report.*")}
+    timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', files[".html"])
+    assert timed == ["Conversion", "Models", "Restoration", "Evaluation"]
+    assert "restorer" not in files[".html"] + files[".csv"]  # the key of the model, which scripts rely on
+
+
 def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):
     sheet(2)
     config = yaml.safe_load((tmp_path / "config.yaml").read_text())

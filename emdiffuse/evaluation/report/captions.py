@@ -6,7 +6,14 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from emdiffuse.config import Config, Model
-from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, simulated_parts
+from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, shows_islet, simulated_parts
+
+SIMULATED = "Gains on the simulated specimen are several times those on real tissue."
+ISLET = (
+    "The shipped models were trained on parts of the islet image, although not on its fields for testing and "
+    "calibration, so they may do less well on your images."
+)
 
 
 def model_name(config: Config, key: str) -> str:
@@ -38,7 +45,20 @@ def nature(config: Config, datasets: Iterable[str], degraded: bool = False) -> s
 
 
 def _simulated(config: Config, name: str) -> set[str]:
-    dataset = config.datasets[name]
-    if dataset.derived:
-        return _simulated(config, dataset.derived.dataset) | {DEGRADATION}
-    return simulated_parts(dataset.pairs.folder if dataset.pairs else str(dataset.source))
+    derived = {DEGRADATION} if config.datasets[name].derived else set()
+    return simulated_parts(raw_source(config, name)) | derived
+
+
+def raw_source(config: Config, name: str) -> str:
+    """Return the file, folder, pattern or address that a dataset comes from."""
+    raw = config.datasets[config.origin(name)]
+    return str(raw.pairs.folder if raw.pairs else raw.source)
+
+
+def caveats(config: Config) -> list[str]:
+    """Return why results on the sample files are better than those on a user's data may be."""
+    sources = {raw_source(config, item.dataset) for item in config.restorations}
+    starts = (model.weights or model.training.init_from for model in config.models.values())
+    uses_shipped = any(str(name).partition("@")[0] in SHIPPED for name in starts)
+    sentences = [SIMULATED] if any(SPECIMEN in simulated_parts(source) for source in sources) else []
+    return [*sentences, ISLET] if uses_shipped and any(map(shows_islet, sources)) else sentences

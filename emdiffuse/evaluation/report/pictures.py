@@ -70,8 +70,12 @@ class View:
 
     @property
     def baseline(self) -> str:
-        """The interpolation to show beside filled gaps; only ground truth can tune the smoothed one."""
-        return "smoothed" if self.smoothing else "linear"
+        """The classical method to show beside the result; only ground truth can tune the smoothed one."""
+        if self.smoothing:
+            return "smoothed"
+        if isinstance(self.grid, ImageStack):
+            return "cubic" if self.scale > 1 else "gaussian"
+        return "linear"
 
     @property
     def facts(self) -> RestoredFacts:

@@ -16,9 +16,15 @@ from emdiffuse.evaluation.report.settings import datasets_of, flatten
 from emdiffuse.evaluation.report.shipped import with_datasets
 from emdiffuse.evaluation.report.tables import field_rows
 from emdiffuse.evaluation.verdict import Gain, against_shipped
+from emdiffuse.runtime.progress import duration
 
 LISTED = 12
 """Maximum number of datasets whose alignment is shown."""
+
+
+def alignable(config: Config) -> list[str]:
+    """Return the volumes and pairs that are restored or trained on; separate images have nothing to align."""
+    return [name for name in datasets_of(config) if not config.datasets[name].images]
 
 
 def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
@@ -27,7 +33,7 @@ def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
     def is_aligned(name: str) -> bool:
         return (read_json(layout.alignment_quality(results, name)) or {}).get("aligned") is not False
 
-    sections = (_alignment(results, name) for name in sorted(datasets_of(config), key=is_aligned)[:LISTED])
+    sections = (_alignment(results, name) for name in sorted(alignable(config), key=is_aligned)[:LISTED])
     return [section | {"nature": nature(config, [section["name"]])} for section in sections if section]
 
 
@@ -40,7 +46,7 @@ def _alignment(results: Path, name: str) -> dict[str, Any] | None:
     figure = path.with_suffix(".png")
     image = base64.b64encode(figure.read_bytes()).decode() if figure.exists() else None
     skipped = ("dataset", "conclusion", "reason")
-    numbers = {key: value for key, value in flatten(quality).items() if value and key not in skipped}
+    numbers = {key: value for key, value in flatten(quality).items() if key not in skipped}
     section = {"name": name, "conclusion": quality.get("conclusion"), "numbers": numbers, "image": image}
     return {**section, "fields": field_rows(quality.get("fields", []))}
 
@@ -51,7 +57,7 @@ def training(
     """Return how a model was trained: its gains on test data, a line of facts, curves, and a batch."""
     model = config.models[name]
     facts = [f"{metrics['steps']} steps"] if "steps" in metrics else []
-    facts += [f"{metrics['seconds'] / 60:.1f} minutes"] if "seconds" in metrics else []
+    facts += [duration(metrics["seconds"])] if "seconds" in metrics else []
     facts += [f"on {metrics['device']}"] if "device" in metrics else []
     facts += [metrics["learned"]] if "learned" in metrics else []
     history = [entry for entry in metrics.get("history", []) if "step" in entry]

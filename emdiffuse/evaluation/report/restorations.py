@@ -21,7 +21,8 @@ from emdiffuse.evaluation.report.gallery import (
     CARDS,
     THUMBNAIL_BYTES,
     THUMBNAIL_SIDE,
-    before_and_after,
+    card,
+    side_by_side,
 )
 from emdiffuse.evaluation.report.methods import describe
 from emdiffuse.evaluation.report.overview import overview_row
@@ -43,6 +44,7 @@ from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.imaging import figures
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
+from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import open_volume
 
 WITHOUT_TRUTH = "There is no ground truth to compare with: the report shows images, but no metrics."
@@ -72,7 +74,7 @@ def gather(
             view = open_view(config, item, config.truth(item), results, THUMBNAIL_SIDE)
             entry |= {"facts": view.facts, "methods": describe(config.models[item.model], item, view)}
             if index % step == 0:
-                entry["overview"]["thumbnails"] = before_and_after(view, THUMBNAIL_BYTES)
+                entry["overview"]["thumbnails"] = side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
 
     def voxels(index: int) -> int:
@@ -129,7 +131,7 @@ def _details(
     used += sum(picture_bytes(sheet["image"]) for sheet in viewer_data["sheets"].values())
     voxel = view.volumes["restored"].voxel_size[2]
     return {
-        "card": before_and_after(view, CARD_BYTES),
+        "card": card(view, evaluation),
         "sentences": [
             *_sentences(config, item, truth, view),
             *empty_regions.sentence(view.facts, images),
@@ -149,7 +151,7 @@ def _details(
             "image" if images else "slice",
             view.facts.calibration,
         ),
-        "provenance": _provenance(view),
+        "provenance": view.facts.made and _shortened(view.facts.made).describe(),
         "panels": rows,
         "contrast": [f"{value:.4g}" for value in view.contrast],
         "percentiles": figures.PERCENTILES,
@@ -164,10 +166,14 @@ def _details(
     }
 
 
-def _provenance(view: View) -> str | None:
-    """Return how a restored volume was made from the raw files, or None if not recorded."""
-    link = view.volumes["restored"].facts.made
-    return link.describe() if link else None
+def _shortened(link: Link) -> Link:
+    """Return a provenance for display: without unused settings, and with only the checksum of a model."""
+    settings = {key: value for key, value in link.settings.items() if value not in (None, "", [], {})}
+    if link.stage == "model":
+        return link.model_copy(update={"settings": {"weights": settings.get("weights")}, "inputs": ()})
+    name = link.name.rpartition(" by ")[0] if link.stage in ("restore", "intervals") else link.name
+    inputs = tuple(map(_shortened, link.inputs))
+    return link.model_copy(update={"name": name, "settings": settings, "inputs": inputs})
 
 
 def _sentences(config: Config, item: Restoration, truth: str | None, view: View) -> list[str]:

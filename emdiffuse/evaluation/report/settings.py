@@ -8,7 +8,7 @@ from importlib.metadata import PackageNotFoundError, version
 from typing import Any
 
 from emdiffuse.config import Config, Restoration
-from emdiffuse.config.settings import Section
+from emdiffuse.evaluation.report.captions import model_name
 
 PACKAGES = (
     *("emdiffuse", "torch", "numpy", "scipy", "zarr", "tensorstore", "ome-zarr", "opencv-python-headless"),
@@ -18,16 +18,17 @@ PACKAGES = (
 
 def parameters(config: Config, restorations: Sequence[Restoration]) -> list[dict[str, Any]]:
     """Return the settings of every model, and of the given restorations."""
-    sections: list[tuple[str, Section, set[str] | None]] = [
+    groups = []
+    for name in models_of(config):
         # given weights were not trained with the settings that the configuration has for training
-        (f"Model {name}", config.models[name], {"task", "weights"} if config.models[name].weights else None)
-        for name in models_of(config)
-    ]
-    sections += [(f"Restoration of {item.dataset} by {item.model}", item, None) for item in restorations]
-    return [
-        {"name": name, "values": flatten(section.model_dump(mode="json", include=keys))}
-        for name, section, keys in sections
-    ]
+        keys = {"task", "weights"} if config.models[name].weights else None
+        values = config.models[name].model_dump(mode="json", include=keys)
+        groups.append({"name": f"Model {model_name(config, name)}", "values": flatten(values)})
+    for item in restorations:
+        name = f"Restoration of {item.dataset} by {model_name(config, item.model)}"
+        values = item.model_dump(mode="json", exclude={"dataset", "model"})
+        groups.append({"name": name, "values": flatten(values)})
+    return groups
 
 
 def versions() -> dict[str, str]:
@@ -60,15 +61,17 @@ def subjects_of(config: Config) -> set[str]:
 
 
 def flatten(values: Any, prefix: str = "") -> dict[str, str]:
-    """Return nested settings as one level of dotted keys and text; long lists are omitted."""
+    """Return nested settings as one level of dotted keys and text, without empty values and long lists."""
     if isinstance(values, dict):
         parts = (flatten(value, f"{prefix}.{key}" if prefix else str(key)) for key, value in values.items())
         return {key: text for part in parts for key, text in part.items()}
     if isinstance(values, list):
-        return {prefix: ", ".join(map(str, values))} if len(values) <= 8 and not _nested(values) else {}
+        return {prefix: ", ".join(map(str, values))} if 0 < len(values) <= 8 and not _nested(values) else {}
     if isinstance(values, bool):
         return {prefix: "yes" if values else "no"}
-    return {} if values is None else {prefix: f"{values:.4g}" if isinstance(values, float) else str(values)}
+    if values is None or values == "":
+        return {}
+    return {prefix: f"{values:.4g}" if isinstance(values, float) else str(values)}
 
 
 def _nested(values: list[Any]) -> bool:

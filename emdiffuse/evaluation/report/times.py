@@ -17,21 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import layout
-from emdiffuse.runtime.progress import clock
-
-STAGES = (
-    "acquire",
-    "register",
-    "patches",
-    "train",
-    "plan",
-    "restore",
-    "stitch",
-    "pyramid",
-    "baselines",
-    "evaluate",
-)
-"""Stages in the order of the pipeline; unknown stages come last."""
+from emdiffuse.config.stages import STAGES
 
 
 @dataclass(frozen=True)
@@ -43,15 +29,13 @@ class TimedJob:
 
 
 def stage_times(results: Path, names: set[str], training: dict[str, float]) -> list[dict[str, Any]]:
-    """Return the number of jobs, their time in seconds and their peak memory in MiB, for each stage.
+    """Return the number of jobs, their time in seconds and their peak memory in MiB, for each rule.
 
     Only jobs about `names` (datasets, models, ``dataset-model``) count. `training` holds the seconds that
     each model's training recorded itself.
     """
     rows = []
-    folders = [path for path in layout.benchmarks(results).glob("*") if path.is_dir()]
-    order = {name: index for index, name in enumerate(STAGES)}
-    for folder in sorted(folders, key=lambda path: (order.get(path.name, len(order)), path.name)):
+    for folder in (layout.benchmarks(results) / rule for rules in STAGES.values() for rule in rules):
         jobs = [
             TimedJob(training.get(name, job.seconds), job.memory) if folder.name == "train" else job
             for name, job in _jobs(folder, names)
@@ -65,7 +49,6 @@ def stage_times(results: Path, names: set[str], training: dict[str, float]) -> l
                     "seconds": seconds,
                     "longest": longest,
                     "memory": max((job.memory for job in jobs if job.memory == job.memory), default=None),
-                    "texts": [clock(seconds), clock(longest)],
                 }
             )
     return rows

@@ -4,8 +4,8 @@ Conventions
 -----------
 * Nothing here changes a number: `evaluation`, `registration` and `training` measured what is shown; missing
   results are omitted.
-* The first screen has before-and-after pictures (`gallery`) and a table of all restorations (`overview`).
-  Sections with details follow for a limited number of them, so that a large sheet stays quick to open.
+* The first screen has pictures (`gallery`), tables of the restorations (`overview`) and stages (`pipeline`).
+  Details follow for a limited number of restorations, so that a large sheet stays quick to open.
 * The file needs no network, and its content security policy forbids using one. It stays below 15 MB.
 """
 
@@ -19,13 +19,15 @@ from typing import TYPE_CHECKING
 from emdiffuse.config import Config
 from emdiffuse.evaluation.methods import label
 from emdiffuse.evaluation.provenance import report_hash
+from emdiffuse.evaluation.report.captions import caveats
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.gallery import choose_cards
 from emdiffuse.evaluation.report.methods import methods, references
 from emdiffuse.evaluation.report.overview import summary
-from emdiffuse.evaluation.report.preparation import LISTED, alignments, training
+from emdiffuse.evaluation.report.pipeline import pipeline
+from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
 from emdiffuse.evaluation.report.restorations import gather
-from emdiffuse.evaluation.report.settings import datasets_of, models_of, parameters, subjects_of, versions
+from emdiffuse.evaluation.report.settings import models_of, parameters, subjects_of, versions
 from emdiffuse.evaluation.report.shipped import gains_on_test_data
 from emdiffuse.evaluation.report.tables import as_csv, heading
 from emdiffuse.evaluation.report.times import stage_times
@@ -79,7 +81,7 @@ def write_report(
             if entry["shipped"]
         ],
         "trainings": runs,
-        "times": [{key: value for key, value in row.items() if key != "texts"} for row in times],
+        "times": times,
         "versions": versions(),
     }
     rows = [item["overview"] for item in restorations]
@@ -89,13 +91,14 @@ def write_report(
         failures=failures,
         overview=rows,
         summary=summary(rows),
+        caveats=caveats(config),
         warnings=[row for row in rows if row["warns"]],
         cards=choose_cards(detailed),
         restorations=detailed,
         alignments=aligned,
-        more_alignments=len(datasets_of(config)) > LISTED,
+        more_alignments=len(alignable(config)) > LISTED,
         training_runs=trained,
-        times=times,
+        pipeline=pipeline(config, results, times),
         parameters=parameters(config, [config.restorations[item["number"] - 1] for item in detailed]),
         methods=methods(restorations),
         versions=numbers["versions"],

@@ -27,7 +27,7 @@ from emdiffuse.config.settings import parse
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.evaluation.report.captions import nature
+from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, nature
 from emdiffuse.evaluation.report.charts import chart
 from emdiffuse.evaluation.report.overview import overview_row, summary
 from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
@@ -40,10 +40,11 @@ from emdiffuse.evaluation.report.verdicts import gains, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
 from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.evaluation.verdict import Gain, short_verdict
-from emdiffuse.readers.simulation import SPECIMEN, simulation_tag
+from emdiffuse.readers.simulation import COPYRIGHT, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.array import create_image_array
+from emdiffuse.stores.provenance import made_by
 from emdiffuse.stores.volume import write_image
 
 CONFIG = {
@@ -313,7 +314,9 @@ def test_run_without_truth_training_or_alignment_has_a_report(tmp_path):
     config = CONFIG | {"datasets": CONFIG["datasets"] | {"thin": thin}}
     text = report(tmp_path, config)
     assert "There is no ground truth to compare with" in text
-    assert "<table>" not in text and text.count("<table") == 1, "the overview alone"
+    assert re.findall("<table[^>]*>", text) == ['<table class="overview">', '<table class="pipeline">']
+    assert "No times were recorded" in text and "Gain over" not in text and "<td></td>" not in text
+    assert list(opening_pictures(text)) == ["input", "linear", "restored"]
     assert "difference from the ground truth" not in text and "<h2>Training" not in text
     assert (tmp_path / "report.csv").read_text().count("\n") == 1
     assert "of the input" in text
@@ -437,11 +440,11 @@ def test_times_add_up_over_the_jobs_of_this_run(tmp_path):
     measured(tmp_path, "restore/other-net-1-of-2", 5000, 200)
     measured(tmp_path, "train/net", 10, 700)
     rows = stage_times(tmp_path, {"whole", "net", "thin-net"}, {"net": 3600.0})
-    summary = [(r["stage"], r["jobs"], r["seconds"], r["longest"], r["memory"], r["texts"]) for r in rows]
+    summary = [(r["stage"], r["jobs"], r["seconds"], r["longest"], r["memory"]) for r in rows]
     assert summary == [
-        ("acquire", 1, 2, 2, None, ["0:02", "0:02"]),
-        ("train", 1, 3600, 3600, 700, ["1:00:00", "1:00:00"]),
-        ("restore", 2, 150.5, 90.5, 300, ["2:30", "1:30"]),
+        ("acquire", 1, 2, 2, None),
+        ("train", 1, 3600, 3600, 700),
+        ("restore", 2, 150.5, 90.5, 300),
     ]
     assert stage_times(tmp_path / "nowhere", {"net"}, {}) == []
 
@@ -572,10 +575,11 @@ def test_details_are_folded_and_warnings_and_models_are_named(tmp_path):
         "restorations": [{"dataset": name, "model": "restorer"} for name in "ab"],
         "check": True,
     }
-    assert "1 denoised with a warning" in report(tmp_path, config)
+    text = report(tmp_path, config)
+    assert "1 denoised with a warning" in text and "restorer" not in text
     with browsed(tmp_path / "report.html", 1280) as page:
         named = page.locator(".gallery, .overview, details.restoration > summary").all_inner_texts()
-        assert all("emdiffuse-n" in text and "restorer" not in text for text in named)
+        assert all("emdiffuse-n" in text for text in named)
         assert not page.locator("details.restoration[open]").count()
         assert "b, restored by emdiffuse-n. Invents detail" in page.get_by_role("alert").inner_text()
         assert page.locator(".overview .alarm").all_inner_texts() == ["Invents detail in pure noise"]
@@ -595,7 +599,7 @@ def test_gaps_are_shown_beside_smoothed_interpolation(made):
 def test_report_omits_training_settings_of_imported_model():
     config = parse(Config, CONFIG | {"models": {"net": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}})
     shown = {group["name"]: group["values"] for group in parameters(config, [])}
-    assert shown["Model net"] == {"task": "vemdiffuse-i", "weights": "vemdiffuse"}
+    assert shown["Model vemdiffuse"] == {"task": "vemdiffuse-i", "weights": "vemdiffuse"}
 
 
 def test_better_baselines_are_named():
@@ -631,13 +635,58 @@ def test_settings_are_flattened():
     }
 
 
-def test_report_opens_with_before_and_after_pictures(made):
-    _, truth, text = made
+def opening_pictures(text: str) -> dict[str, np.ndarray]:
     first_screen = text[: text.index('<table class="overview">')]
-    (data,) = re.findall(r'<img class="after" src="data:image/webp;base64,([^"]+)"', first_screen)
-    shown = imagecodecs.webp_decode(base64.b64decode(data))[..., 0]
-    np.testing.assert_array_equal(shown, to_gray(restored_of(truth)[:, 24], truth.min(), truth.max()))
-    assert '<img class="before"' in first_screen
+    found = re.findall(r'<img class="(\w+)" src="data:image/webp;base64,([^"]+)"', first_screen)
+    return {name: imagecodecs.webp_decode(base64.b64decode(data))[..., 0] for name, data in found}
+
+
+def test_pipeline_lists_the_stages_with_the_times_that_are_known(made):
+    pattern = r'\d\. (\w+)</th><td class="work">([^<]+)</td>\s*<td>([^<]+)</td>'
+    rows = {stage: (work, time) for stage, work, time in re.findall(pattern, made[2])}
+    assert list(rows) == ["Conversion", "Alignment", "Patches", "Models", "Restoration", "Evaluation"]
+    assert "a.tif" in rows["Conversion"][0] and "b.tif" in rows["Conversion"][0]
+    assert "moved no slice" in rows["Alignment"][0] and "net from scratch" in rows["Models"][0]
+    assert (rows["Restoration"][1], rows["Conversion"][1]) == ("1:01", "not recorded")
+
+
+def test_samples_come_with_their_caveats(tmp_path):
+    def of_sample(weights: str, *tags: tuple) -> list[str]:
+        tifffile.imwrite(tmp_path / "b.tif", np.zeros((8, 8), np.uint8), extratags=tags)
+        whole = CONFIG["datasets"]["whole"] | {"source": str(tmp_path / "b.tif")}
+        models = {"net": {"task": "vemdiffuse-i", "weights": weights}}
+        datasets = CONFIG["datasets"] | {"whole": whole}
+        return caveats(parse(Config, CONFIG | {"datasets": datasets, "models": models}))
+
+    islet = (COPYRIGHT, "s", 0, ISLET_CREDIT, True)
+    assert of_sample("vemdiffuse", simulation_tag([SPECIMEN])) == [SIMULATED]
+    assert of_sample("vemdiffuse", islet) == [ISLET]
+    assert of_sample("vemdiffuse") == of_sample("my/model", islet) == []
+
+
+def test_provenance_omits_the_history_of_a_model_and_its_key(tmp_path):
+    volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
+    run(tmp_path, volume, volume)
+    model = made_by("model", "vemdiffuse", {"weights": "abc"}, made_by("train", "ancestor", {}))
+    source = made_by("acquire", "thin", {"crop": None, "bin": 2}, made_by("raw", "b.tif", {}))
+    link = made_by("restore", "thin by restorer", {}, source, model)
+    write(tmp_path / "results/restored/thin/net/restored.ome.zarr", volume, model="net", made=link)
+    chain = re.search(r'<pre class="chain">(.*?)</pre>', report(tmp_path), re.DOTALL)[1].splitlines()
+    assert chain[0] == f"{link.hash[:12]}  restore thin"
+    assert [line.split(maxsplit=1)[1] for line in chain[1:]] == [
+        "acquire thin  (bin 2)",
+        "raw b.tif",
+        "model vemdiffuse  (weights abc)",
+    ]
+
+
+def test_report_opens_with_input_best_baseline_result_and_truth(made):
+    folder, truth, text = made
+    shown = opening_pictures(text)
+    best = json.loads((folder / "report.json").read_text())["evaluations"][0]["best"]["psnr"]["method"]
+    assert list(shown) == ["input", best, "restored", "truth"]
+    for name, values in {"restored": restored_of(truth), "truth": truth}.items():
+        np.testing.assert_array_equal(shown[name], to_gray(values[:, 24], truth.min(), truth.max()))
     assert ">Uncertainty<" not in text, "no restoration has one"
 
 
@@ -668,6 +717,7 @@ def test_long_report_has_all_rows_few_sections_and_a_filter(tmp_path, monkeypatc
 @pytest.fixture(scope="module")
 def page(made):
     with browsed(made[0] / "report.html") as page:
+        page.locator(".viewer").scroll_into_view_if_needed()  # it starts only near the screen
         yield page
 
 

@@ -132,6 +132,8 @@ def test_second_scan_calibration_is_reported_with_its_assumption():
 def page(made):
     with browsed(made[0] / "report.html") as page:
         page.evaluate("document.querySelectorAll('.restoration, .part').forEach((part) => part.open = true)")
+        page.locator(".viewer").first.scroll_into_view_if_needed()  # its start moves what lies below it
+        page.locator('#restoration-1 .viewer[aria-busy="false"]').wait_for()
         yield page
 
 

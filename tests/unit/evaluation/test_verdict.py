@@ -113,6 +113,7 @@ def test_check_of_an_earlier_version_is_judged_by_its_figures():
         ((0.5, 0.4, 0.6), "0.50 dB better than the shipped model (PSNR, +0.40 to +0.60)"),
         ((0.5, -0.1, 1.1), "No better than the shipped model (PSNR +0.50 dB, -0.10 to +1.10): use the"),
         ((0.003, 0.002, 0.004), "No better"),
+        ((0.0, 0.0, 0.0), "No better than the shipped model (the scores are identical): use the"),
         ((-0.1, -0.15, -0.05), "Worse than the shipped model (PSNR -0.10 dB, -0.15 to -0.05): use the"),
         ((0.5,), "Too little data"),
         ((None,), "Not compared"),

@@ -1,0 +1,112 @@
+"""The pipeline as a whole: what each stage did, and how long it took."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from emdiffuse.config import Config, layout
+from emdiffuse.config.stages import STAGES
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.evaluation.report.captions import model_name, raw_source
+from emdiffuse.evaluation.report.settings import datasets_of, models_of
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.progress import clock
+from emdiffuse.stores.provenance import read_record
+
+NAMED = 5
+"""Maximum number of names in a list."""
+Work = Iterator[tuple[str, str, str]]
+"""A stage, a sentence on what it did, and a name for the placeholder of that sentence."""
+
+
+def pipeline(config: Config, results: Path, times: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return a row for each stage that had any work; `times` are the `stage_times` of the rules."""
+    stages: dict[str, dict[str, list[str]]] = {stage: defaultdict(list) for stage in STAGES}
+    for stage, sentence, name in (*_preparation(config, results), *_models(config), *_restorations(config)):
+        stages[stage][sentence].append(name)
+    return [
+        {
+            "stage": stage,
+            "sentences": [sentence.format(_listing(names)) for sentence, names in work.items()],
+            **_cost([row for row in times if row["stage"] in STAGES[stage]]),
+        }
+        for stage, work in stages.items()
+        if work
+    ]
+
+
+def _cost(times: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the time and the peak memory of some rules, or None if they were not measured."""
+    return {
+        "time": clock(sum(row["seconds"] for row in times)) if times else None,
+        "memory": max(filter(None, (row["memory"] for row in times)), default=None),
+    }
+
+
+def _listing(names: list[str]) -> str:
+    *others, last = names = list(dict.fromkeys(names))
+    if len(names) > NAMED:
+        others, last = names[: NAMED - 1], f"{len(names) - NAMED + 1} more"
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+def _preparation(config: Config, results: Path) -> Work:
+    truths = filter(None, (item.second_scan or config.truth(item) for item in config.restorations))
+    for name in dict.fromkeys([*datasets_of(config), *truths]):
+        yield "Conversion", "Converted the raw data in {} to OME-Zarr.", _short(raw_source(config, name))
+        if config.datasets[name].keep_every:
+            yield "Conversion", "Simulated anisotropic slices for {}.", name
+        elif config.datasets[name].degrade:
+            yield "Conversion", "Simulated noisy or coarse scans for {}.", name
+        with suppress(StoreError):  # a ground truth of pairs has no such store
+            yield from _alignment(name, read_record(layout.registered(results, name)))
+
+
+def _short(source: str) -> str:
+    """Return the name of a source with its folder. The rest of an address may be secret."""
+    path = Path(urlsplit(source).path if "://" in source else source)
+    return Path(path.parent.name, path.name).as_posix()
+
+
+def _alignment(name: str, facts: dict[str, Any]) -> Work:
+    """Yield what became of a registered dataset; separate images need no alignment."""
+    if facts.get("kind") == "pairs":
+        yield "Alignment", "Registered the image pairs of {}.", name
+    elif facts.get("slices_moved"):
+        yield "Alignment", "Aligned the slices of {}.", name
+    elif facts.get("kind") != "images":
+        yield "Alignment", "Checked the alignment of {}, and moved no slice.", name
+
+
+def _models(config: Config) -> Work:
+    for name in models_of(config):
+        model = config.models[name]
+        if model.weights:
+            yield "Models", "Loaded {}.", model_name(config, name)
+            continue
+        side, start = model.patches.size, model.training.init_from
+        for dataset in model.datasets:
+            yield "Patches", f"Cut training patches of {side} x {side} pixels from {{}}.", dataset
+        yield "Models", "Fine-tuned {}." if start else "Trained {} from scratch.", name
+
+
+def _restorations(config: Config) -> Work:
+    for item in config.restorations:
+        task = TASKS[config.models[item.model].task]
+        action = "Filled the gaps of" if task.volumetric else "Enlarged" if task.scale > 1 else "Denoised"
+        yield "Restoration", f"{action} {{}}.", item.dataset
+        if item.calibration:
+            yield (
+                "Calibration",
+                "Calibrated the uncertainty of {}.",
+                f"{item.dataset} on {item.calibration.dataset}",
+            )
+        if config.truth(item):
+            yield "Evaluation", "Scored {} against the ground truth, beside classical methods.", item.dataset
+        elif config.is_checked(item):
+            yield "Evaluation", "Checked the result for {} without ground truth.", item.dataset
