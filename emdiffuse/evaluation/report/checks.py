@@ -76,7 +76,9 @@ def section(
         first = conclusion(model, f"the best interpolation of {item.dataset}", measured)
     contradicts = outdated and check.get("outcome", overall(measured)) != overall(measured)
     sentences = [first, *map(str, measured), None if outdated else check["sentence"], *check["remarks"]]
-    sentences += [respell(check.get("advice", ""), _as_key)] if advise else []
+    advice = check.get("advice", "")
+    if advise and "with the same options" not in advice:  # the workflow has already done that
+        sentences.append(respell(advice, _as_key))
     return {
         "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],
         "image": _embedded(picture) if picture.exists() and not contradicts else None,
