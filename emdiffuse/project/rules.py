@@ -56,7 +56,7 @@ RULES = {
     "split_pairs": Rule(ALIGNMENT),
     "import_weights": Rule(Rate(2.7), minutes=30),
     "patches": Rule(Rate(1.5, 0.01, 1e-6), minutes=240),
-    "train": Rule(Rate(8.0), minutes=1440),
+    "train": Rule(Rate(8.0)),
     "calibrate": Rule(Rate(2.0, voxel=100e-9, max_voxels=SAMPLED_VOXELS)),
     "plan": Rule(Rate(1.0)),
     "restore": Rule(Rate(3.0, voxel=10e-9)),

@@ -39,7 +39,7 @@ set-threads:
 
 set-resources:
   train:
-    # Submitted and followed by emdiffuse, not by Snakemake, as emdiffuse-train-{model}. Before `runtime` ends, the job
+    # Submitted and followed by emdiffuse, not by Snakemake, as emdiffuse-train-{model}. Before its time ends, the job
     # saves its state and requeues itself, at most `requeues` times.
     launcher: submitit
     slurm_partition: gpu  # EDIT: your partition with GPUs
@@ -47,7 +47,6 @@ set-resources:
     gpu: 1
     # gpu_model: a100  # EDIT: GPU type, if it matters
     # slurm_extra: "'--mail-type=END --reservation=em'"  # more sbatch options, each as --name=value
-    runtime: 1440
     requeues: 20
   restore:
     slurm_partition: gpu  # EDIT: as above

@@ -79,6 +79,15 @@ def test_small_project_takes_five_submissions_and_gpus_must_share_the_batch(tmp_
     assert done.returncode and "3 processes cannot share a batch of 4" in done.stderr
 
 
+@pytest.mark.parametrize(("training", "minutes"), [({}, 1440), ({"minutes": 7.5, "extra_steps": 9}, 35)])
+def test_training_requests_the_time_that_it_may_take(tmp_path, specimen, commands, training, minutes):
+    project = Project(tmp_path / "run", specimen, commands)
+    for model in project.config["models"].values():
+        model.get("training", {}).update(training)
+    done = project.run("--dry-run", profile="slurm")
+    assert re.search(rf"rule train:(\n .*)*runtime={minutes}\b", done.stdout + done.stderr)
+
+
 def test_workflow_runs_in_any_folder(tmp_path, samples):
     """Like the workflow's test case, and without the package installed beside Snakemake."""
     (tmp_path / "config").symlink_to(ROOT / ".test/config")

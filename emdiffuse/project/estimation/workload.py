@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from math import ceil, prod
 from pathlib import Path
 
-from emdiffuse.config import Config, Dataset, Restoration, layout
+from emdiffuse.config import Config, Dataset, Restoration, Training, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.rules import RULES
@@ -116,6 +116,12 @@ def _voxel_seconds(rule: str, voxels: int) -> float:
 def requested_minutes(seconds: float) -> int:
     """Return the time limit of a job whose work is estimated at `seconds`."""
     return min(MIN_MINUTES + ceil(MARGIN * seconds / 60), MAX_MINUTES)
+
+
+def training_minutes(training: Training) -> int:
+    """Return the time limit of a training job: that of its rounds, with a margin to load and to compare."""
+    rounds = (training.minutes or MAX_MINUTES) * len(training.rounds)
+    return min(ceil(rounds) + 2 * MIN_MINUTES, MAX_MINUTES)
 
 
 def measure(

@@ -96,6 +96,8 @@ class Scheduling:
         """Return the time that a job requests, which grows with each attempt."""
         if member := self._members.get(_key(rule, wildcards)):
             minutes = workload.requested_minutes(member.seconds) if member.seconds else 0
+        elif rule == "train":
+            minutes = workload.training_minutes(self.run.config.models[wildcards["model"]].training)
         else:
             seconds = self.workload.seconds(rule, wildcards, skipped)
             minutes = RULES[rule].minutes or workload.requested_minutes(seconds)

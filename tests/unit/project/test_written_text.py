@@ -62,7 +62,7 @@ def test_profile_records_the_time_limits_of_the_partitions():
     profile = yaml.safe_load(slurm_profile(Cluster("cpu", "gpu", minutes=30, gpu_minutes=240)))
     default, rules = profile["default-resources"], profile["set-resources"]
     assert (default["time_limit"], default["runtime"]) == (30, 30)
-    assert (rules["restore"]["time_limit"], rules["train"]["runtime"]) == (240, 240)
+    assert (rules["restore"]["time_limit"], rules["train"]["time_limit"]) == (240, 240)
 
 
 def test_profiles_of_the_repository_are_those_that_init_writes():
