@@ -152,7 +152,9 @@ def _thinned(volume: Volume, path: Path, model: Model, factor: int, number: int)
     keep_every(volume.path, factor, path, "held_out", thickness, disturbances=disturbances)
     slices = open_volume(path)
     grid = SliceGrid(slices.array.shape[0], Fraction(factor), thickness=_thickness(slices))
-    generated = [z for z in range(grid.length) if grid.real(z) is None]
+    # the ends would count far more in a shallow region than they do in a volume
+    inner = range(ceil(grid.centre(0)), ceil(grid.centre(grid.slices - 1)))
+    generated = [z for z in inner if grid.real(z) is None]
     return Trial(
         _without_size(slices, factor), volume.array[:, :, :][generated], np.eye(grid.length)[generated]
     )

@@ -39,7 +39,7 @@ from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.mentions import with_user_paths
+from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, SourceFile
 from emdiffuse.training.blind_spot import self_supervision_summary
@@ -80,7 +80,7 @@ def finish(
         logger.info("%s: comparing it with the starting model on the held-out data", provenance.name)
         work = experiment / "run" / "comparison"
         remove(work)  # of a run that was killed here
-        with with_user_paths({}, quiet=True):
+        with filtered(lambda record: False):  # the messages would be about temporary files
             description, choice = _Comparison(start, model, patches, work).choose(network, description)
         remove(work)
         if not choice.trained:

@@ -90,7 +90,7 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
         scale = math.hypot(scale, 2 * math.sqrt(math.prod(noise.level)))  # what a typical example adds
     start = None
     if training.init_from:
-        start = RestorationModel.load(model_folder(training.init_from), str(device), training.precision)
+        start = RestorationModel.load(model_folder(training.init_from), str(device))
     initial = start.description.network if start else None
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
