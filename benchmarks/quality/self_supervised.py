@@ -18,8 +18,6 @@ scan differ in brightness and contrast.
 
 from __future__ import annotations
 
-import os
-import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -33,6 +31,7 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 from skimage.restoration import denoise_nl_means
 
+from benchmarks.support.careamics import by_careamics
 from benchmarks.support.data import temporary_folder, to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import cpu_seconds, timed
@@ -48,32 +47,6 @@ from emdiffuse.training.train import train
 Images = NDArray[Any]
 SIZE = 64
 SIGMAS = np.arange(0.4, 3.1, 0.2)
-CAREAMICS = """
-import sys, time, numpy as np, torch
-torch.set_num_threads(1)
-from pytorch_lightning.callbacks import Callback
-from careamics.careamist import CAREamist
-from careamics.config import create_n2v_config, create_structn2v_config
-noisy, out, seconds, reach = sys.argv[1:]
-class Limit(Callback):
-    def on_train_batch_end(self, trainer, *_):
-        if time.process_time() - start > float(seconds):
-            trainer.should_stop = True
-            trainer.limit_val_batches = 0
-images = np.load(noisy).astype(np.float32)
-known = dict(data_type="array", axes="SYX", patch_size=[64, 64], batch_size=8, num_epochs=1000)
-if int(reach):
-    known |= dict(struct_n2v_axes="horizontal", struct_n2v_span=2 * int(reach) + 1)
-config = (create_structn2v_config if int(reach) else create_n2v_config)("benchmark", **known)
-engine = CAREamist(config, work_dir=".", callbacks=[Limit()], enable_progress_bar=False)
-start = time.process_time()
-engine.train(train_data=images)
-sides = images.shape[1:]
-padded = np.pad(images, [(0, 0), *((0, -side % 16) for side in sides)], mode="symmetric")
-made, _ = engine.predict(padded, data_type="array", axes="SYX")
-made = np.concatenate([np.asarray(image).reshape(-1, *padded.shape[1:]) for image in made])
-np.save(out, made[:, : sides[0], : sides[1]])
-"""
 
 
 def fields(folder: Path) -> Iterator[tuple[str, Images, Images, int]]:
@@ -104,8 +77,9 @@ def main(
         with temporary_folder() as folder:
             results = list(classical(noisy, clean)) if "classical" in methods else []
             results += trained(methods, minutes, folder, noisy, clean[:learned], second_scan(noisy, clean))
-            for method, reach in (("careamics n2v", 0), ("careamics structn2v", 1)) if careamics else ():
-                results.append((method, *run_careamics(str(careamics), minutes, folder, noisy, reach)))
+        for kind in ("n2v", "structn2v") if careamics else ():
+            restored = by_careamics(str(careamics), kind, 60 * minutes, noisy=noisy, test=noisy)
+            results.append((f"careamics {kind}", restored, 60 * minutes))
         for method, result, seconds in results:
             scores = [quality(a, b) for a, b in zip(result[learned:], clean[learned:], strict=True)]
             mean_psnr, mean_ssim = np.mean(scores, axis=0)
@@ -213,17 +187,3 @@ def train_and_restore(
     seconds = cpu_seconds(lambda: train(folder / "p.zarr", model, "a", folder / "e", "cpu"))
     enhance(folder / "noisy.tif", folder / "made.tif", Enhancement(folder / "e/best", device="cpu"))
     return tifffile.imread(folder / "made.tif").reshape(noisy.shape), seconds
-
-
-def run_careamics(
-    python: str, minutes: float, folder: Path, noisy: Images, reach: int
-) -> tuple[Images, float]:
-    """Train CAREamics for a CPU time in a separate environment, and restore."""
-    work = folder / f"careamics{reach}"
-    work.mkdir()
-    np.save(work / "noisy.npy", noisy)
-    (work / "run.py").write_text(CAREAMICS, encoding="utf-8")
-    command = [python, "run.py", "noisy.npy", "made.npy", str(60 * minutes), str(reach)]
-    environment = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
-    subprocess.run(command, cwd=work, env=environment, check=True, capture_output=True, text=True)
-    return np.load(work / "made.npy"), 60 * minutes

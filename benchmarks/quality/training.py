@@ -25,6 +25,7 @@ from scipy.ndimage import gaussian_filter
 from scipy.signal import lfilter
 
 import emdiffuse
+from benchmarks.support.careamics import by_careamics
 from benchmarks.support.data import (
     SIGMAS,
     Images,
@@ -47,7 +48,7 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training import run as bookkeeping
 from emdiffuse.training.feed import read_batch
-from emdiffuse.training.recipes import disturbances_of, recipe
+from emdiffuse.training.recipes import disturbances_of, recipe, this_cpu
 from emdiffuse.training.train import train
 
 Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
@@ -96,10 +97,15 @@ class Problem:
     def test(self) -> Images:
         return self.measured(self.truth, 1)
 
+    @property
+    def tissue(self) -> Images:
+        """The truth of the training data."""
+        return self.volume[: len(self.volume) * 3 // 5]
+
     @cached_property
     def dataset(self) -> Path:
         """The store of the training data."""
-        tissue, store = self.volume[: len(self.volume) * 3 // 5], self.folder / "data.ome.zarr"
+        tissue, store = self.tissue, self.folder / "data.ome.zarr"
         if self.task == "vemdiffuse-i":
             return acquired(tissue, store, (PIXEL, PIXEL, PIXEL))
         if self.task == "vemdiffuse-a":
@@ -115,7 +121,7 @@ class Problem:
     def model(self, init_from: str | None, changes: dict[str, Any]) -> Model:
         """Return the model that `init` would propose, with some changes."""
         keys: dict[str, Any] = {"task": self.task, "datasets": ["data"]}
-        sections = recipe(self.task, init_from)
+        sections = recipe(self.task, init_from, this_cpu())
         if self.gaps:
             keys |= {"factor": FACTOR, "thickness": 1}
             sections["augmentation"]["disturbances"] = disturbances_of(self.test, thick=True)
@@ -175,6 +181,13 @@ def by_unet(problem: Problem, seconds: float, seed: int) -> float:
     return problem.psnr(problem.restored_by_unet(network))
 
 
+def by_care(problem: Problem, python: str, seconds: float, seed: int) -> float:
+    """Train CARE on the same pairs, and return its PSNR."""
+    clean = problem.tissue[::IMAGE_SPACING]
+    images = {"noisy": problem.measured(clean, 0), "clean": clean, "test": problem.test}
+    return problem.psnr(by_careamics(python, "care", seconds, seed, **images))
+
+
 def by_recipe(problem: Problem, model: Model, seconds: float, seed: int) -> tuple[float, dict[str, Any]]:
     """Train a model for a CPU time, and return its PSNR and its ``metrics.json``."""
     limits = {"steps": 10**6, "minutes": seconds / 60, "patience": None, "seed": seed}
@@ -193,6 +206,7 @@ def main(
     methods: Sequence[Method] = ("fine-tuned", "scratch", "unet"),
     seconds: Sequence[float] = (40, 300),
     seeds: Sequence[int] = (0, 1),
+    careamics: Annotated[str | None, "Python of an environment with CAREamics, to include CARE"] = None,
     variants: Annotated[Sequence[str], "changes to the recipe to try, each as JSON"] = ("{}",),
 ) -> None:
     torch.set_num_threads(1)
@@ -209,6 +223,9 @@ def main(
             classical = max(map(problem.psnr, problem.classical()))
             table.row(task, "best classical", None, None, None, classical, classical - shipped)
             table.row(task, "shipped", None, None, None, shipped)
+            for limit, seed in product(seconds, seeds) if careamics and task == "emdiffuse-n" else ():
+                score = by_care(problem, str(careamics), limit, seed)
+                table.row(task, "CARE", f"{limit:g}", seed, None, score, score - shipped)
             for method, limit, seed in product(methods, seconds, seeds):
                 if method == "unet":
                     score = by_unet(problem, limit, seed)

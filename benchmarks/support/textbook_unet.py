@@ -26,7 +26,8 @@ class TextbookUNet(nn.Module):
         self.down = nn.ModuleList(map(_block, (inputs, *WIDTHS), WIDTHS))
         self.up = nn.ModuleList(_block(WIDTHS[n + 1] + WIDTHS[n], WIDTHS[n]) for n in (1, 0))
         self.exit = nn.Conv2d(WIDTHS[0], len(positions), 1)
-        nn.init.zeros_(self.exit.weight)
+        for parameter in self.exit.parameters():
+            nn.init.zeros_(parameter)
         self.to(memory_format=torch.channels_last)
 
     def forward(self, images: Tensor) -> Tensor:
