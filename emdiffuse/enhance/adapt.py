@@ -97,7 +97,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
-from emdiffuse.training.recipes import recipe
+from emdiffuse.training.recipes import recipe, this_cpu
 
 SIDES = (64, 48, 32, 16)
 """Candidate patch sizes; the largest that fits is used."""
@@ -225,7 +225,7 @@ def _settings_for_pairs(task: str, settings: Enhancement, side: int, minutes: fl
     if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
         raise ConfigError(f"--model {settings.model}: it cannot learn from these pairs; use `--model {task}`")
     gpu = resolve_device(settings.device).startswith("cuda")
-    sections = recipe(task, str(settings.model), gpu, side)
+    sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
     sections["training"] |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
     if spec.mean is None:  # the same weights draw the samples, and would forget how
         sections["training"]["mean_share"] = min(sections["training"]["mean_share"], 0.75)

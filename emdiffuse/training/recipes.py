@@ -7,7 +7,7 @@ A GPU gets steps of at least 0.5 TFLOP, so that it does not wait for launches, a
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 
@@ -16,8 +16,10 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.sampling import tissue_windows
 from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.runtime import machine
 
 Recipe = dict[str, dict[str, Any]]
+Device = Literal["cpu", "cpu with bfloat16", "gpu"]
 
 TYPICAL_SECTIONS = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contrast=0.04, warp=0.25)
 """Moderate disturbances of thick slices."""
@@ -25,13 +27,21 @@ WINDOWS, WINDOW = 8, 256
 """Number and side of the windows in which the noise of a volume is measured."""
 
 
-def recipe(task: str, init_from: str | None, gpu: bool = False, side: int = 0) -> Recipe:
+def this_cpu() -> Device:
+    """Return the kind of this machine's processor."""
+    return "cpu with bfloat16" if machine.has_native_bfloat16() else "cpu"
+
+
+def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> Recipe:
     """Return the sections `patches`, `augmentation`, `network` and `training` of a model.
 
     `side` is the shortest side of the training images, in pixels.
     """
     volumetric = TASKS[task].volumetric
-    size, network, training = _for_gpu(bool(init_from), side) if gpu else _for_cpu(bool(init_from))
+    fine_tuning = bool(init_from)
+    size, network, training = _for_gpu(fine_tuning, side) if device == "gpu" else _for_cpu(fine_tuning)
+    if device == "cpu with bfloat16":
+        training["precision"] = "bfloat16"
     if network and not volumetric:
         network = {**network, "mean": dict(network)}
     return {

@@ -39,6 +39,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import shell_command
+from emdiffuse.training.recipes import Device, this_cpu
 
 Ask = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
@@ -79,7 +80,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     few = sum(data.kind == "volume" for data in datasets) <= MAX_CHECKED
     datasets = [_with_alignment(data, few) if data.kind == "volume" else data for data in datasets]
     proposal = propose(datasets, options.model or (None if options.train else shipped_for(datasets)))
-    proposal = with_recipe(proposal, gpu=bool(machine.gpus() or options.cluster.gpu_partition))
+    proposal = with_recipe(proposal, _training_device(options.cluster))
     logger.info("%s", proposal.reason)
     for data in datasets:
         if data not in (*proposal.restored, *proposal.training, *proposal.thinned):
@@ -278,3 +279,10 @@ def _ask_partition(ask: Ask, gpu: str, names: Sequence[str], default: str) -> st
     while (answer := ask(question, default).strip()) not in names:
         logger.warning("there is no partition %s", answer)
     return answer
+
+
+def _training_device(cluster: Cluster) -> Device:
+    """Return what will train the model; the nodes of a cluster may have other processors than this one."""
+    if machine.gpus() or cluster.gpu_partition:
+        return "gpu"
+    return "cpu" if cluster.partition else this_cpu()

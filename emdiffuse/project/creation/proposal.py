@@ -26,7 +26,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.recipes import disturbances_of, recipe
+from emdiffuse.training.recipes import Device, disturbances_of, recipe
 from emdiffuse.writers.from_source import voxels_of
 
 PATCH, MARGIN = 64, 16
@@ -107,15 +107,16 @@ def _supervised(
     return ModelToTrain(name, task, tuple(data.name for data in training), factors)
 
 
-def with_recipe(proposal: Proposal, gpu: bool) -> Proposal:
+def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     """Add the settings for training on the proposed data; gaps are trained like those that will be filled."""
     model = proposal.model
     if isinstance(model, GivenModel) or model.noisy:
         return proposal
     volumetric, training = TASKS[model.task].volumetric, proposal.training or proposal.restored
-    from_scratch = gpu and sum(prod(data.shape) for data in training) >= FROM_SCRATCH
+    from_scratch = device == "gpu" and sum(prod(data.shape) for data in training) >= FROM_SCRATCH
     init_from = None if from_scratch else "vemdiffuse" if volumetric else model.task
-    keys: dict[str, Any] = recipe(model.task, init_from, gpu, min(min(data.shape[1:]) for data in training))
+    side = min(min(data.shape[1:]) for data in training)
+    keys: dict[str, Any] = recipe(model.task, init_from, device, side)
     if volumetric and proposal.restored:
         thicknesses = [data.slice_thickness for data in proposal.restored]
         thin, thick = min(thicknesses), max(thicknesses)

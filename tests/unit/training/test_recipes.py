@@ -1,0 +1,48 @@
+"""The recipes that `init` and `adapt` propose."""
+
+import pytest
+import torch
+from torch.utils.flop_counter import FlopCounterMode
+
+from emdiffuse.config import Model
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.process import Draws
+from emdiffuse.models.description import read_description
+from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.processes import new_process
+from emdiffuse.training.recipes import recipe
+from emdiffuse.training.state import network_spec
+
+
+def step_flops(model):
+    """Count the operations of a step from two examples, one for the mean and one for the sampler."""
+    initial = model.training.init_from and read_description(model_folder(model.training.init_from)).network
+    network = build_network(network_spec(model, 0.2, initial))
+    (slices, depth), side = (4, 5) if TASKS[model.task].volumetric else (1, 1), model.patches.size
+    ones = torch.ones(2)
+    batch = Batch(torch.zeros(2, slices, side, side), torch.full((2, depth), 0.5), 6 * ones, 0 * ones)
+    process = new_process(network, model.training)
+    arguments, _ = process.example(batch, torch.zeros(2, depth, side, side), Draws(0, 2))
+    with FlopCounterMode(display=False) as counter:
+        network(*arguments).sum().backward()
+    return counter.get_total_flops() * model.training.batch / 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("task", ["emdiffuse-n", "vemdiffuse-i"])
+@pytest.mark.parametrize("fine_tuning", [False, True])
+@pytest.mark.parametrize("side", [200, 2000])
+def test_step_on_a_gpu_has_half_a_teraflop(task, fine_tuning, side):
+    sections = recipe(task, task.removesuffix("-i") if fine_tuning else None, "gpu", side)
+    gaps = {"factor": 6} if TASKS[task].volumetric else {}
+    assert step_flops(Model(task=task, datasets=("a",), **gaps, **sections)) >= 0.5e12
+
+
+@pytest.mark.parametrize(
+    ("device", "precision"), [("cpu", "auto"), ("cpu with bfloat16", "bfloat16"), ("gpu", "auto")]
+)
+def test_precision_suits_the_device(device, precision):
+    model = Model(task="emdiffuse-n", datasets=("a",), **recipe("emdiffuse-n", None, device))
+    assert model.training.precision == precision
