@@ -34,7 +34,7 @@ from emdiffuse.imaging.slabs import window
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.held_out import Region
 from emdiffuse.restoration.output.assembly import assemble, blend
-from emdiffuse.restoration.planning.planner import prepare
+from emdiffuse.restoration.planning.planner import prepare, with_noise
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
@@ -88,7 +88,7 @@ class Trial:
         """Return what a model makes of the input, in the form of the truth."""
         volume = self.input
         settings = Restoration(dataset="held_out", model="m", sampler=sampler, tiling=Tiling(fit=True))
-        plan = prepare(volume, model.directory, settings)
+        plan = with_noise(prepare(volume, model.directory, settings), volume)
         box = tuple(slice(0, length) for length in plan.shape)
         tiles = needed_tiles(plan, volume, box)
         parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))

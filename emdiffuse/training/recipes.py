@@ -23,6 +23,8 @@ Device = Literal["cpu", "cpu with bfloat16", "gpu"]
 
 TYPICAL_SECTIONS = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contrast=0.04, warp=0.25)
 """Moderate disturbances of thick slices."""
+LEFT_OVER = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
+"""What is typically left of them after alignment and the correction of brightness."""
 WINDOWS, WINDOW = 8, 256
 """Number and side of the windows in which the noise of a volume is measured."""
 
@@ -44,8 +46,11 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
         training["precision"] = "bfloat16"
     if network and not volumetric:
         network = {**network, "mean": dict(network)}
+    patches: dict[str, Any] = {"size": size}
+    if task == "vemdiffuse-i" and device != "gpu":  # little data, and no samples that other axes would spoil
+        patches |= {"axes": ["z", "y", "x"], "validation": 0.25, "limit": 8000}
     return {
-        "patches": {"size": size},
+        "patches": patches,
         "augmentation": {} if volumetric else {"transposition": False},  # scan noise has a direction
         "network": network,
         "training": {**({"init_from": init_from} if init_from else {}), **training, "optimizer": "muon"},
@@ -73,11 +78,11 @@ def _for_gpu(fine_tuning: bool, side: int) -> tuple[int, dict[str, Any], dict[st
 def disturbances_of(volume: Voxels, thick: bool) -> dict[str, float]:
     """Return the key `augmentation.disturbances` for a volume that is to be restored.
 
-    The noise is measured. Thick slices also get the flicker and the warps that are typical of them, which a
-    model would otherwise forget to correct.
+    The noise is measured. Thick slices also get some flicker and warps, which a model would otherwise
+    forget to correct.
     """
     windows = tissue_windows(volume, range(volume.shape[0]), WINDOW, WINDOWS)
     images = [volume[slice(z, z + 1), rows, columns][0] for z, rows, columns in windows]
     ratios = [haar_noise(image) / max(np.ptp(np.percentile(image, (0.5, 99.5))), 1e-12) for image in images]
-    others = TYPICAL_SECTIONS.model_dump(include={"flicker", "contrast", "warp"}) if thick else {}
+    others = LEFT_OVER if thick else {}
     return {"noise": round(float(np.nan_to_num(np.median(ratios or [0]))), 3), **others}

@@ -47,20 +47,21 @@ def test_equal_models_seldom_differ_clearly():
 @pytest.mark.parametrize(
     ("task", "thickness"), [("vemdiffuse-i", 0), ("vemdiffuse-i", 1), ("vemdiffuse-a", 1)]
 )
-def test_held_out_slices_are_restored_as_a_user_would(specimen, small_model, tmp_path, task, thickness):
-    patches = {"size": 32, "validation": 0.4}
-    model = Model(task=task, datasets=("a",), factor=3, thickness=thickness, patches=patches)
+def test_held_out_slices_are_restored_as_a_user_would(specimen, tmp_path, task, thickness):
+    """With the shipped model and noisy slices, because its corrections depend on their noise."""
+    settings = {"patches": {"size": 32, "validation": 0.4}, "augmentation": {"disturbances": {"noise": 0.06}}}
+    model = Model(task=task, datasets=("a",), factor=3, thickness=thickness, **settings)
     values, size = (
         (specimen[:48, :96, :64], 10) if task == "vemdiffuse-i" else (specimen[:27:3, :96, :64], 30)
     )
     volume = write_volume(tmp_path / "a.ome.zarr", values, (size, 10, 10), thickness=float(size > 10))
     cut_patches([volume], model, tmp_path / "p.zarr")
     (trial,) = trials_of(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work")
-    ours = trial.restore(RestorationModel.load(small_model), Sampler())
+    ours = trial.restore(RestorationModel.load(model_folder("vemdiffuse")), Sampler())
 
     slices, factor = trial.input.array[:, :, :], Fraction(trial.input.voxel_size[0])
     settings = {"factor": factor, "thickness": trial.input.facts.thickness, "auto_correct": False}
-    theirs = np.asarray(emdiffuse.restore(slices, small_model, **settings))
+    theirs = np.asarray(emdiffuse.restore(slices, "vemdiffuse", **settings))
     np.testing.assert_allclose(ours, np.tensordot(trial.weights, theirs[: trial.weights.shape[1]], 1), atol=1)
     errors = [np.std(ours - np.roll(trial.truth, shift, 0)) for shift in (-1, 0, 1)]
     assert np.argmin(errors) == 1
