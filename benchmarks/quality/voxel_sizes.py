@@ -50,12 +50,17 @@ def main(
 
 
 def slices_of(truth: Images, grid: SliceGrid) -> Images:
-    """Return the slices that a microscope would take of a volume."""
+    """Return the slices that a microscope would take of a volume, which varies smoothly within its voxels.
+
+    Weighted means of whole voxels would blur the slices that straddle two, and reward undoing that blur.
+    """
     if not grid.thick:
         depths = [float(grid.centre(real)) for real in range(grid.slices)]
         return np.asarray(CubicSpline(np.arange(len(truth)), truth)(depths))
-    windows = map(grid.integrated, range(grid.slices))
-    return np.stack([np.tensordot(weights, truth[z : z + len(weights)], 1) for z, weights in windows])
+    sums = np.cumsum([np.zeros_like(truth[0]), *truth], axis=0, dtype=float)
+    integral, window = CubicSpline(np.arange(len(sums)), sums), float(grid.window)
+    starts = np.array([float(grid.start(real)) for real in range(grid.slices)])
+    return np.asarray((integral(starts + window) - integral(starts)) / window)
 
 
 def score(volume: Images, truth: Images, grid: SliceGrid) -> float:
