@@ -87,7 +87,9 @@ def _integrate(steps: Values, errors: Values) -> Values:
         normal, rhs = _normal_equations(steps, weights / errors**2, stencils)
         normal[-1] += 1e-9
         path = solveh_banded(normal, rhs)
-        predicted = np.stack([np.append(path[k:] - path[:-k], np.zeros(k)) for k in range(1, MAX_LAG + 1)])
+        predicted = np.zeros_like(steps)
+        for k in range(1, MAX_LAG + 1):
+            predicted[k - 1, :-k] = path[k:] - path[:-k]
         weights = 1 / (1 + ((predicted - steps) / errors) ** 2 / CAUCHY)
     return path - path.mean()
 

@@ -51,6 +51,13 @@ def unlike(one, other, z):
     return np.abs(one[inner].astype(float) - other[inner]).mean()
 
 
+@pytest.mark.parametrize("count", [2, 3, 4])
+def test_aligned_stack_of_few_slices_stays_as_it_is(specimen, tmp_path, count):
+    values = specimen[:count, :64, :64]
+    stack, _ = aligned(open_source(str(saved(tmp_path / "stack.tif", values))), 2, "elastic")
+    assert np.abs(stack.read(0, count, slice(0, 64), slice(0, 64)) - values.astype(float)).mean() < 1
+
+
 @pytest.mark.slow
 def test_align_detects_reports_and_corrects_transforms(tmp_path, jumping):
     values, truth = jumping
