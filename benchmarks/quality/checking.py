@@ -7,7 +7,8 @@ DATA is the folder of public files (`config/pretrained/README.md`).
 * gaps: an isotropic volume is cut into thin or thick slices, and the check sees only these. The true gains
   are those on the slices in between, over the smoothed interpolation with the smallest error. *Grain* is the
   change of the membrane overlap in the check when noise with sigma = 5 is added to the model's slices.
-* denoising: noise is added to a volume. The true gain is that over the best Gaussian, in 2-D or 3-D.
+* denoising: noise is added to a volume. The true gain is that over the best Gaussian, in 2-D or 3-D. The
+  volume's own noise counts as truth, so it is also binned 2 x 2 x 2, which removes most of that.
 * sections: real serial sections, which have no truth.
 """
 
@@ -22,6 +23,7 @@ from typing import Annotated, Any
 import numpy as np
 import tifffile
 from scipy.ndimage import gaussian_filter
+from skimage.measure import block_reduce
 
 import emdiffuse
 from benchmarks.support.data import Images, best_interpolation, thick_slices, to_uint8
@@ -49,6 +51,7 @@ SECTIONS: dict[str, tuple[str, Any, tuple[float, float, float]]] = {
     "mouse cortex": ("mouse_cortex_atum_nw_63x480.tif", np.s_[20:44, 112:368, 112:368], (30, 6, 6)),
     "fly nerve cord": ("vnc_sections_20x96x256.tif", np.s_[:], (46, 4.6, 4.6)),
 }
+DENOISED = ("medulla", "hemibrain")
 DISTURBANCES = Disturbances(noise=0.15, flicker=0.1, warp=0.5)
 GRAIN = 5
 
@@ -62,8 +65,9 @@ def main(
 ) -> None:
     logging.getLogger("emdiffuse").setLevel(logging.ERROR)
     volumes = {name: tifffile.imread(data / "more" / file) for name, file in FILES.items()}
+    binned = {f"{name}, binned": block_reduce(volumes[name][:20], 2, np.mean) for name in DENOISED}
     volumes["simulated"] = to_uint8(simulate_specimen((84, side, side)).image)
-    volumes = {name: volume[:, -side:, -side:] for name, volume in volumes.items()}
+    volumes = {name: volume[:, -side:, -side:] for name, volume in (volumes | binned).items()}
     if "gaps" in parts:
         table = Table("volume", "slices", "verdict", "PSNR", "true", "membrane overlap", "true", "grain")
         for name, (factor, thick) in GAPS:
@@ -71,7 +75,7 @@ def main(
             table.row(name, slices, *gaps_row(volumes[name][: 14 * factor], factor, thick))
     if "denoising" in parts:
         table = Table("volume", "sigma", "input", "verdict", "error", "true PSNR", "contrast")
-        for name, sigma, count in product(("medulla", "hemibrain"), (8, 24), (1, 10)):
+        for name, sigma, count in product((*DENOISED, *binned), (8, 24), (1, 10)):
             kind = "stack" if count > 1 else "image"
             table.row(name, sigma, kind, *denoising_row(volumes[name][:count], sigma))
     if "sections" in parts:

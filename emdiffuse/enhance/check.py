@@ -37,7 +37,7 @@ from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import is_copy
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.planning.planner import denoises_images
+from emdiffuse.restoration.planning.planner import denoises_images, is_nearly_cubic
 from emdiffuse.restoration.planning.probes import SMALLEST, Window, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -97,11 +97,34 @@ def check_volume(
     settings = replace(settings, tissue_mask=None, align=False)
     if task.volumetric and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
+    if task.volumetric and _has_gaps(volume) and is_nearly_cubic(volume, description, settings.sampler):
+        return check_interpolation(volume, settings, name)
     if task.volumetric:
         return check_gaps(volume, settings, name)
     if task.scale > 1:
         raise ConfigError(f"{settings.model_name}: there is no test yet for models that enlarge images")
-    return check_noise(volume, settings, name, second)
+    result = check_noise(volume, settings, name, second)
+    gains = _gains(volume, settings, [removal.window for removal in result.removals])
+    usable = volume.array.shape[0] - len(volume.facts.missing)
+    return replace(result, gains=gains, adaptable=gains is not None and usable >= FEWEST_SLICES)
+
+
+def _has_gaps(volume: Volume) -> bool:
+    """Return whether the slices lie at a distance at which their gaps can be filled."""
+    return 1 < volume.voxel_size[0] / volume.voxel_size[2] <= LARGEST_FACTOR
+
+
+def check_interpolation(volume: Volume, settings: Enhancement, name: str) -> NoiseCheck:
+    """Test the denoiser of a model that only interpolates the slices, since no other network takes part."""
+    if settings.sampler.denoise_first is False:
+        raise DataError(
+            f"{name}: there is no network to test, because slices that are less than two pixels apart are "
+            "only interpolated; omit `denoise_first: false` to test their denoising"
+        )
+    denoiser = model_folder(read_description(settings.model).denoiser)
+    denoising = replace(settings, model=denoiser, sampler=Sampler(neighbours=False), thickness=0.0)
+    result = check_noise(volume, replace(denoising, instrument=None), name)
+    return replace(result, interpolator=_shipped_name(settings) or settings.model_name)
 
 
 def _nothing_to_test(volume: Volume, name: str, slices: str) -> str:
@@ -156,8 +179,7 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
     if shipped_name is None:
         shipped = _with_shipped_model(settings, "emdiffuse-n", neighbours=len(usable) > 1)
         result = replace(result, shipped=test(shipped, shipped.model_name))
-    gains = _gains(volume, settings, windows)
-    return replace(result, gains=gains, adaptable=gains is not None and len(usable) >= FEWEST_SLICES)
+    return result
 
 
 def _measure(volume: Volume, second: Volume | None, settings: Enhancement, window: Window) -> Removal:
@@ -249,7 +271,7 @@ def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
         if shipped_name is None:
             shipped = _with_shipped_model(settings, "vemdiffuse-i")
             result = replace(result, shipped=test(shipped, shipped.model_name))
-        if not 1 < factor <= LARGEST_FACTOR:
+        if not _has_gaps(volume):
             return result
         exact = anisotropy_factor(volume.voxel_size)
         typical = result.compared[result.typical]

@@ -14,7 +14,7 @@ from emdiffuse.enhance.many_files import for_each_file, source_path, without_res
 from emdiffuse.enhance.results import stamp_picture
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.provenance import check_link
-from emdiffuse.models.description import model_link
+from emdiffuse.models.description import model_link, read_description
 from emdiffuse.readers import READABLE
 from emdiffuse.readers.tissue import masked
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -120,7 +120,9 @@ def check_dataset(
     if restore_from_copy(out, link, **names):
         logger.info("%s: already checked on the same data; nothing to do", out)
         return
-    switches = {key: bool(getattr(restoration.sampler, key)) for key in ("neighbours", "denoise_first")}
+    # in a configuration, these are off unless they are stated, or the model corrects slices
+    defaults = {"neighbours": False, "denoise_first": read_description(model).corrects_slices}
+    switches = {key: on for key, on in defaults.items() if getattr(restoration.sampler, key) is None}
     settings = Enhancement(
         model, restoration.sampler.model_copy(update=switches), device=device, tiling=restoration.tiling
     )

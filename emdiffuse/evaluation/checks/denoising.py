@@ -26,8 +26,10 @@ MAX_INVENTED = 0.04
 """Invented detail, as a fraction of the contrast, above which it is visible."""
 MAX_LATTICE_LOSS = 0.3
 """Loss of contrast above which a periodic pattern is reported."""
-ACCURACY, STACK_ACCURACY = 5.0, 1.0
+ACCURACY, STACK_ACCURACY = 5.0, 0.6
 """Accuracy of the estimates from single images, in percentage points, and from a stack, in dB."""
+OPTIMISM = 5.0
+"""Further points by which the error reduction of a network may be overestimated, unlike that of a filter."""
 FAULTS = {
     "erases": "{model} erases a periodic pattern in {source}.",
     "invents": "{model} invents detail in noise like that of {source}.",
@@ -49,6 +51,7 @@ class NoiseCheck(Answer):
     * pixel_size: in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
     * adaptable: whether the data are a stack that `adapt` can train on.
+    * interpolator: the model that was asked for, if it only denoises with this one and interpolates.
     """
 
     source: str
@@ -60,6 +63,7 @@ class NoiseCheck(Answer):
     pixel_size: float | None = None
     shipped: NoiseCheck | None = None
     adaptable: bool = False
+    interpolator: str | None = None
 
     @cached_property
     def second_scans(self) -> list[SecondScan]:
@@ -103,13 +107,16 @@ class NoiseCheck(Answer):
 
     @property
     def gaussian_sigma(self) -> float:
-        """Sigma in pixels of the Gaussian filter that removes as much noise."""
+        """Sigma in pixels of the Gaussian filter that removes as much noise, but at most the best one.
+
+        A wider filter would be easy to beat in contrast, and nobody would use it.
+        """
         removed = [0.0, *(_noise_removed(self.removals, sigma) for sigma in SIGMAS)]
-        return float(np.interp(self.noise_removed, removed, (0, *SIGMAS)))
+        return min(float(np.interp(self.noise_removed, removed, (0, *SIGMAS))), self.best_gaussian)
 
     @property
     def gaussian_weakening(self) -> float:
-        """The `weakening` by a Gaussian filter that removes as much noise."""
+        """The `weakening` by the filter with `gaussian_sigma`."""
         lost = [0.0, *(float(np.mean(_weakening_ends(self.removals, sigma))) for sigma in SIGMAS)]
         return float(np.clip(np.interp(self.gaussian_sigma, (0, *SIGMAS), lost), 0, 1))
 
@@ -158,7 +165,12 @@ class NoiseCheck(Answer):
     @property
     def _in_error(self) -> Gain:
         gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
-        return _estimate("error reduction", f"the best Gaussian (sigma = {self.best_gaussian:g})", gain)
+        rival = f"the best Gaussian (sigma = {self.best_gaussian:g})"
+        return Gain("error reduction", rival, gain, gain - ACCURACY - OPTIMISM, gain + ACCURACY)
+
+    @property
+    def _gaussian(self) -> str:
+        return f"a Gaussian with sigma = {self.gaussian_sigma:.2g}"
 
     @cached_property
     def comparisons(self) -> list[Gain]:
@@ -166,7 +178,7 @@ class NoiseCheck(Answer):
         if not self.measurable:
             return []
         kept = 100 * (self.gaussian_weakening - self.weakening)
-        contrast = _estimate("contrast of fine structure", "a Gaussian that removes as much noise", kept)
+        contrast = _estimate("contrast of fine structure", self._gaussian, kept)
         if self.gains is None:
             return [self._in_error, contrast]
         best = max(("gaussian_2d", "gaussian_3d"), key=self.gains.__getitem__)
@@ -205,6 +217,9 @@ class NoiseCheck(Answer):
     @property
     def advice(self) -> str:
         """What to do next; the settings that a measurement favours come first."""
+        if self.interpolator:
+            harmful = self.outcome in ("erases", "invents", "worse")
+            return f"Restore it with {'`denoise_first: false`' if harmful else 'the same options'}."
         if self._switch_to_shipped:
             return self._switch_to_shipped
         if self.outcome == "erases":
@@ -242,16 +257,19 @@ class NoiseCheck(Answer):
 
     @property
     def remarks(self) -> list[str]:
-        """What was lost, and what was invented."""
-        return [*self._losses(), *self._inventions()]
+        """What was lost, what was invented, and why this model was tested."""
+        reason = (
+            f"The slices are less than two pixels apart, so {self.interpolator} interpolates them without "
+            "its network. It uses this denoiser first, as far as they are noisy."
+        )
+        return [*self._losses(), *self._inventions(), *([reason] if self.interpolator else [])]
 
     def _losses(self) -> Iterable[str]:
         if self.measurable:
             low, high = (round(100 * end) for end in self.limits)
             yield (
                 f"Lost: fine structure loses {_percent(self.weakening)} of its contrast ({low} to {high} %). "
-                f"Some loss is unavoidable; a Gaussian filter that removes as much noise costs "
-                f"{_percent(self.gaussian_weakening)}."
+                f"Some loss is unavoidable; {self._gaussian} costs {_percent(self.gaussian_weakening)}."
             )
         else:
             yield "Lost: not measurable, because the image has hardly any fine structure beside its noise."

@@ -32,7 +32,7 @@ FLAT = 0.25
 """Fraction of an image that counts as flat."""
 ADDED = 0.5
 """Strength of the added noise, relative to the removed part."""
-SIGMAS = (0.3, 0.5, 0.7, 1.0, 1.4, 2.0, 2.8, 4.0)
+SIGMAS = (0.3, 0.4, 0.5, 0.6, 0.7, 0.85, 1.0, 1.2, 1.4, 2.0, 2.8, 4.0)
 """Gaussians that the result is compared with, in pixels."""
 LEVELS, MIN_PIXELS = 12, 200
 """Number of brightness levels at which the noise is measured, and the pixels that each needs."""

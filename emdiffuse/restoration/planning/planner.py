@@ -125,7 +125,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
                 f"{dataset}: a single slice has no gap to fill; at least two slices are needed", dataset
             )
         grid = slice_grid(volume)
-        cubic = _is_nearly_cubic(volume, grid, description, settings.sampler)
+        cubic = is_nearly_cubic(volume, description, settings.sampler)
         _check_gaps(grid, dataset, model, description, cubic)
     size = volume.voxel_size[2] / task.scale
     warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN_PIXEL else None
@@ -276,9 +276,10 @@ def denoises_images(description: Description) -> bool:
     return description.task == "emdiffuse-n" and description.native and not description.context
 
 
-def _is_nearly_cubic(volume: Volume, grid: SliceGrid, description: Description, sampler: Sampler) -> bool:
+def is_nearly_cubic(volume: Volume, description: Description, sampler: Sampler) -> bool:
     """Return whether evenly spaced slices are closer than a model knows, and no texture is wanted."""
-    narrow = 1 < grid.factor < MINIMUM_FACTOR and not description.trained_for(grid.factor)
+    factor = slice_grid(volume).factor
+    narrow = 1 < factor < MINIMUM_FACTOR and not description.trained_for(factor)
     return narrow and not (volume.facts.positions or sampler.texture or sampler.sharpen)
 
 

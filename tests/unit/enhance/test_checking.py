@@ -15,8 +15,10 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.cli import app
+from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.check import check_volume
+from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.removed import measure_removal
@@ -195,6 +197,30 @@ def checked(scan, denoise, reference=blur):
     return NoiseCheck("a", "b", (measure_removal(window, scan, denoise, reference),))
 
 
+@pytest.mark.slow
+def test_nearly_cubic_volume_has_its_denoiser_tested(specimen):
+    stack = specimen[:2, :64, :64] + np.random.default_rng(0).normal(0, 15, (2, 64, 64)).astype(np.float32)
+    restored = emdiffuse.restore(stack, instrument="sbf-sem", voxel_size=(8, 5, 5))
+    result = emdiffuse.check(restored)
+    assert result.model == restored.volume.around(0, len(restored))[0].denoiser
+    assert "vemdiffuse interpolates" in str(result) and "the same options" in result.advice
+    with pytest.raises(DataError, match="no network to test"):
+        emdiffuse.check(stack, "vemdiffuse", voxel_size=(8, 5, 5), denoise_first=False)
+
+
+@pytest.mark.slow
+def test_stage_tests_a_noisy_volume_as_it_is_restored(thin, tmp_path):
+    noisy = thin[:3, :64, :64] + np.random.default_rng(0).normal(0, 20, (3, 64, 64))
+    tifffile.imwrite(tmp_path / "a.tif", noisy.clip(1, 254).astype(np.uint8), photometric="minisblack")
+    store, gains = tmp_path / "a.ome.zarr", {}
+    acquire(str(tmp_path / "a.tif"), (60, 10, 10), store, "a")
+    for stated in (None, True, False):
+        item, out = Restoration(dataset="a", model="m", sampler={"denoise_first": stated}), f"{stated}.json"
+        check_dataset(store, model_folder("vemdiffuse"), item, tmp_path / out)
+        gains[stated] = json.loads((tmp_path / out).read_text())["gain"]
+    assert gains[None] == gains[True] != gains[False]
+
+
 @pytest.fixture
 def scan(specimen):
     return gaussian_filter(specimen[20].astype(float), 0.7) + np.random.default_rng(0).normal(
@@ -208,6 +234,17 @@ def test_noise_that_remains_is_reported(scan):
     assert str(full).startswith("b is not clearly different from a Gaussian filter"), "it is one"
     assert "leaves most of the noise" in weak.conclusion and weak.noise_removed < 0.12
     assert weak.weakening == pytest.approx(0.1 * full.weakening)
+
+
+@pytest.mark.parametrize("sigma", [0.6, 0.8, 1.1, 1.5, 2.5])
+def test_no_gaussian_is_better_than_a_gaussian(scan, sigma):
+    assert checked(scan, lambda image: gaussian_filter(image, sigma)).outcome in ("same", "worse")
+
+
+def test_contrast_is_never_compared_with_a_gaussian_that_is_too_wide(specimen, scan):
+    clean = gaussian_filter(specimen[20].astype(float), 0.7)
+    result = checked(scan, lambda image: clean + 0.05 * (image - clean))
+    assert result.noise_removed > 0.9 and result.gaussian_sigma == result.best_gaussian < 2
 
 
 def test_advice_on_strength_lowers_the_true_error(specimen):

@@ -58,7 +58,7 @@ def noise_checks(specimen):
     filters = [lambda image, s=s: gaussian_filter(image, s) for s in (0.3, 0.6, 1, 2, 4)]
     filters.append(lambda image: clean + 0.1 * (image - clean))
     removals = [measure_removal(window, scan, denoise, reference) for denoise in filters]
-    stacks = [None, *({"volume": 1, "gaussian_2d": -2, "gaussian_3d": g} for g in (-1, 0, 1.5, 2.004, 4.1))]
+    stacks = [None, *({"volume": 1, "gaussian_2d": -2, "gaussian_3d": g} for g in (-1, 0, 1.5, 1.604, 4.1))]
     return [
         NoiseCheck("scan", "emdiffuse-n", (removal,), gains, neighbours)
         for removal, gains, neighbours in product(removals, stacks, (False, True))
