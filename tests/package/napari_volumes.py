@@ -3,9 +3,11 @@
 Argument: a folder with the same volume as ``stack.mrc``, ``calibrated.tif`` and ``plain.tif``.
 """
 
+import logging
 import shlex
 import sys
 from pathlib import Path
+from unittest.mock import patch
 
 import numpy as np
 from napari_window import open_window, wait
@@ -34,7 +36,8 @@ def save(restored, name):
     widget.write(FOLDER / name)
     wait(widget, lambda: not widget.running)
     by = str(FOLDER / f"by_{name}.tif")
-    result = CliRunner().invoke(app, [*shlex.split(widget.command.toPlainText())[1:], by])
+    with patch.object(logging.getLogger("emdiffuse"), "handlers", []):  # a command replaces the widget's
+        result = CliRunner().invoke(app, [*shlex.split(widget.command.toPlainText())[1:], by])
     assert result.exit_code == 0, result.output
     for path in (FOLDER / name, by):
         np.testing.assert_array_equal(emdiffuse.open(path), np.asarray(restored.data))
