@@ -192,8 +192,9 @@ def show_message(viewer: neuroglancer.Viewer, text: str) -> None:
 def _set_status(viewer: neuroglancer.Viewer, subject: str, text: str) -> None:
     """Show a text below the panels, in place of an earlier one on the same subject."""
     with viewer.config_state.txn() as config:
-        config.status_messages[subject] = text
-        lines = sum(1 + len(message) // LINE_LENGTH for message in config.status_messages.values())
+        # a new map, because Neuroglancer turns an entry that is replaced and then read into "None"
+        config.status_messages = messages = {**config.status_messages, subject: text}
+        lines = sum(1 + len(message) // LINE_LENGTH for message in messages.values())
         config.scale_bar_options.bottom_pixel_offset = LINE_HEIGHT * max(lines, 3)
 
 

@@ -32,7 +32,7 @@ from emdiffuse.readers.ome_images import find_images
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.viewing import view, view_in_napari
-from emdiffuse.viewing.browser import browser, show
+from emdiffuse.viewing.browser import _set_status, browser, show
 from emdiffuse.viewing.layers import layers_of, napari_layers
 from emdiffuse.viewing.levels import Levels, LiveLevels
 from emdiffuse.viewing.live import LiveView
@@ -283,3 +283,10 @@ def test_viewer_listens_only_on_loopback(monkeypatch):
             browser(host, 0),
         ):
             pass
+
+
+def test_status_below_the_panels_is_replaced_by_the_next():
+    with browser("127.0.0.1", 0) as (viewer, _):
+        for text in ("2 parts left", "1 part left", "restored"):
+            _set_status(viewer, "restoring", text)
+            assert viewer.config_state.state.to_json()["statusMessages"] == {"restoring": text}
