@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from emdiffuse.cli.app import START, Overwrite, app
+from emdiffuse.cli.app import TOOLS, Overwrite, app
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import volume_options
 from emdiffuse.config.sources import source_text
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from emdiffuse.enhance.one_file import Enhancement
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=TOOLS)
 @with_options(settings=volume_options)
 def adapt(
     *,

@@ -32,8 +32,9 @@ from emdiffuse.runtime.progress import fail, logger, setup
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 # Headings in the list of commands.
-START, STAGES, TOOLS = "Start here", "Stages that the workflow runs", "More tools"
-FIRST = ("enhance", "check", "view", "watch", "adapt", "models", "init", "estimate", "progress", "doctor")
+START, PROJECTS, TOOLS = "Start here", "Large projects", "More tools"
+STAGES = "Stages that the workflow runs"
+FIRST = ("samples", "enhance", "check", "view", "init", "estimate", "progress", "doctor", "models", "adapt")
 """Commands at the beginning of the list, in the order in which people need them."""
 SYNONYMS = {
     **dict.fromkeys(("denoise", "clean", "filter", "run"), "enhance"),
@@ -62,8 +63,20 @@ def _write_sections(formatter: Any, rows: Iterable[tuple[str, str, str]]) -> Non
 class Command(TyperCommand):
     """A command with plain help in sections; Rich's tables truncate long option names at 80 columns."""
 
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        """Return the arguments for the usage line, optional ones in brackets."""
+        pieces = []
+        for argument in self.params:
+            if argument.param_type_name == "argument" and not getattr(argument, "hidden", False):
+                word = (argument.metavar or str(argument.name).upper()) + "..." * (argument.nargs == -1)
+                pieces.append(word if argument.required else f"[{word}]")
+        return [*pieces, "[OPTIONS]"]
+
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """List the advanced options first, so that the arguments and basic options stay on the screen."""
+        """List the examples, which are the epilog, then the arguments, basic options and advanced ones."""
+        if self.epilog:
+            with formatter.section("Examples"):
+                formatter.write_text(text=self.epilog)
         advanced, basic = [], []
         for parameter in self.get_params(ctx):
             if record := parameter.get_help_record(ctx):
@@ -74,13 +87,10 @@ class Command(TyperCommand):
                     basic.append(("Arguments", term.partition(" <")[0], description))  # without its type
                 else:
                     basic.append(("Options", term, description))
-        _write_sections(formatter, [*advanced, *basic])
+        _write_sections(formatter, [*basic, *advanced])
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
-        """End with the examples, which are the epilog."""
-        if self.epilog:
-            with formatter.section("Examples"):
-                formatter.write_text(text=self.epilog)
+        """Write nothing, because the examples come before the options."""
 
 
 class Commands(TyperGroup):
@@ -207,9 +217,9 @@ def common(
         int | None, typer.Option(min=1, help="Threads for numerical work; all cores by default.")
     ] = None,
 ) -> None:
-    """Denoise and enlarge electron micrographs, and fill the gaps between slices.
+    """Isotropic reconstruction, denoising and super-resolution for FIB-SEM, SBF-SEM and serial sections.
 
-    To denoise an image: emdiffuse enhance scan.tif
+    To try it: emdiffuse samples, then emdiffuse enhance samples/sbf.tif --instrument sbf-sem
     """
     setup(log and local_path(log))
     # spinning threads slow each other down severely when cores are shared

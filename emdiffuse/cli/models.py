@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import typer
 
-from emdiffuse.cli.app import START, app
+from emdiffuse.cli.app import TOOLS, app
 
 PURPOSES = {
     "emdiffuse-n": ("Removes noise from images and stacks. The default.", "scan.tif"),
@@ -25,7 +25,7 @@ app.add_typer(
     models,
     name="models",
     help="List the shipped models and what each is for, or verify them.",
-    rich_help_panel=START,
+    rich_help_panel=TOOLS,
 )
 
 

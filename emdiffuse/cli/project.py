@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from emdiffuse.cli.app import START, Device, app
+from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app
 from emdiffuse.cli.groups import typed_words
 from emdiffuse.cli.options import InstrumentName
 from emdiffuse.config.layout import RESULTS
@@ -27,7 +27,7 @@ WATCH_SECONDS, DISK_UPDATES = 5, 60
 """Time between the updates of `progress --watch`, and updates between its measurements of disk use."""
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=PROJECTS)
 def init(
     context: typer.Context,
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="Folder to create for the workflow.")],
@@ -104,7 +104,7 @@ def init(
         print(f"Note that {NO_WORKFLOW}.")
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=TOOLS)
 def doctor(
     folder: Annotated[
         Path, typer.Option(help="Folder for the results; the speed of its disk is measured.")
@@ -124,7 +124,7 @@ def doctor(
         raise typer.Exit(1)
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=PROJECTS)
 def estimate(
     config: Annotated[Path, typer.Argument(metavar="CONFIG", help="The configuration, such as config.yaml.")],
     workers: Annotated[
@@ -152,7 +152,7 @@ def estimate(
     print(summary.text(work, stages, workers or machine.cores(), card or ()))
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=PROJECTS)
 def progress(
     results: Annotated[Path, typer.Argument(help="The folder of a run, or its results folder.")] = RESULTS,
     watch: Annotated[bool, typer.Option("--watch", help="Keep updating until nothing is running.")] = False,

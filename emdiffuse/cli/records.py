@@ -14,17 +14,19 @@ def provenance(
         Path, typer.Argument(help="A store, a model folder, a restored file, or the JSON file of a result.")
     ],
 ) -> None:
-    """Print how a store, model, result or restored file was made: settings, and checksums of raw files."""
+    """Print how a result, store or model was made; for results of `enhance`, also as a methods paragraph."""
     from emdiffuse.config.sources import ENDINGS, SUFFIXES
     from emdiffuse.runtime.files.outputs import is_own_file
     from emdiffuse.stores.provenance import read_link
+    from emdiffuse.writers.stamps import file_history, history_in, split_methods
 
+    _, methods = split_methods(history_in(path))
     if path.suffix.lower() in SUFFIXES or (path.suffix.lower() in ENDINGS and is_own_file(path)):
-        from emdiffuse.writers.stamps import file_history
-
-        print(file_history(path).replace("; ", "\n"))
-    else:
+        print(split_methods(file_history(path))[0].replace("; ", "\n"))
+    elif not methods or (path / "zarr.json").exists():  # other folders record only the paragraph
         print(read_link(path).describe())
+    if methods:
+        print(f"\nFor a methods section:\n{methods}")
 
 
 @app.command(rich_help_panel=TOOLS)

@@ -5,22 +5,24 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from emdiffuse.cli.app import START, Overwrite, app
+from emdiffuse.cli.app import START, TOOLS, Overwrite, app
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import RESTORING, enhancement_options
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.system import shell_command
 from emdiffuse.writers import VolumeFormat
 
 if TYPE_CHECKING:
     from emdiffuse.enhance.one_file import Enhancement
 
 EXAMPLES = """\b
-emdiffuse enhance scan.png                       writes scan_restored.png
-emdiffuse enhance *.tif --out cleaned            restores several files
-emdiffuse enhance scan.tif --model emdiffuse-r   doubles the resolution
-emdiffuse enhance a.tif b.tif --frames           combines repeated scans
 emdiffuse enhance sbf.tif --instrument sbf-sem   makes the voxels cubic
+emdiffuse enhance scan.png                       denoises, into scan_restored.png
+emdiffuse enhance scan.tif --model emdiffuse-r   halves the pixel size
+emdiffuse enhance *.tif --out cleaned            restores several files
+emdiffuse enhance a.tif b.tif --frames           combines repeated scans
 """
 
 
@@ -30,7 +32,9 @@ def enhance(
     source: Annotated[
         str,
         typer.Argument(
-            metavar="INPUT", parser=source_text, help="A file, a folder of numbered slices, or a store."
+            metavar="INPUT",
+            parser=source_text,
+            help="A file, a folder of numbered slices, or a store; several with --out or --frames.",
         ),
     ],
     output: Annotated[
@@ -44,7 +48,7 @@ def enhance(
     ] = None,
     more: Annotated[
         list[str] | None,
-        typer.Argument(metavar="INPUT", parser=source_text, help="More inputs, with --out or --frames."),
+        typer.Argument(metavar="INPUT", parser=source_text, hidden=True),
     ] = None,
     *,
     settings: "Enhancement",
@@ -72,6 +76,7 @@ def enhance(
     from emdiffuse.enhance.many_files import assign_paths, enhance_several
     from emdiffuse.enhance.one_file import enhance as run
     from emdiffuse.runtime.allocator import keep_freed_memory
+    from emdiffuse.writers.stamps import history_in, split_methods
 
     keep_freed_memory()
     if format and not (output or out):
@@ -79,13 +84,17 @@ def enhance(
     paths = [source, *([output] if output else []), *(more or [])]
     if job := assign_paths(paths, out, settings.reading):
         run(job.source, job.output, settings, uncertainty, overwrite=overwrite, format=format)
+        if split_methods(history_in(job.output))[1]:
+            logger.info(
+                "for a methods section, run: %s", shell_command(["emdiffuse", "provenance", str(job.output)])
+            )
     elif uncertainty or format:
         raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
     elif out:
         enhance_several(paths, out, settings, overwrite)
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=TOOLS)
 @with_options(settings=enhancement_options)
 def watch(
     folder: Annotated[Path, typer.Argument(help="Folder that the microscope writes its images to.")],

@@ -87,8 +87,8 @@ class Sampler(Section):
     hide_annotations: bool | None = added_field(
         None,
         description="Show the network mirrored tissue in place of data bars, scale bars, labels and padding, "
-        "and noise on a clipped ground; noise would otherwise remain near them. They stay in the result. On "
-        "by default on the command line and in Python; `emdiffuse init` writes it into new configurations.",
+        "and noise on a clipped background; noise would otherwise remain near them. They stay in the result. "
+        "On by default on the command line and in Python; `emdiffuse init` writes it into new projects.",
     )
     neighbours: bool | None = added_field(
         None,

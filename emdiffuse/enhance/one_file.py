@@ -21,6 +21,7 @@ from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.hints import log_hint, shortcomings
 from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.enhance.methods import methods_paragraph
 from emdiffuse.enhance.results import stamp_store
 from emdiffuse.enhance.resuming import resumed_restoration
 from emdiffuse.enhance.settings import Enhancement
@@ -48,13 +49,14 @@ from emdiffuse.writers import (
     format_of,
     outcome,
     require_fitting,
+    require_library,
     require_writable,
     warn_of_lost_metadata,
     write,
 )
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.stamps import Stamp
+from emdiffuse.writers.stamps import Stamp, methods_entry
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of, first_slice, labels_of, spread
 
@@ -88,6 +90,8 @@ def enhance(
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
     outputs = _outputs(output, format, uncertainty and local_path(uncertainty), how)
+    for path, kind in outputs.values():  # opening the input may already align it
+        require_library(path, kind)
     data = OpenedInput(source, how, integers=outputs["restored"][1] is VolumeFormat.png)
     for path, kind in outputs.values():  # fail before the computation
         require_writable(path, data.inputs, overwrite, kind)
@@ -108,7 +112,10 @@ def enhance(
             logger.info("%s: %s", data.source.name, sentence)
         with with_user_paths(names, quiet=True):
             _compute(plan, model, computed)
-            _write(plan, data, outputs, overwrite)
+            methods = methods_paragraph(plan, data.settings)
+            _write(plan, data, outputs, methods_entry(methods), overwrite)
+    if outputs["restored"][1] is VolumeFormat.mrc:  # whose header is too small for it
+        logger.info("for a methods section: %s", methods)
     slices, height, width = plan.shape
     size = f"{height} x {width} pixels" if slices == 1 else f"{slices} x {height} x {width} voxels"
     elapsed = duration(time.monotonic() - start)
@@ -176,8 +183,8 @@ def _compute(plan: Plan, model: RestorationModel, computed: RestoredVolume | Non
     restore(plan, 1, 1, model=model, reuse=reuse)
 
 
-def _write(plan: Plan, data: OpenedInput, outputs: Outputs, overwrite: bool) -> None:
-    """Write the stitched volume in the formats of the outputs."""
+def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str, overwrite: bool) -> None:
+    """Write the stitched volume in the formats of the outputs; `methods` ends its history."""
     input_stamp = data.stamp_for(outputs["restored"][0])
     picture = _picture(plan, data, input_stamp)
     if "uncertainty" in outputs:
@@ -185,13 +192,13 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, overwrite: bool) -> 
         write(path, _uncertainty(plan, picture, data.stamp_for(path)), kind, overwrite)
     path, kind = outputs["restored"]
     if kind is not VolumeFormat.ome_zarr:
-        write(path, picture, kind, overwrite)
+        write(path, replace(picture, history=picture.history + methods), kind, overwrite)
         return
     stitch(plan, 1, 1)
     pyramid(plan)
     if not data.known[1]:
         _forget_unit(plan.restored)
-    stamp_store(plan.restored, input_stamp)
+    stamp_store(plan.restored, input_stamp, methods)
     warn_of_lost_metadata(path, picture, kind)
     swap_in(plan.restored, path, overwrite)
 

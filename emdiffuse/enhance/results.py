@@ -25,11 +25,11 @@ def stamp_picture(picture: Path, input_stamp: Stamp) -> None:
         image.save(partial, "PNG", pnginfo=text, dpi=image.info.get("dpi"))
 
 
-def stamp_store(store: Path, input_stamp: Stamp) -> None:
-    """Add a stamp to the descriptions of the images of an OME-Zarr."""
+def stamp_store(store: Path, input_stamp: Stamp, methods: str = "") -> None:
+    """Add a stamp, and a `methods_entry`, to the descriptions of the images of an OME-Zarr."""
     metadata = read_metadata(store, "group")
     for image in metadata["attributes"]["ome"]["multiscales"]:
-        image["metadata"]["description"] += f"; {input_stamp}"
+        image["metadata"]["description"] += f"; {input_stamp}{methods}"
     write_json(store / "zarr.json", metadata)
 
 

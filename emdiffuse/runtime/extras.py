@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+from importlib.util import find_spec
 from types import ModuleType
 
 from emdiffuse.runtime.errors import ConfigError
@@ -39,6 +40,13 @@ def require(module: str, extra: str, purpose: str) -> ModuleType:
         if error.name is None or not module.startswith(error.name):
             raise  # the module is installed, but one of its dependencies is not
         raise ConfigError(f"{purpose} needs {module.partition('.')[0]}; {install_advice(extra)}") from None
+
+
+def require_extra(extra: str, purpose: str) -> None:
+    """Raise a `ConfigError` unless an extra is installed, without importing its modules."""
+    for module in EXTRAS[extra]:
+        if find_spec(module) is None:
+            raise ConfigError(f"{purpose} needs {module}; {install_advice(extra)}")
 
 
 def require_torchvision(purpose: str) -> None:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from emdiffuse.runtime.errors import ConfigError, InUseError
+from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.atomic import scratch, swap_in
 from emdiffuse.runtime.files.moving import move
@@ -63,6 +64,7 @@ _WRITERS = {
     VolumeFormat.precomputed: ("precomputed", "write_precomputed"),
     VolumeFormat.png: ("png", "write_png"),
 }
+_LIBRARIES = {VolumeFormat.mrc: "mrcfile", VolumeFormat.hdf5: "h5py"}
 
 
 def format_of(path: Path) -> VolumeFormat:
@@ -74,11 +76,19 @@ def format_of(path: Path) -> VolumeFormat:
     raise ConfigError(f"{path}: choose the format by the extension: {supported}")
 
 
+def require_library(path: Path, format: VolumeFormat) -> None:
+    """Refuse an output whose format needs an extra that is not installed."""
+    if library := _LIBRARIES.get(format):
+        require(library, "formats", f"{path}: writing {format.upper()}")
+
+
 def require_writable(
     path: Path, inputs: Iterable[Path | str], overwrite: bool = False, format: VolumeFormat | None = None
 ) -> None:
-    """Refuse an output that is an input, or would replace what emdiffuse did not write."""
-    if (format or format_of(path)).folder:
+    """Refuse an output that lacks its library, is an input, or would replace what emdiffuse did not write."""
+    format = format or format_of(path)
+    require_library(path, format)
+    if format.folder:
         require_own_folder(path, inputs, overwrite=overwrite)
     else:
         require_free(path, inputs, overwrite)

@@ -22,6 +22,7 @@ from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.placement import MRC_MARK
 from emdiffuse.writers.mrc_metadata import COUNTS
 from emdiffuse.writers.output_image import OutputImage, slices_of
+from emdiffuse.writers.stamps import split_methods
 
 MODES = {"int8": 0, "int16": 1, "float32": 2, "uint8": 6, "uint16": 6, "float16": 12}
 LINE, LINES = 80, 10
@@ -71,7 +72,8 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
 
 def _describe(header: Any, image: OutputImage, extended: bool) -> None:
     """Write the titles of the source and the history into a header, and the type of its extended header."""
-    original, text = image.mrc_metadata, f"{PROGRAM}: {image.history}".encode()
+    history, _ = split_methods(image.history)  # the header would cut that paragraph short
+    original, text = image.mrc_metadata, f"{PROGRAM}: {history}".encode()
     lines = [*original.titles, *(text[start : start + LINE] for start in range(0, len(text), LINE))][:LINES]
     header.label[: len(lines)], header.nlabl = lines, len(lines)
     if extended:

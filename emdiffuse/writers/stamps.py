@@ -19,6 +19,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.runtime.errors import OutputError
+from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.outputs import is_own_file
 from emdiffuse.runtime.files.own_files import is_own
 from emdiffuse.stores.provenance import digest
@@ -29,6 +30,7 @@ MRC_LABELS = slice(224, 1024)
 OVERWRITE = "add `--overwrite` to replace it"
 _STAMP = re.compile(r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?")
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
+_METHODS = re.compile(r'; methods: ([^;"]*)')
 _NOWHERE = digest("")[:12]
 """The place of an array, which identifies nothing."""
 
@@ -112,6 +114,16 @@ def names_its_input(path: Path) -> bool:
     return bool(_stamp_in(history_in(path)).kind)
 
 
+def methods_entry(paragraph: str) -> str:
+    """Return what to append to a history so that it holds a paragraph for a methods section."""
+    return f"; methods: {paragraph.replace(';', ',')}"
+
+
+def split_methods(history: str) -> tuple[str, str]:
+    """Return a history without its paragraph for a methods section, and that paragraph, if any."""
+    return _METHODS.sub("", history), next(iter(_METHODS.findall(history)), "")
+
+
 def history_in(path: Path) -> str:
     """Return the part of an output's metadata in which emdiffuse records how it was made; none of others."""
     with suppress(OSError, ValueError):
@@ -130,9 +142,7 @@ def file_history(path: Path) -> str:
 
         return history_of(path)
     if path.suffix.lower() in ENDINGS[VolumeFormat.hdf5]:
-        import h5py
-
-        with h5py.File(path) as file:
+        with require("h5py", "formats", f"{path}: reading HDF5").File(path) as file:
             return " ".join(str(item.attrs.get("description", "")) for item in file.values())
     if path.suffix.lower() in ENDINGS[VolumeFormat.png]:
         from PIL import Image

@@ -5,20 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.shipped import SHIPPED
-from emdiffuse.config.tasks import TASKS
+from emdiffuse.evaluation.procedure import introduction, options, preparation, procedure, shipped_model
 from emdiffuse.evaluation.report.checks import gains_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains
-from emdiffuse.models.description import model_link
-from emdiffuse.restoration.planning.planner import CUBIC
-from emdiffuse.stores.facts import RestoredFacts, VolumeFacts
-from emdiffuse.stores.provenance import Link
+from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.version import __version__
 
-CITATION = "an independent implementation of EMDiffuse (Lu et al. 2024, doi 10.1038/s41467-024-49125-z)"
 NAMED = 5
 """Maximum number of datasets that are named in one sentence."""
 
@@ -56,7 +51,7 @@ REFERENCES = {
 def methods(restorations: list[dict[str, Any]]) -> str:
     """Return one paragraph on all restorations; datasets that were restored alike share a sentence."""
     versions = " and ".join(sorted({item["facts"].version or __version__ for item in restorations}))
-    sentences = [f"Images were restored with emdiffuse {versions}, {CITATION}."]
+    sentences = [introduction(versions)]
     groups: dict[str, list[dict[str, Any]]] = {}
     for item in restorations:
         groups.setdefault(item["methods"], []).append(item)
@@ -78,71 +73,22 @@ def _subject(names: list[str]) -> str:
 
 def describe(model: Model, item: Restoration, view: View) -> str:
     """Describe how a dataset was restored, in words that continue "The dataset was"."""
-    return " ".join(
-        [_procedure(model, view.facts), *_alignment(view.volumes["input"].facts), *_options(item, view)]
-    )
-
-
-def _procedure(model: Model, facts: RestoredFacts) -> str:
-    task = TASKS[model.task]
-    if task.volumetric:
-        action = f"upsampled {float(facts.factor or 1):g}-fold along z"
-    else:
-        action = "enlarged twofold" if task.scale > 1 else "denoised"
-    checksum = f", whose weights have the SHA-256 checksum {facts.weights[:12]}" if facts.weights else ""
-    # the stored wording is part of a plan, and must stay as it is
-    estimator = str(facts.estimator).replace("a network of its own", "a separate regression network")
-    return f"{action} with {_model(model, facts)}{checksum}. The result is the {estimator}."
+    facts = view.facts
+    sentences = [
+        procedure(model.task, _model(model, facts), facts),
+        *preparation(view.volumes["input"].facts),
+        *options(facts.sampler or item.sampler, view.grid, facts.estimator, view.denoiser, item.real_slices),
+    ]
+    return " ".join(sentences)
 
 
 def _model(model: Model, facts: RestoredFacts) -> str:
-    if model.weights == "linear":
-        return "the baseline model linear"
-    if str(model.weights).partition("@")[0] in SHIPPED:
-        return f"the pretrained model {_with_version(str(model.weights), facts)}"
+    if model.weights == "linear" or str(model.weights).partition("@")[0] in SHIPPED:
+        return shipped_model(str(model.weights), facts)
     if model.weights is not None:
         return f"the model {Path(model.weights).name}"
     training = f"fine-tuned from {model.training.init_from}" if model.training.init_from else "trained"
     return f"a model {training} on {' and '.join(model.datasets)}"
-
-
-def _with_version(name: str, facts: RestoredFacts) -> str:
-    """Return the name of a shipped model with the number of the version that made a result."""
-    chain = [link for _, link in facts.made.chain()] if facts.made else []
-    used = next((link.inputs[1] for link in chain if link.stage == "restore"), None)
-    if used is None:
-        return name
-
-    def identity(link: Link) -> object:  # without the checksum, because an import saves the weights anew
-        return link.settings | {"weights": None}, [origin.hash for origin in link.inputs]
-
-    return version_used(name, lambda folder: identity(model_link(folder)) == identity(used)) or name
-
-
-def _alignment(facts: VolumeFacts) -> list[str]:
-    """Describe how the slices of the input were moved, if they were."""
-    if not facts.slices_aligned:
-        return []
-    moved = facts.slices_moved or {}
-    count = f"{moved['slices']} of them" if "slices" in moved else "them"
-    extent = f", which moved {count} by up to {moved['largest']:.1f} pixels" if moved else ""
-    return [f"The slices were first aligned to each other{extent}."]
-
-
-def _options(item: Restoration, view: View) -> list[str]:
-    """Describe the settings that change what becomes of the measured data."""
-    sampler = view.facts.sampler or item.sampler
-    evened = sampler.even and view.grid.real(0) is not None
-    gradual = sampler.consistent is None and view.grid.thick and view.facts.estimator != CUBIC
-    options = (
-        (item.real_slices, f"The measured slices were first denoised with the model {item.real_slices}."),
-        (view.denoiser, f"The network was given slices denoised with {view.denoiser}."),
-        (sampler.consistent, "The result was constrained to average to the measured thick slices."),
-        (gradual, "The measured thick slices were given less weight the noisier they were."),
-        (evened, "Measured slices were replaced by interpolating the generated ones beside them."),
-        (sampler.strength < 1, f"The result was blended with the scan (strength {sampler.strength:g})."),
-    )
-    return [sentence for used, sentence in options if used]
 
 
 def _validation(result: dict[str, Any]) -> list[str]:

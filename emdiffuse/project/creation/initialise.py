@@ -36,9 +36,10 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.system import shell_command
+from emdiffuse.runtime.system import WINDOWS, shell_command
 from emdiffuse.training.recipes import Device, this_cpu
 
 Ask = Callable[[str, str], str]
@@ -72,7 +73,10 @@ class InitOptions:
 
 def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
     """Write a workflow folder without replacing any file; without `ask`, missing information is an error."""
+    _require_extras(options.cluster)
     datasets = _inspect(folder, options)
+    if not WINDOWS and any(data.kind == "pairs" for data in datasets):
+        require_extra("pairs", "Registering image pairs")
     for data in datasets:
         logger.info("%s", data)
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
@@ -107,6 +111,15 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         raise
     _log_hint(folder, options, proposal)
     return proposal
+
+
+def _require_extras(cluster: Cluster) -> None:
+    """Refuse to write a project that could not run. On Windows, it is meant for another machine."""
+    if WINDOWS:
+        return
+    if cluster.partition or cluster.gpu_partition or cluster.account:
+        require_extra("cluster", "A project on SLURM")
+    require_extra("workflow", "A project")
 
 
 def _with_alignment(data: RawData, check: bool) -> RawData:

@@ -228,6 +228,7 @@ class MainProcess(Listener):
         run, is_first = self.run, not self._admitted
         run.find_jobs()
         run.require_producers()
+        run.require_extras()
         jobs = {
             n: job for n, job in run.jobs.items() if n not in self._admitted and job is not self._jobs.get(n)
         }

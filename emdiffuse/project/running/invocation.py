@@ -85,6 +85,11 @@ class Invocation:
         return DeploymentMethod.APPTAINER in self._workflow.deployment_settings.deployment_method
 
     @property
+    def deploys_software(self) -> bool:
+        """Whether jobs get their own software, as in a container or a conda environment."""
+        return bool(self._workflow.deployment_settings.deployment_method)
+
+    @property
     def is_dry_run(self) -> bool:
         """Whether jobs are only listed."""
         return self._executor_has("dryrun_exec")

@@ -24,6 +24,7 @@ from emdiffuse.project.running.jobs import Job, JobRecord, is_newer, subject
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.project.running.reruns import Reruns
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 
 if TYPE_CHECKING:
@@ -115,6 +116,17 @@ class Run:
         made = {output for job in self.planned.values() for output in job.outputs}
         for path in (path for path in awaited if path not in made):
             stop(awaited[path])
+
+    def require_extras(self) -> None:
+        """Exit if pairs are to be registered without their extra, which `workflow` does not include."""
+        waiting = [job for job in self.jobs.values() if job.rule == "register" and job.state == "waiting"]
+        datasets = (self.config.datasets[job.wildcards["dataset"]] for job in waiting)
+        needs_flow = any(dataset.pairs and dataset.alignment.method != "check" for dataset in datasets)
+        if needs_flow and not self.invocation.deploys_software:
+            try:
+                require_extra("pairs", "Registering image pairs")
+            except EmdiffuseError as error:
+                stop(error)
 
     def external_inputs(self, files: Iterable[Path]) -> list[str]:
         """Return external files as inputs, to which the `prefix` of a module does not apply.

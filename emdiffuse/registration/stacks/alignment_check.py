@@ -243,8 +243,8 @@ def judge(
         verdict = "not aligned: " + "; ".join(reasons)
     else:
         verdict = (
-            f"aligned: half of them are within {jitter['median']:.2f} pixels of the line between neighbours, "
-            f"all within {jitter['largest']:.2f} (limit {limits['jitter']:.2f}), with a steady drift of "
+            f"aligned: relative to their neighbours, half of them are within {jitter['median']:.2f} pixels "
+            f"and all within {jitter['largest']:.2f} (limit {limits['jitter']:.2f}), with a steady drift of "
             f"{steady:.2f} pixels per slice (limit {limits['drift']:.2f})"
         )
     return {
@@ -275,9 +275,9 @@ def _describe_excess(exceeding: dict[int, float], drift: float, limits: dict[str
     """Return a phrase for each exceeded limit; `exceeding` maps slices to their jitter, the largest first."""
     reasons = []
     if exceeding:
-        worst = ", ".join(f"slice {z} by {size:.1f}" for z, size in list(exceeding.items())[:5])
+        worst = ", ".join(f"slice {z} by {size:.1f} pixels" for z, size in list(exceeding.items())[:5])
         more = f" and {len(exceeding) - 5} more" if len(exceeding) > 5 else ""
-        reasons.append(f"{worst}{more} pixels off the line between neighbours (limit {limits['jitter']:.2f})")
+        reasons.append(f"{worst}{more}, relative to the neighbouring slices (limit {limits['jitter']:.2f})")
     if drift > limits["drift"]:
         reasons.append(f"a steady drift of {drift:.1f} pixels per slice (limit {limits['drift']:.2f})")
     return reasons
@@ -315,7 +315,7 @@ def _draw(measured: MeasuredAlignment, report: dict[str, Any], path: Path) -> No
         axes[0].axhline(drift[name], color=colors[name], linewidth=1, linestyle="--", alpha=0.6)
     axes[2].plot(list(measured.ncc), list(measured.ncc.values()), ".-", color="0.25", linewidth=0.8)
     axes[0].set(ylabel="shift to the next slice (px)")
-    axes[1].set(ylabel="jitter: off the line\nbetween neighbours (px)")
+    axes[1].set(ylabel="jitter: displacement from\nthe neighbours (px)")
     axes[2].set(ylabel="NCC with the next slice", xlabel="slice")
     axes[0].legend(title="dashed: median (drift)", ncols=3, fontsize="small", title_fontsize="small")
     axes[1].legend(ncols=4, fontsize="small")

@@ -107,9 +107,10 @@ def test_help_describes_the_commands_that_people_type_and_names_the_stages():
     assert "restore," in stages and len(stages.splitlines()) < 6
 
 
-def test_help_of_enhance_ends_with_basic_options_and_examples():
-    screen = "\n".join(CliRunner().invoke(app, ["enhance", "--help"]).output.splitlines()[-30:])
-    assert "--model MODEL" in screen and "emdiffuse enhance scan.png" in screen and "Advanced" not in screen
+def test_help_of_enhance_begins_with_examples_and_basic_options():
+    text = CliRunner().invoke(app, ["enhance", "--help"]).output
+    assert text.splitlines()[0].endswith("enhance INPUT [OUTPUT] [OPTIONS]")
+    assert text.index("emdiffuse enhance scan.png") < text.index("--model MODEL") < text.index("Advanced")
 
 
 @pytest.mark.parametrize(("arguments", "code"), [("schema", 0), ("provenance nothing", 1), ("--unknown", 2)])

@@ -1,0 +1,70 @@
+"""A command that lacks an extra says so before it starts any work."""
+
+import logging
+import shutil
+import subprocess
+import sys
+
+import mrcfile
+import pytest
+import tifffile
+from typer.testing import CliRunner
+
+from emdiffuse.cli import app
+from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.extras import EXTRAS
+
+
+@pytest.fixture
+def folder(samples, tmp_path, monkeypatch):
+    for name in ("sbf.tif", "scan.tif", "slow_scan.tif"):
+        shutil.copy(samples / name, tmp_path)
+    shutil.copytree(samples / "pairs", tmp_path / "pairs")
+    mrcfile.write(tmp_path / "sbf.mrc", tifffile.imread(samples / "sbf.tif").astype("uint16"))
+    monkeypatch.chdir(tmp_path)
+    yield tmp_path
+    logging.getLogger("emdiffuse").handlers.clear()
+
+
+@pytest.mark.parametrize(
+    ("extra", "command"),
+    [
+        ("workflow", "init run --raw sbf.tif --instrument sbf-sem --yes"),
+        ("workflow", "adapt sbf.tif --instrument sbf-sem --out mine"),
+        ("workflow", "adapt pairs --out mine"),
+        ("cluster", "init run --raw sbf.tif --partition cpu --yes"),
+        ("pairs", "init run --raw pairs --yes"),
+        ("pairs", "adapt pairs --out mine"),
+        ("pairs", "align scan.tif slow_scan.tif out.tif"),
+        ("pairs", "train-raft flow.safetensors --stack sbf.tif"),
+        ("formats", "enhance sbf.mrc out.tif"),
+        ("formats", "enhance sbf.tif out.mrc --instrument sbf-sem"),
+        ("formats", "enhance scan.tif out.h5"),
+        ("formats", "enhance sbf.tif --tissue-mask sbf.mrc"),
+        ("formats", "align sbf.tif out.mrc"),
+        ("formats", "export sbf.tif out.h5"),
+        ("formats", "check sbf.mrc"),
+        ("formats", "init run --raw sbf.mrc --yes"),
+        ("napari", "view sbf.tif --instrument sbf-sem --napari"),
+        ("bioimageio", "export emdiffuse-n model.zip"),
+    ],
+)
+def test_command_names_the_missing_extra_before_any_work(extra, command, folder, monkeypatch):
+    for module in EXTRAS[extra]:
+        monkeypatch.setitem(sys.modules, module, None)
+    before = sorted(folder.rglob("*"))
+    done = CliRunner().invoke(app, command.split())
+    assert isinstance(done.exception, EmdiffuseError), done.output
+    assert "pip install" in str(done.exception)
+    assert f"[{extra}]" in str(done.exception) or "torchvision==" in str(done.exception)
+    assert not done.output and sorted(folder.rglob("*")) == before
+
+
+@pytest.mark.slow
+def test_workflow_names_the_missing_extra_before_any_job(folder):
+    assert CliRunner().invoke(app, ["init", "run", "--raw", "pairs", "--yes"]).exit_code == 0
+    hidden = "import sys; sys.modules['torchvision'] = None; from snakemake.cli import main; main()"
+    command = [sys.executable, "-c", hidden, "--profile", "profiles/local"]
+    done = subprocess.run(command, cwd=folder / "run", capture_output=True, text=True)
+    assert done.returncode and "pip install '.[pairs]'" in done.stderr, done.stderr
+    assert not (folder / "run/results/acquired").exists()

@@ -1,0 +1,54 @@
+"""Results of `enhance` come with a paragraph for a methods section."""
+
+import logging
+
+import numpy as np
+import pytest
+import tifffile
+from typer.testing import CliRunner
+
+from emdiffuse.cli import app
+from emdiffuse.config.shipped import versions
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def run(tmp_path, samples, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    tifffile.imwrite("scan.tif", tifffile.imread(samples / "scan.tif")[:64, :64])
+
+    def run(command):
+        done = CliRunner().invoke(app, command.split(), catch_exceptions=False)
+        assert done.exit_code == 0, done.output
+        return done.output
+
+    yield run
+    logging.getLogger("emdiffuse").handlers.clear()
+
+
+@pytest.mark.parametrize("extension", ["tif", "ome.tif", "png", "h5", "ome.zarr", "precomputed"])
+def test_provenance_prints_the_paragraph_of_every_format(run, extension):
+    log = run(f"enhance scan.tif out.{extension} --strength 0.7 --voxel-size 10,10,10")
+    assert f"emdiffuse provenance out.{extension}" in log
+    paragraph = run(f"provenance out.{extension}").splitlines()[-1]
+    assert paragraph.startswith("Images were restored with emdiffuse") and paragraph.endswith(
+        "(strength 0.7)."
+    )
+    assert f"denoised with the pretrained model {versions('emdiffuse-n')[0]}," in paragraph
+    assert "aligned" not in paragraph
+
+
+def test_mrc_gets_the_paragraph_in_the_log_and_none_cut_short(run):
+    assert "pretrained model emdiffuse-n@3," in run("enhance scan.tif out.mrc --model emdiffuse-n@3")
+    assert "Images were" not in run("provenance out.mrc")
+
+
+def test_paragraph_states_the_alignment_and_the_version(run, samples):
+    stack = tifffile.imread(samples / "fib.tif")[:20:2, :128, :128]
+    stack[4] = np.roll(stack[4], 9, axis=1)
+    tifffile.imwrite("stack.tif", stack, photometric="minisblack")
+    run("enhance stack.tif out.tif --instrument serial-sections --voxel-size 20,10,10")
+    paragraph = run("provenance out.tif").splitlines()[-1]
+    assert f"2-fold along z with the pretrained model {versions('vemdiffuse')[0]}," in paragraph
+    assert "first aligned to each other" in paragraph
