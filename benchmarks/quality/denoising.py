@@ -83,18 +83,7 @@ def cases(held_out: Path) -> Iterator[Case]:
             noisy = cell + LAST * cell.std() * random.standard_normal(cell.shape)
             yield Case(f"cell {number}", np.clip(np.rint(noisy), 0, 255), cell)
         return
-    flow = Flow("shipped")
-    for file in sorted(held_out.glob("*/noisy_*.tif")):
-        scan, clean = (read(file.with_name(file.name.replace("noisy", role))) for role in ("noisy", "clean"))
-        name = f"{file.parent.name} {file.stem.removeprefix('noisy_')}"
-        scan, clean = middle(scan), middle(clean)
-        yield Case(
-            name, scan, match_intensity(register_pair(scan, clean, flow).moving, scan)
-        )  # they are up to 5 pixels apart
-    first, second = (read(held_out / f"cortex_scans/{name}.tif") for name in ("first", "second"))
-    yield Case(
-        "cortex, scanned twice", middle(second), match_intensity(middle(first), middle(second)), SCAN_NOISE
-    )
+    yield from real_pairs(held_out)
     for name, levels in ADDED.items():
         tissue = read(held_out / f"{name}.tif")
         section = tissue[len(tissue) // 2]
@@ -112,6 +101,22 @@ def cases(held_out: Path) -> Iterator[Case]:
         noisy = tissue + levels[-1] * noise / noise.std()
         yield Case(f"{name} + {levels[-1]}, along the lines", np.clip(np.rint(noisy), 0, 255), tissue)
         yield Case(f"{name} as it is", tissue, tissue)
+
+
+def real_pairs(held_out: Path) -> Iterator[Case]:
+    """Yield the real scans that have a slow or a second scan, registered onto them, as their truth."""
+    flow = Flow("shipped")
+    for file in sorted(held_out.glob("*/noisy_*.tif")):
+        scan, clean = (read(file.with_name(file.name.replace("noisy", role))) for role in ("noisy", "clean"))
+        name = f"{file.parent.name} {file.stem.removeprefix('noisy_')}"
+        scan, clean = middle(scan), middle(clean)
+        yield Case(
+            name, scan, match_intensity(register_pair(scan, clean, flow).moving, scan)
+        )  # they are up to 5 pixels apart
+    first, second = (read(held_out / f"cortex_scans/{name}.tif") for name in ("first", "second"))
+    yield Case(
+        "cortex, scanned twice", middle(second), match_intensity(middle(first), middle(second)), SCAN_NOISE
+    )
 
 
 def middle(image: Image) -> Image:

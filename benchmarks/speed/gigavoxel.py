@@ -31,6 +31,8 @@ from benchmarks.support.timing import timed
 from emdiffuse.runtime.allocator import keep_freed_memory
 
 FACTOR, SIGMA, SLICES = 6, 16, 16
+WITHOUT_STUDENT = "emdiffuse-n@4"
+"""A shipped model that denoises stacks by the slower method, as the models that users train do."""
 WARM_UP = np.s_[:4, :64, :64]
 Shape = tuple[int, ...]
 Method = Callable[[Images], Shape]
@@ -61,6 +63,8 @@ def cases(clean: Images, precision: str, earlier: Sequence[str]) -> Iterator[tup
 
     for name, method in versions("emdiffuse-n", neighbours=True):
         yield "denoise a stack", name, method, noisy
+    without_student = partial(restore_file, model=WITHOUT_STUDENT, precision=precision, neighbours=True)
+    yield "denoise a stack", "the slower method", without_student, noisy
     if find_spec("bm4d"):
         yield "denoise a stack", "BM4D", partial(block_matching, "bm4d"), noisy[:, :64, :64]
     for name, method in versions("emdiffuse-n"):
