@@ -28,9 +28,10 @@ markdown_extensions:
 nav:
   - Home: index.md
   - Install: how-to/install.md
+  - First questions: explanation/questions.md
   - Tutorials:
-      - Denoise or enlarge an image: tutorials/first-image.md
       - Fill the gaps of a volume: tutorials/first-volume.md
+      - Denoise or enlarge an image: tutorials/first-image.md
       - From Python: tutorials/python.md
       - Train on your own pairs: tutorials/training.md
       - Train without ground truth: tutorials/noisy-images.md
@@ -42,6 +43,7 @@ nav:
       - Plug in a network or a loss: how-to/plug-ins.md
       - View volumes: how-to/viewing.md
       - Use the workflow in your own Snakefile: how-to/snakemake.md
+      - Common problems: how-to/problems.md
   - Explanation:
       - The method: explanation/method.md
       - Samples and uncertainty: explanation/uncertainty.md

@@ -10,6 +10,7 @@ from __future__ import annotations
 import inspect
 import pkgutil
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ import docstring_parser
 import typer
 
 from emdiffuse.cli import app
+from emdiffuse.cli.app import STAGES
 from emdiffuse.config import json_schema
 from emdiffuse.config.reading import Reading
 
@@ -116,28 +118,67 @@ def _table_text(text: str) -> str:
 
 
 def commands() -> str:
-    """Return the help of all commands in the order of `emdiffuse --help`, then their advanced options."""
-    lines: list[str] = []
+    """Return the help of the users' commands, then their advanced options, then the workflow's stages."""
+    leaves = dict(_leaves("", typer.main.get_command(app)))
+    stages = {name: command for name, command in leaves.items() if command.rich_help_panel == STAGES}
+    lines = ["", "## Commands for users"]
+    explained: dict[str, str] = {}
     panels: dict[str, dict[str, str]] = {}
-    for name, command in _leaves("", typer.main.get_command(app)):
-        parameters = [p for p in command.params if getattr(p, "help", None) and not p.hidden]
-        lines += [
-            "",
-            f"## {name}",
-            "",
-            *_paragraphs("\n\n".join(filter(None, [command.help, command.epilog]))),
-            *_usage(name, command),
-        ]
-        lines += _options_table(_option_row(p) for p in parameters if not p.rich_help_panel)
+    for name, command in leaves.items():
+        if name in stages:
+            continue
+        parameters = _documented(command)
+        help_text = "\n\n".join(filter(None, [command.help, command.epilog]))
+        lines += ["", f"### {name}", "", *_paragraphs(help_text), f"`emdiffuse {_usage(name, command)}`"]
+        lines += _basic_options(name, [p for p in parameters if not p.rich_help_panel], explained)
         for panel in dict.fromkeys(p.rich_help_panel for p in parameters if p.rich_help_panel):
             members = [p for p in parameters if p.rich_help_panel == panel]
-            names = ", ".join(f"`{p.opts[0]}`" for p in members)
-            lines += ["", f"[{panel}](#{panel.lower().replace(' ', '-')}): {names}."]
+            lines += ["", f"[{panel}](#{panel.lower().replace(' ', '-')}): {_names(members)}."]
             for parameter in members:
                 panels.setdefault(panel, {}).setdefault(parameter.name, _option_row(parameter))
     for panel, rows in panels.items():
         lines += ["", f"## {panel}", *_options_table(rows.values())]
-    return "\n".join(lines) + "\n"
+    return "\n".join([*lines, *_stages(stages)]) + "\n"
+
+
+def _basic_options(name: str, parameters: list[Any], explained: dict[str, str]) -> list[str]:
+    """Return the table of a command's options, and links for those that an earlier command `explained`."""
+    by_command: dict[str, list[Any]] = {}
+    for parameter in parameters:
+        is_option = parameter.param_type_name == "option"
+        first = explained.setdefault(_option_row(parameter), name) if is_option else name
+        by_command.setdefault(first, []).append(parameter)
+    lines = _options_table(map(_option_row, by_command.pop(name, [])))
+    for first, shared in by_command.items():
+        lines += ["", f"As for [{first}](#{first}): {_names(shared)}."]
+    return lines
+
+
+def _stages(stages: dict[str, Any]) -> list[str]:
+    """Return one table of the stages, and one of their options."""
+    lines = ["", "## Stages of the workflow", "", "Snakemake runs these commands for you.", ""]
+    lines += ["| `emdiffuse ...` | purpose | options |", "| --- | --- | --- |"]
+    users: dict[str, list[str]] = {}
+    for name, command in stages.items():
+        options = [p for p in _documented(command) if p.param_type_name == "option"]
+        usage = _usage(name, command).removesuffix(" [OPTIONS]")
+        lines.append(f"| `{usage}` | {_table_text(command.help)} | {_names(options)} |")
+        for option in options:
+            users.setdefault(_option_row(option), []).append(name)
+    names = Counter(row.split(" | ")[0] for row in users)
+    rows = []
+    for row, used_by in sorted(users.items()):
+        option, rest = row.split(" | ", 1)
+        rows.append(f"{option} of {', '.join(used_by)} | {rest}" if names[option] > 1 else row)
+    return [*lines, *_options_table(rows)]
+
+
+def _documented(command: Any) -> list[Any]:
+    return [p for p in command.params if getattr(p, "help", None) and not p.hidden]
+
+
+def _names(options: Iterable[Any]) -> str:
+    return ", ".join(f"`{option.opts[0]}`" for option in options)
 
 
 def _paragraphs(text: str) -> Iterator[str]:
@@ -147,12 +188,8 @@ def _paragraphs(text: str) -> Iterator[str]:
         yield ""
 
 
-def _usage(name: str, command: Any) -> list[str]:
-    arguments = []
-    for argument in (p for p in command.params if p.param_type_name == "argument"):
-        word = _parameter(argument).strip("`") + ("..." if argument.nargs == -1 else "")
-        arguments.append(word if argument.required else f"[{word}]")
-    return ["```text", " ".join(["emdiffuse", name, *arguments, "[OPTIONS]"]), "```"]
+def _usage(name: str, command: Any) -> str:
+    return " ".join([name, *command.collect_usage_pieces(typer.Context(command))])
 
 
 def _options_table(rows: Iterable[str]) -> list[str]:
@@ -189,19 +226,21 @@ def _option_default(parameter: Any) -> str:
 
 
 def api() -> str:
-    """Return the documentation of the main functions, and a table of the other stable names."""
+    """Return the documentation of the main functions, and a list of the other stable names."""
     main = [f"emdiffuse.{name}" for name in ("open", "restore", "check")]
     lines = [line for name in main for line in _function(name)]
-    lines += ["", "## Other stable names", "", "| name | purpose |", "| --- | --- |"]
-    constants = []
+    packages: dict[str, list[str]] = {}
     for name in dict.fromkeys(["emdiffuse.__version__", *PROMISED.read_text(encoding="utf-8").split()]):
-        value = pkgutil.resolve_name(name)
-        if not (inspect.isfunction(value) or inspect.isclass(value)):
-            constants.append(f"- `{name}`")
-        elif name not in main:
-            summary = (inspect.getdoc(value) or "").partition("\n\n")[0]
-            lines.append(f"| `{name}` | {_table_text(summary)} |")
-    return "\n".join([*lines, "", "## Stable constants and types", "", *constants]) + "\n"
+        if name not in main:
+            packages.setdefault(name.split(".")[1], []).append(f"`{name}`")
+    lines += [
+        "",
+        "## Other stable names",
+        "",
+        "These are for programs that extend emdiffuse; `help` shows their documentation.",
+        "",
+    ]
+    return "\n".join([*lines, *(f"- {', '.join(names)}" for names in packages.values())]) + "\n"
 
 
 def _function(name: str) -> Iterator[str]:

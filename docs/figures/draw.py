@@ -1,158 +1,207 @@
-"""Draw the figures of the documentation, from the demo's data by the shipped models.
+"""Draw the figures of the documentation with the shipped models.
 
-    python docs/figures/draw.py overview image neighbours uncertainty check
+    python docs/figures/draw.py sections image neighbours uncertainty check view napari
 
-`python resources/real_demo.py` provides the data. Each figure is written beside this file.
-The other pictures are screenshots.
+Each figure is written beside this file. Measured pixels of other people's data are never shown: the figures
+use the files of `emdiffuse samples`, except for `sections` and `uncertainty`, which show only what was
+computed from real data. For these, set EMDIFFUSE_DATA to the folder that `config/pretrained/README.md` lists.
+`view` needs Chromium and Playwright, and `napari` a screen, such as that of `xvfb-run`.
 """
 
 from __future__ import annotations
 
+import contextlib
+import os
+import shutil
+import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
-import matplotlib as mpl
 import numpy as np
 import tifffile
+from matplotlib.figure import Figure
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
+from emdiffuse.acquisition.samples import write_samples
 from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar
+from emdiffuse.imaging.resampling import enlarge
 
-mpl.use("Agg")
-import matplotlib.pyplot as plt
-
-HERE = Path(__file__).parent
-DEMO = HERE.parents[1] / "resources/demo"
-BRAIN_PIXEL, MEDULLA_PIXEL = 3.3, 10.0
-"""Nanometers."""
-BAR = 500
-"""Length of a scale bar, in nanometres."""
-CROP = (slice(0, 256), slice(0, 256))
-FACTOR = 6
+HERE = Path(__file__).resolve().parent
+DATA = Path(os.environ.get("EMDIFFUSE_DATA", "")).resolve()
+CORTEX_VOXEL, BRAIN_PIXEL, SAMPLE_PIXEL = (30.0, 6.0, 6.0), 3.3, 10.0
+"""Nanometres."""
+CORTEX_ROWS = (384, 432)
+"""Rows of the side views. No shipped network was trained on the rows from 336 on."""
+CORTEX_CREDIT = (
+    "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm; z points down. "
+    "Computed from data of Kasthuri et al., Cell 162:648, 2015 (ODC-By 1.0)."
+)
 NEARBY = 8
 """Standard deviation, in pixels, of the neighbourhood that uncertainty and error are averaged over."""
 Image = NDArray[np.floating]
 
 
-def panels(
-    name: str, images: dict[str, Image], pixel: float, columns: int, maps: tuple[str, ...] = ()
-) -> None:
-    """Draw images side by side, each with a scale bar; those in `maps` in colour."""
-    rows = -(-len(images) // columns)
-    height, width = next(iter(images.values())).shape
-    panel = 10 / columns
-    size = (10, rows * (panel * height / width + 0.25))
-    figure, axes = plt.subplots(rows, columns, figsize=size, dpi=100, squeeze=False, layout="constrained")
-    for axis, (title, image) in zip(axes.ravel(), images.items(), strict=True):
-        low, high = np.percentile(image, (0.5, 99.5))
-        axis.imshow(image, cmap="magma" if title in maps else "gray", vmin=low, vmax=high)
-        axis.set_title(title, fontsize=10)
-        axis.axis("off")
-        length = BAR / pixel
-        axis.plot([width * 0.04, width * 0.04 + length], [height * 0.95] * 2, color="white", linewidth=3)
-    figure.savefig(HERE / f"{name}.png")
+def panels(rows: list[dict[str, Image]], pixel: float, maps: tuple[str, ...] = ()) -> Figure:
+    """Return rows of labelled images with one contrast per row; the `maps` are in colour, with their own."""
+    height, width = next(iter(rows[0].values())).shape
+    size = (10, len(rows) * (10 / len(rows[0]) * height / width + 0.3))
+    figure = Figure(figsize=size, dpi=120, layout="constrained")
+    for axes, row in zip(figure.subplots(len(rows), len(rows[0]), squeeze=False), rows, strict=True):
+        limits = display_range(np.stack([image for title, image in row.items() if title not in maps]))
+        for axis, (title, image) in zip(axes, row.items(), strict=True):
+            if title in maps:
+                draw_panel(axis, image, title, display_range(image), cmap="magma")
+            else:
+                draw_panel(axis, image, title, limits)
+            axis.title.set_fontsize(11)
+        draw_scale_bar(axes[0], width, pixel)
+    return figure
 
 
-def thick_slices() -> Image:
-    """Return a held-out region of the medulla, averaged to thick slices, with noise like that of SBF-SEM."""
-    volume = tifffile.imread(DEMO / "medulla_far.tif")[: 10 * FACTOR]
-    slices = volume.reshape(-1, FACTOR, *volume.shape[1:]).mean(1)
-    return np.asarray(np.random.default_rng(0).normal(slices, 0.15 * slices.std()), np.float32)
+def closest_gaussian(image: Image, truth: Image) -> Image:
+    """Return the Gaussian filter of an image or a volume that is closest to the truth."""
+    smoothed = (gaussian_filter(image.astype(float), sigma) for sigma in np.arange(0.3, 2, 0.1))
+    return min(smoothed, key=lambda result: np.square(result - truth).mean())
 
 
-def draw_overview() -> None:
-    """Draw the three tasks before and after, with the commands of the README."""
-    fast = tifffile.imread(DEMO / "brain_test_noisy.tif")
-    fine = tifffile.imread(DEMO / "medulla_far.tif")[30].astype(np.float32)
-    coarse = np.random.default_rng(0).normal(fine.reshape(92, 2, 92, 2).mean((1, 3)), 8).astype(np.float32)
-    thick = thick_slices()
-    filled = emdiffuse.restore(thick, "vemdiffuse", factor=FACTOR, thickness=1)
-    enlarged = emdiffuse.restore(coarse, "emdiffuse-r")
-    columns = {
-        "Denoise: a real fast scan": (fast[:120, :240], emdiffuse.restore(fast)[:120, :240], BRAIN_PIXEL),
-        "Enlarge: simulated coarse pixels": (coarse[:30, :60], enlarged[:60, :120], MEDULLA_PIXEL),
-        "Fill gaps: simulated sections, side view": (
-            thick[:, 92, :120],
-            filled[:, 92, :120],
-            MEDULLA_PIXEL,
-        ),
-    }
-    figure, axes = plt.subplots(2, 3, figsize=(10, 3.6), dpi=120, layout="constrained")
-    for (above, below), (title, (before, after, pixel)) in zip(axes.T, columns.items(), strict=True):
-        limits, extent = display_range(before), (0, 2, 1, 0)
-        draw_panel(above, before, title, limits, extent=extent)
-        draw_panel(below, after, "", limits, extent=extent)
-        above.title.set_fontsize(11)
-        draw_scale_bar(below, after.shape[1], pixel)
-    figure.savefig(HERE / "overview.png")
+def draw_sections() -> None:
+    """Draw side views of real serial sections, interpolated and restored after the same alignment."""
+    sections = tifffile.imread(DATA / "more/mouse_cortex_atum_nw_63x480.tif")[12:52]
+    options = {"instrument": "serial-sections", "voxel_size": CORTEX_VOXEL}
+    restored, linear = (emdiffuse.restore(sections, model, **options) for model in ("vemdiffuse", "linear"))
+    rows = []
+    for y in CORTEX_ROWS:
+        smoothed = gaussian_filter(linear[:, y - 8 : y + 9].astype(float), (0, 1, 1))[:, 8]
+        row = {"Smoothed interpolation": smoothed, "emdiffuse --instrument serial-sections": restored[:, y]}
+        rows.append({title: image[:, 40:440] for title, image in row.items()})
+    figure = panels(rows, CORTEX_VOXEL[2])
+    for axis in figure.axes[2:]:
+        axis.set_title("")
+    figure.supxlabel(CORTEX_CREDIT, fontsize=8)
+    figure.savefig(HERE / "sections.png")
 
 
 def draw_image() -> None:
-    """Draw a fast scan, its restoration, and the slow scan."""
-    fast, slow = (tifffile.imread(DEMO / f"brain_test_{n}.tif") for n in ("noisy", "clean"))
-    shown = {"fast scan": fast, "restored": emdiffuse.restore(fast), "slow scan": slow}
-    panels("image", {title: image[CROP] for title, image in shown.items()}, BRAIN_PIXEL, 3)
+    """Draw a fast scan and a coarse one beside their baseline, their restoration and the slow scan."""
+    fast, coarse, slow = (tifffile.imread(f"{name}.tif") for name in ("scan", "coarse", "slow_scan"))
+    denoising = {
+        "Fast scan": fast,
+        "Best Gaussian filter": closest_gaussian(fast, slow),
+        "emdiffuse-n": emdiffuse.restore("scan.tif"),
+        "Slow scan": slow,
+    }
+    enlarging = {
+        "Coarse scan": coarse.repeat(2, 0).repeat(2, 1),
+        "Cubic interpolation": enlarge(coarse[None].astype(np.float32), 2)[0],
+        "emdiffuse-r": emdiffuse.restore("coarse.tif", "emdiffuse-r"),
+        "Slow scan": slow,
+    }
+    rows = [{title: image[:112, :144] for title, image in row.items()} for row in (denoising, enlarging)]
+    panels(rows, SAMPLE_PIXEL).savefig(HERE / "image.png")
 
 
 def draw_neighbours() -> None:
     """Draw xy and xz sections of a noisy volume, denoised slice by slice and as a volume."""
-    truth = tifffile.imread(DEMO / "medulla_far.tif")[:48, :, :128].astype(float)
+    truth = tifffile.imread("fib.tif")[:56, :96, :112].astype(float)
     noise = gaussian_filter(np.random.default_rng(0).standard_normal(truth.shape), (0, 0, 0.65))
     noisy = truth + 30 * noise / noise.std()
     volumes = {
-        "noisy": noisy,
-        "slice by slice": np.asarray(emdiffuse.restore(noisy, neighbours=False)),
-        "as a volume": np.asarray(emdiffuse.restore(noisy)),
-        "truth": truth,
+        "Noisy": noisy,
+        "Slice by slice": np.asarray(emdiffuse.restore(noisy, neighbours=False)),
+        "As a volume": np.asarray(emdiffuse.restore(noisy)),
+        "Truth": truth,
     }
-    sections = {f"{name}, xy": volume[24, 40:88] for name, volume in volumes.items()}
-    sections |= {f"{name}, xz": volume[:, 64] for name, volume in volumes.items()}
-    panels("neighbours", sections, MEDULLA_PIXEL, 4)
+    top = {f"{name}, xy": volume[28, 20:76] for name, volume in volumes.items()}
+    side = {f"{name}, xz": volume[:, 48] for name, volume in volumes.items()}
+    panels([top, side], SAMPLE_PIXEL).savefig(HERE / "neighbours.png")
 
 
 def draw_uncertainty() -> None:
     """Draw a restored crop, its uncertainty, and uncertainty and error averaged over neighbourhoods."""
-    slow = tifffile.imread(DEMO / "brain_test_clean.tif").astype(float)
-    restored = emdiffuse.restore(DEMO / "brain_test_noisy.tif", samples=8, smooth_uncertainty=False)
+    crop = np.s_[528:, 384:624]  # no model was trained on these rows
+    fast, slow = (tifffile.imread(DATA / f"brain22_level07_{role}.tif")[crop] for role in ("input", "gt"))
+    restored = emdiffuse.restore(fast, samples=8, smooth_uncertainty=False)
     mean, spread = np.asarray(restored, float), np.asarray(restored.uncertainty, float)
-    error = mean - slow
-    near = {name: gaussian_filter(np.square(map_), NEARBY) for name, map_ in (("u", spread), ("e", error))}
-    for what, values in {"uncertainty": spread, "error": error}.items():
-        print(f"{what}: {np.sqrt(np.square(values).mean()):.1f} grey values")
-    pairs = {"pixel": (np.square(spread), np.square(error)), "neighbourhood": (near["u"], near["e"])}
-    for what, (one, other) in pairs.items():
-        print(f"correlation by {what}: {np.corrcoef(one.ravel(), other.ravel())[0, 1]:.2f}")
-    shown = {
-        "restored": mean,
-        "uncertainty": spread,
-        "uncertainty, nearby": np.sqrt(near["u"]),
-        "error, nearby": np.sqrt(near["e"]),
+    maps = {
+        "Uncertainty": spread,
+        "Uncertainty, nearby": np.sqrt(gaussian_filter(np.square(spread), NEARBY)),
+        "Error, nearby": np.sqrt(gaussian_filter(np.square(mean - slow), NEARBY)),
     }
-    maps = ("uncertainty", "uncertainty, nearby", "error, nearby")
-    panels("uncertainty", {title: image[CROP] for title, image in shown.items()}, BRAIN_PIXEL, 4, maps)
+    panels([{"Restored": mean, **maps}], BRAIN_PIXEL, tuple(maps)).savefig(HERE / "uncertainty.png")
 
 
 def draw_check() -> None:
     """Save the pictures that `check` makes of a fast scan and of thick slices."""
-    emdiffuse.check(DEMO / "brain_test_noisy.tif", voxel_size=BRAIN_PIXEL).save(HERE / "check.png")
-    size = (FACTOR * MEDULLA_PIXEL, MEDULLA_PIXEL, MEDULLA_PIXEL)
-    with tempfile.TemporaryDirectory() as folder:
-        tifffile.imwrite(path := Path(folder) / "medulla.tif", thick_slices(), photometric="minisblack")
-        emdiffuse.check(path, "vemdiffuse", voxel_size=size, thickness=1).save(HERE / "check-volume.png")
+    emdiffuse.check("scan.tif").save("check.png")
+    emdiffuse.check("sbf.tif", instrument="sbf-sem").save("check-volume.png")
+    for name in ("check.png", "check-volume.png"):
+        shutil.copy(name, HERE)
+
+
+def draw_view() -> None:
+    """Take a screenshot of the viewer in a browser."""
+    from playwright.sync_api import sync_playwright
+
+    command = ["emdiffuse", "view", "sbf.tif", "--instrument", "sbf-sem"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as viewer, sync_playwright() as driver:
+        try:
+            address = next(line for line in viewer.stdout if line.startswith("http"))
+            flags = ["--no-sandbox", "--use-angle=swiftshader", "--enable-unsafe-swiftshader"]
+            browser = driver.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
+            page = browser.new_page(viewport={"width": 1100, "height": 700})
+            page.set_default_timeout(300_000)
+            page.goto(address.strip())
+            page.get_by_text("What you see is restored").wait_for()
+            page.wait_for_timeout(15_000)  # the restored chunks are still on their way
+            page.screenshot(path=HERE / "view.png")
+        finally:
+            viewer.terminate()
+
+
+def draw_napari() -> None:
+    """Take a screenshot of the plugin, with the input and its restoration seen from the side."""
+    import napari
+    from qtpy.QtWidgets import QApplication
+
+    from emdiffuse.napari.widget import INSTRUMENTS
+
+    viewer = napari.Viewer()
+    viewer.window.resize(1400, 760)
+    viewer.open("sbf.tif", plugin="emdiffuse")
+    _, widget = viewer.window.add_plugin_dock_widget("emdiffuse", "Restore")
+    widget.options.instruments.setCurrentIndex(list(INSTRUMENTS.values()).index("sbf-sem"))
+    widget.restore()
+    viewer.dims.order = (1, 0, 2)
+    viewer.dims.set_point(1, 920)
+    for layer in viewer.layers:
+        layer.visible = True
+    viewer.grid.enabled, viewer.grid.shape, viewer.scale_bar.visible = True, (2, 1), True
+    viewer.reset_view()
+    settled = time.monotonic() + 10
+    while time.monotonic() < settled or "What you see is restored" not in widget.state.text():
+        QApplication.processEvents()
+        time.sleep(0.1)
+    viewer.screenshot(str(HERE / "napari.png"), canvas_only=False, flash=False)
+    viewer.close()
 
 
 if __name__ == "__main__":
     figures = {
-        "overview": draw_overview,
+        "sections": draw_sections,
         "image": draw_image,
         "neighbours": draw_neighbours,
         "uncertainty": draw_uncertainty,
         "check": draw_check,
+        "view": draw_view,
+        "napari": draw_napari,
     }
     if not sys.argv[1:] or set(sys.argv[1:]) - set(figures):
         sys.exit(__doc__)
-    for name in sys.argv[1:]:
-        figures[name]()
+    with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
+        write_samples(Path())
+        for name in sys.argv[1:]:
+            figures[name]()
