@@ -49,5 +49,5 @@ def by_careamics(python: str, method: Method, seconds: float, seed: int = 0, **d
         (folder / "run.py").write_text(SCRIPT, encoding="utf-8")
         environment = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
         command = [python, "run.py", method, str(seconds), str(seed)]
-        subprocess.run(command, cwd=folder, env=environment, check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(command, cwd=folder, env=environment, check=True, capture_output=True)
         return np.asarray(np.load(folder / "made.npy"))

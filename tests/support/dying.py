@@ -38,13 +38,13 @@ def fork_server():
 def train_and_die(store: Path, experiment: Path, model: Model, step: int, saving: bool) -> None:
     """Train, and be killed before a step, or while writing the state after a number of steps."""
     torch.set_num_threads(1)
-    place, name = (torch, "save") if saving else (training, "_update")
+    place, name = (torch, "save") if saving else (training, "_backward")
     known = getattr(place, name)
 
     def kill(state, *more):
         if (state.get("step") if saving else state.step) == step:
             os.kill(os.getpid(), signal.SIGKILL)
-        known(state, *more)
+        return known(state, *more)
 
     setattr(place, name, kill)
     training.train(store, model, "m", experiment, "cpu")
@@ -66,8 +66,8 @@ def adapt_and_die(source: Path, out: Path, model: Path, place: str) -> None:
         remove = shutil.rmtree
         shutil.rmtree = lambda path, **more: (remove(path, **more), path.name == "model" and kill())
     elif place == "step 3":
-        update = training._update
-        training._update = lambda state, *more: kill() if state.step == 3 else update(state, *more)
+        backward = training._backward
+        training._backward = lambda state, *more: kill() if state.step == 3 else backward(state, *more)
     else:
         replace = Path.replace
 
