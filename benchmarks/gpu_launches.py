@@ -51,7 +51,7 @@ class PerTile(NamedTuple):
 
 
 CASES = {
-    "vemdiffuse": Case("vemdiffuse", 5, 3, 3, {}),
+    "vemdiffuse": Case("vemdiffuse", 5, 3, 3, {"denoise_first": False}),
     "emdiffuse-n": Case("emdiffuse-n", 4, 0, 25, {"neighbours": False}),
     "stack denoiser": Case("emdiffuse-n", 7, 0, 25, {"neighbours": True}),
 }

@@ -174,9 +174,8 @@ def test_each_network_learns_on_each_device(store, tmp_path, card, usage, networ
     train(store, model, "m", tmp_path, "auto")
     learned = RestorationModel.load(tmp_path / "best", card.kind)
     gap = Batch.of_gaps(torch.rand(1, 4, 32, 32), torch.tensor([1 / 3, 2 / 3]), 3.0)
-    made = learned.restore(
-        gap, Sampler(samples=2, steps=2), lambda *_: torch.randn(1, 2, 32, 32, device=card.kind)
-    )
+    sampler = learned.description.resolve(Sampler(samples=2, steps=2))
+    made = learned.restore(gap, sampler, lambda *_: torch.randn(1, 2, 32, 32, device=card.kind))
     assert all(part.device.type == learned.working_device.type for part in made)
 
 

@@ -42,11 +42,11 @@ for path in map(Path, paths):
     if stage == "plan":
         make_plan(plan.input, plan.model, Restoration.model_validate_json(settings), path)
     elif stage == "restore":
-        restore(path, 1, math.prod(Array(plan.restored / "restored/0").grid), "cpu")  # the first shard
+        restore(plan, 1, math.prod(Array(plan.restored / "restored/0").grid), "cpu")  # the first shard
     elif stage == "stitch":
-        stitch(path, 1, 1)
+        stitch(plan, 1, 1)
     else:
-        pyramid(path)
+        pyramid(plan)
     peaks.append(peak())
 print(json.dumps(peaks))
 """
