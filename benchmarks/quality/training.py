@@ -1,5 +1,7 @@
 """What training on your own data gains, for all four tasks, beside the shipped models and a plain U-Net.
 
+    python -m benchmarks training --tasks emdiffuse-n --seconds 40
+
 The first 60 % of an isotropic volume are the training data, and the last third is the test data. The volume
 is the simulated specimen, which no shipped model has seen, unless one is given. Denoising meets streaky noise
 that is unlike that of any training; the other tasks get noisy, coarse pixels and thick, noisy slices. The

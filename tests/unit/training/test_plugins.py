@@ -75,7 +75,7 @@ def test_plugin_fills_gaps_and_its_model_names_no_code(store, tmp_path, monkeypa
     batch = Batch.of_gaps(torch.rand(2, 4, 15, 17), torch.tensor([1 / 3, 2 / 3]), 3.0)
     assert loaded.restore(batch, Sampler(), None)[0].shape == (2, 2, 15, 17)
     with pytest.raises(ConfigError, match="has a plug-in network, so it gives the mean"):
-        loaded.restore(batch, Sampler(samples=2), None)
+        loaded.description.resolve(Sampler(samples=2))
 
 
 def test_plugin_cannot_start_from_a_shipped_model(store, tmp_path):

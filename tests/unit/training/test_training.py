@@ -262,7 +262,8 @@ def test_published_network_trains_by_its_own_process(store, noisy_store, tmp_pat
         if task == "vemdiffuse-i":
             batch = Batch.of_gaps(torch.rand(1, 4, 32, 32), torch.tensor([1 / 3, 2 / 3]), 3.0)
         noise = torch.randn((2, 2, *batch.shape), generator=torch.Generator().manual_seed(0))
-        mean, deviation = loaded.restore(batch, Sampler(steps=2, samples=2), lambda s, k, n=noise: n[s, k])
+        sampler = loaded.description.resolve(Sampler(steps=2, samples=2))
+        mean, deviation = loaded.restore(batch, sampler, lambda s, k, n=noise: n[s, k])
         if loss == "difficulty":
             phi = loaded.process.difficulty(loaded.network, batch, mean, 0.5, noise[0, 0])
             assert phi.shape == batch.shape and phi.min() > 0
