@@ -80,14 +80,14 @@ def test_open_result_gets_one_sentence_and_the_work_is_kept(folder, capsys, call
     assert run("export scan.tif", output) == 0
     with Path(file).open("rb"):
         capsys.readouterr()
-        assert run("enhance scan.tif", output) == 1
+        assert run("enhance --overwrite scan.tif", output) == 1
         error = capsys.readouterr().err.splitlines()[-1]
         assert error.startswith(f"error: {output}: ") and "open in another program" in error
-        assert run("export thick.tif", output) == 1
+        assert run("export --overwrite thick.tif", output) == 1
     np.testing.assert_array_equal(np.squeeze(emdiffuse.open(output)), tifffile.imread("scan.tif"))
     assert emdiffuse.open(output.replace("a", "a-2", 1)).shape == (3, 64, 64)
     calls.clear()
-    assert run("enhance scan.tif", output) == 0
+    assert run("enhance --overwrite scan.tif", output) == 0
     assert not calls and not list(folder.glob(".*"))
 
 
@@ -95,7 +95,7 @@ def test_export_waits_for_a_virus_scanner(folder):
     assert run("export scan.tif a.tif") == 0
     scanner = threading.Timer(0.5, Path("a.tif").open("rb").close)  # noqa: SIM115
     scanner.start()
-    assert run("export thick.tif a.tif") == 0
+    assert run("export --overwrite thick.tif a.tif") == 0
     assert tifffile.imread("a.tif").shape == (3, 64, 64)
 
 
