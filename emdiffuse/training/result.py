@@ -22,7 +22,6 @@ from emdiffuse.models.card import write_card
 from emdiffuse.models.description import (
     CORRECTING,
     PUBLISHED_SAMPLER,
-    REVISION,
     DefaultSampler,
     Description,
     Objective,
@@ -183,7 +182,7 @@ def _description(
         sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
         emdiffuse=__version__,
         pixels=_pixel_range(patches, model),
-        revision=REVISION,
+        revision=state.revision,
         **(CORRECTING if _corrects_slices(model) else {"noise": _noise_level(patches, model)}),
     )
 

@@ -25,6 +25,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Reach
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.process import Process
+from emdiffuse.models.description import REVISION
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.growth import grow
@@ -59,6 +60,7 @@ class TrainingState:
     `best` is the highest validation score, `stale` the number of validations since then, and `losses` those
     of the steps since the last validation. `round_starts` holds the step and the seconds at which each round
     began (see `training.rounds`). `start` is the starting model, if it can be compared with this one.
+    `revision` is that of the version that began the training, so that its model stays the same.
     """
 
     process: Process
@@ -70,6 +72,7 @@ class TrainingState:
     autocast: torch.autocast
     scaler: torch.amp.GradScaler
     start: RestorationModel | None = None
+    revision: int = REVISION
     step: int = 0
     seconds: float = 0.0
     best: float = -math.inf
@@ -213,7 +216,7 @@ def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:
 
 def save(run: Path, identity: str, state: TrainingState) -> None:
     """Save everything needed to resume."""
-    content = {name: getattr(state, name) for name in (*PROGRESS_FIELDS, "round_starts")}
+    content = {name: getattr(state, name) for name in (*PROGRESS_FIELDS, "round_starts", "revision")}
     parts = {name: getattr(state, name).state_dict() for name in STATEFUL}
     checkpoints.write(run / "state.pt", numbered("training", {"identity": identity, **content, **parts}))
 
@@ -240,4 +243,5 @@ def resume(run: Path, identity: str, state: TrainingState) -> None:
     for name in PROGRESS_FIELDS:
         setattr(state, name, saved[name])
     state.round_starts = saved.get("round_starts", state.round_starts)  # earlier versions had one round
+    state.revision = saved.get("revision", 0)
     logger.info("the training resumes from step %d", state.step)

@@ -9,7 +9,7 @@ import torch
 from learning import model_settings, weights
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from emdiffuse.models.description import weights_hash
+from emdiffuse.models.description import read_description, weights_hash
 from emdiffuse.project.running.progress import stages_of
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import TRAINING_STATUS, Status
@@ -63,9 +63,10 @@ def test_extra_steps_continue_a_training_of_an_earlier_version(run, tmp_path):
     run(tmp_path)
     shutil.rmtree(tmp_path / "run/round-0")
     state = torch.load(tmp_path / "run/state.pt", weights_only=True)
-    del state["round_starts"]
+    del state["round_starts"], state["revision"]
     torch.save(state, tmp_path / "run/state.pt")
     assert run(tmp_path, extra_steps=2) == [4, 5]
+    assert read_description(tmp_path / "best").revision == 0, "its restorations would lose their identity"
 
 
 @pytest.mark.slow
