@@ -25,6 +25,8 @@ SETTINGS = {
     "network": {"channels": 8, "multipliers": [1, 2], "blocks": 1},
     "training": {"steps": 10**6, "batch": 4, "warmup": 2, "validate_every": 50},
 }
+BRIEF = {"minutes": 0.2, "validate_every": 10}
+"""A training that ends soon, but reports a step before that even on a busy machine."""
 
 
 @pytest.fixture(scope="module")
@@ -92,8 +94,8 @@ def test_job_is_named_in_the_queue_and_its_log_is_followed(store, tmp_path, out_
 
 
 def test_requeued_job_resumes_from_its_checkpoint(store, tmp_path):
-    launcher = Launcher(store, tmp_path, {"minutes": 0.2})
-    launcher.wait_for("step 50 ")
+    launcher = Launcher(store, tmp_path, BRIEF)
+    launcher.wait_for("step 10 ")
     run("scontrol", "requeue", launcher.job)
     assert launcher.ended() == (0, [])
     assert re.search(r"the training resumes from step [1-9]", launcher.log.read_text())
@@ -122,8 +124,8 @@ def test_restarted_launcher_reattaches_to_its_job(store, tmp_path, monkeypatch):
     snapshots = [tmp_path / f"run-{number}.json" for number in (1, 2)]  # of two runs of the workflow
     snapshots[0].touch()
     monkeypatch.setenv(SNAPSHOT_VARIABLE, str(snapshots[0]))
-    launcher = Launcher(store, tmp_path, {"minutes": 0.25})
-    launcher.wait_for("step 50 ")
+    launcher = Launcher(store, tmp_path, {**BRIEF, "minutes": 0.25})
+    launcher.wait_for("step 10 ")
     job = launcher.job
     launcher.process.kill()
     launcher.process.communicate()
@@ -218,9 +220,9 @@ def test_lost_node_is_noticed(cluster, store, tmp_path):
 
 def test_preempted_training_resumes(store, tmp_path):
     """In the grace time it saves its state and requeues itself."""
-    launcher = Launcher(store, tmp_path, {"minutes": 0.2}, partition="idle", gpus=0)
+    launcher = Launcher(store, tmp_path, BRIEF, partition="idle", gpus=0)
     node = launcher.wait_for(r"is running on (n\d)")[1]
-    launcher.wait_for("step 50 ")
+    launcher.wait_for("step 10 ")
     submit("true", tmp_path, f"--nodelist={node}", "--exclusive")
     assert launcher.ended(300) == (0, [])
     saved = re.search(r"received SIGTERM; the state after step (\d+) is saved", launcher.log.read_text())[1]
