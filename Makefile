@@ -7,8 +7,8 @@ TORCH_INDEX ?= https://download.pytorch.org/whl
 LOCK    = $(if $(TORCH),$(VENV)/lock-$(TORCH),requirements.lock)
 BIN     = $(VENV)/bin
 INSTALL = $(BIN)/python -m pip install --no-warn-conflicts
-# Of pip's output, only warnings and errors are shown.
-LOGGED  = >>$(VENV)/pip.log || { echo "The installation failed; see $(VENV)/pip.log." >&2; exit 1; }
+# The output of pip is shown only if it fails.
+LOGGED  = >>$(VENV)/pip.log 2>&1 || { tail -n 15 $(VENV)/pip.log >&2; echo "The installation failed; see $(VENV)/pip.log." >&2; exit 1; }
 export PATH := $(abspath $(BIN)):$(PATH)
 
 .PHONY: demo demo-real demo-train test test-slow test-all test-lowest test-windows lint
