@@ -83,7 +83,6 @@ def main(
 
 
 def truth_of(kind: Kind, folder: Path) -> Images:
-
     truth = tifffile.imread(folder / f"{kind.file}.tif")
     if kind.turned:
         truth = truth.transpose(0, 2, 1)
@@ -114,11 +113,10 @@ def scores(kind: Kind, truth: Images, model: Path, minutes: Sequence[float], fol
 
 
 def enhancement(model: Path, kind: Kind) -> Enhancement:
-
     return Enhancement(model, factor=Fraction(kind.factor), device="cpu")
 
 
 def restored(model: Path, kind: Kind, folder: Path) -> Images:
-
-    enhance(folder / "kept.tif", folder / "out.tif", enhancement(model, kind))
-    return tifffile.imread(folder / "out.tif")
+    out = folder / f"{model.name}.tif"
+    enhance(folder / "kept.tif", out, enhancement(model, kind))
+    return tifffile.imread(out)

@@ -44,6 +44,11 @@ class Patches(Section):
         description="For vemdiffuse-a on thin slices: also train along z, by leaving out every second "
         "slice and predicting it from its neighbours. Twice the volume's factor must not exceed 12.",
     )
+    restored_planes: bool = added_field(
+        False,
+        description="For vemdiffuse-a: cut the lateral planes from blocks that the shipped model has "
+        "restored, instead of interpolating them, and learn only what the slices measured.",
+    )
     validation: float = Field(
         0.125, gt=0, lt=1, description="Fraction of the volume, at its far end in z, held out for validation."
     )
@@ -322,6 +327,8 @@ class Model(Section):
             raise ValueError("`patches.axes` is for vemdiffuse-i; remove it")
         if self.patches.left_out_slices and self.task != "vemdiffuse-a":
             raise ValueError("`patches.left_out_slices` is for vemdiffuse-a; remove it")
+        if self.patches.restored_planes and (self.task != "vemdiffuse-a" or self.patches.left_out_slices):
+            raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
         if self.patches.context and self.task != "emdiffuse-n":
             raise ValueError("`patches.context` is for emdiffuse-n; remove it")
         if self.training.blind_spot and self.task != "emdiffuse-n":

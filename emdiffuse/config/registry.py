@@ -51,7 +51,8 @@ _SIZES = frozenset(f"network.{key}" for key in ("channels", "multipliers", "bloc
 _UNET = Architecture(_SIZES | {"network.dropout"}, ("mse", "difficulty"), channel_multiple=16)
 ARCHITECTURES = {
     "native": Architecture(
-        _SIZES | {"network.mean", "patches.context", "training.blind_spot"}, ("mse", "even")
+        _SIZES | {"network.mean", "patches.context", "patches.restored_planes", "training.blind_spot"},
+        ("mse", "even"),
     ),
     "unet": _UNET,
     "unet3d": replace(_UNET, whole_gaps=True),

@@ -3,16 +3,14 @@
 Conventions
 -----------
 * Pairs are registered, and the model of their task is trained by the recipe that `init` proposes.
-* Gaps are learned in two ways (`patches.gaps`): from the lateral planes, like vemdiffuse-a, and from the
-  volume's slices, of which every second one is left out and predicted from its neighbours. Thick slices allow
-  only the first way. A model that was trained on disturbed slices sees such slices here too.
+* Gaps are learned from restored lateral planes (`patches.lateral`), by the recipe of vemdiffuse-a. The
+  published networks learn from interpolated planes instead, as does work that an earlier version began.
 * The far end of the volume along y is held out. The starting model is kept unless the trained one is clearly
   better on it (`training.result`).
 * The stages work in a folder beside the model (``.NAME.adapting``), which remains after an interruption or a
   kill, so that the same command resumes. It is removed when the model is complete.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
   missing, or the new one.
-* A configuration can do the same: `settings_for` returns its settings.
 * A denoiser learns from neighbouring slices (`distillation`). One that learned from noisy images itself goes
   on predicting hidden pixels (`training.blind_spot`).
 """
@@ -20,7 +18,7 @@ Conventions
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from fractions import Fraction
@@ -38,7 +36,6 @@ from emdiffuse.config import (
     Model,
     Network,
     Patches,
-    Sampler,
     Training,
     anisotropy_factor,
 )
@@ -56,6 +53,7 @@ from emdiffuse.enhance.inputs import OpenedInput, source_of, with_model
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement, plain_name
 from emdiffuse.imaging.slabs import window
+from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
@@ -84,7 +82,6 @@ from emdiffuse.patches.origins import training_length
 from emdiffuse.readers import open_source
 from emdiffuse.readers.tissue import masked
 from emdiffuse.registration.register import register
-from emdiffuse.restoration.corrections.trust import denoising
 from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
 from emdiffuse.runtime.extras import require, require_torchvision
@@ -97,7 +94,8 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
-from emdiffuse.training.recipes import recipe, this_cpu
+from emdiffuse.training.recipes import disturbances_of, recipe, this_cpu
+from emdiffuse.writers.from_source import voxels_of
 
 SIDES = (64, 48, 32, 16)
 """Candidate patch sizes; the largest that fits is used."""
@@ -191,7 +189,10 @@ def _adapt_to_volume(
             "for separate images, train a model (`task: emdiffuse-n` in a configuration)"
         )
     factor = anisotropy_factor(data.size, str(source)) if TASKS[description.task].volumetric else None
-    model = settings_for(description, factor, data.source.shape, settings, minutes, seed)
+    if factor and type(description.network) is NativeSpec and not _began_on_interpolated_planes(out):
+        model = settings_for_planes(voxels_of(data.source), factor, settings, minutes, seed)
+    else:
+        model = settings_for(description, factor, data.source.shape, settings, minutes, seed)
     with _adapting(out, record, model, settings.device) as job:
         volume = job.store.with_name("input.ome.zarr")
         with with_user_paths({volume: str(source)}):
@@ -199,7 +200,6 @@ def _adapt_to_volume(
             if _distils(description):
                 logger.info("%s: %s", out, _distil(volume, job, settings))
             else:
-                _warn_of_noise(source, volume, description, settings.thickness)
                 cut_patches([volume], model, job.store, dict.fromkeys(model.datasets, settings.tissue_mask))
                 train_locally(job)
 
@@ -208,7 +208,8 @@ def _adapt_to_volume(
 def _adapting(out: Path, record: ResolvedSettings, model: Model, device: str) -> Iterator[TrainingJob]:
     """Yield a training job in the work folder, and afterwards move its model into place."""
     with resumed(out, "adapting") as work:
-        write_json(work / STATE, numbered("adaptation", {"settings": record.as_json()}))
+        planes = {"restored_planes": True} if model.patches.restored_planes else {}
+        write_json(work / STATE, numbered("adaptation", {"settings": record.as_json(), **planes}))
         yield TrainingJob(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", device
         )
@@ -224,12 +225,38 @@ def _settings_for_pairs(task: str, settings: Enhancement, side: int, minutes: fl
     spec = description.network
     if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
         raise ConfigError(f"--model {settings.model}: it cannot learn from these pairs; use `--model {task}`")
-    gpu = resolve_device(settings.device).startswith("cuda")
+    return parse(Model, {**_fine_tuning(task, settings, side, minutes, seed), "datasets": ("pairs",)})
+
+
+def settings_for_planes(
+    volume: Voxels, factor: Fraction, settings: Enhancement, minutes: float, seed: int = 0
+) -> Model:
+    """Return the recipe for fine-tuning a native model on the restored lateral planes of a volume."""
+    keys = _fine_tuning("vemdiffuse-a", settings, min(volume.shape[1:]), minutes, seed)
+    patches, factors = keys["patches"], training_factors([factor])
+    length = 3 * max(factors) + ceil(window(max(factors), settings.thickness))
+    held_out = patches.get("validation", Patches().validation)
+    patches["size"] = min(patches["size"], _patch_size(volume.shape, length, max(factors), held_out))
+    keys["augmentation"]["disturbances"] = disturbances_of(volume, settings.thickness > 0)
+    return parse(Model, {**keys, "datasets": ("volume",), "factor": factors, "thickness": settings.thickness})
+
+
+def _fine_tuning(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> dict[str, Any]:
+    """Return the keys that `init` proposes for fine-tuning a native model, with a limit on the time alone."""
+    spec, gpu = read_description(settings.model).network, resolve_device(settings.device).startswith("cuda")
+    assert isinstance(spec, NativeSpec)
     sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
-    sections["training"] |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
-    if spec.mean is None:  # the same weights draw the samples, and would forget how
-        sections["training"]["mean_share"] = min(sections["training"]["mean_share"], 0.75)
-    return parse(Model, {**sections, "task": task, "datasets": ("pairs",), "network": _network_like(spec)})
+    training = sections["training"]
+    training |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
+    if spec.mean is None and not gpu:  # the same weights draw the samples, and would forget how
+        training["mean_share"] = 0.75
+    return {**sections, "task": task, "network": _network_like(spec)}
+
+
+def _began_on_interpolated_planes(out: Path) -> bool:
+    """Return whether an earlier version began this adaptation, which then keeps its recipe."""
+    state = work_folder(out, "adapting") / STATE
+    return state.is_file() and "restored_planes" not in json.loads(state.read_text(encoding="utf-8"))
 
 
 def _network_like(spec: NativeSpec | UnetSpec | Unet3dSpec) -> Network:
@@ -251,16 +278,6 @@ def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
         cut_patches([write_pairs(noisy, start, volume.with_name("pairs.zarr"))], job.model, job.store)
         train_locally(job)
     return keep_better(noisy, start, job.experiment / "best")
-
-
-def _warn_of_noise(source: Path | str, volume: Path, description: Description, thickness: float) -> None:
-    """Warn if a model would learn from thin, noisy slices, although it sees them denoised in use."""
-    if not thickness and denoising(open_volume(volume), description, Sampler(), thick=False) > 0.5:
-        logger.warning(
-            "%s: its slices are so noisy that training on them may make the model worse; denoise them with "
-            "`emdiffuse enhance`, and adapt the model to that result",
-            source,
-        )
 
 
 def _with_default_model(source: Path | str, settings: Enhancement) -> Enhancement:
@@ -399,11 +416,11 @@ def _gap_settings(
     }
 
 
-def _patch_size(shape: tuple[int, int, int], length: int, largest: int) -> int:
+def _patch_size(shape: Sequence[int], length: int, largest: int, held_out: float = 0.125) -> int:
     """Return the largest patch size that fits beside the held-out part."""
     _, height, width = shape
     for size in SIDES:
-        end, _ = training_length(height, Patches().validation, max(length, size), largest)
+        end, _ = training_length(height, held_out, max(length, size), largest)
         if end >= size and width >= size:
             return size
     raise DataError(

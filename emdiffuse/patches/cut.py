@@ -34,6 +34,7 @@ from emdiffuse.patches.correlation import noise_correlation
 from emdiffuse.patches.gaps import BLOCK_SCALES, GapSource
 from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import NoisySource, PairSource
+from emdiffuse.patches.lateral import RestoredSource
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION, Origin, PatchSource
 from emdiffuse.patches.provenance import datasets_with_blocks, patches_link, validated
 from emdiffuse.runtime.errors import DataError
@@ -41,7 +42,7 @@ from emdiffuse.runtime.files.atomic import replaced
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.array import Array, create_array
-from emdiffuse.stores.facts import NoiseCorrelation, PatchFacts, parse_facts
+from emdiffuse.stores.facts import LateralPlanes, NoiseCorrelation, PatchFacts, parse_facts
 from emdiffuse.stores.pairs import holds_pairs
 from emdiffuse.stores.provenance import SourceFile, reuse, sources_as_json
 from emdiffuse.stores.volume import read_facts, write_group
@@ -90,7 +91,7 @@ def cut_patches(
     ):
         return
     chosen, candidates = _draw(sources, model)
-    size = model.patches.size
+    size, lateral = model.patches.size, _lateral_planes(sources)
     logger.info(
         "cutting %d patches of %d x %d pixels, from %d positions", len(chosen), size, size, candidates
     )
@@ -110,6 +111,7 @@ def cut_patches(
             measured=not noisy or any(isinstance(s, PairSource) and s.validation_only for s in sources),
             noise=_correlation(sources) if noisy == "hidden pixels" else None,
             pixels=_pixel_range(sources, model),
+            lateral=lateral,
         )
         write_group(partial, {"emdiffuse": facts.as_json()})
 
@@ -156,7 +158,8 @@ def _write_blocks(store: Path, sources: list[PatchSource], model: Model) -> None
 def _source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> PatchSource:
     """Open a dataset as a source of patches for a task."""
     if TASKS[model.task].volumetric:
-        return GapSource(path, model, validated, tissue_mask)
+        kind = RestoredSource if model.patches.restored_planes else GapSource
+        return kind(path, model, validated, tissue_mask)
     if holds_pairs(path):
         return PairSource(path, model, validated)
     return NoisySource(path, model, validated, tissue_mask)
@@ -198,6 +201,22 @@ def _pixel_range(sources: list[PatchSource], model: Model) -> tuple[float, float
     sizes = [source.pixel for source in sources]
     sizes += [sizes[number] * scale for number in datasets_with_blocks(model) for scale in BLOCK_SCALES]
     return min(sizes), max(sizes)
+
+
+def _lateral_planes(sources: list[PatchSource]) -> LateralPlanes | None:
+    """Describe restored lateral planes, if there are any, and warn if they are unlike the slices."""
+    volumes = [source for source in sources if isinstance(source, RestoredSource)]
+    if not volumes:
+        return None
+    roughness, path = max((volume.roughness(), volume.path) for volume in volumes)
+    planes = LateralPlanes(spacing=round(max(volume.stretch for volume in volumes)), roughness=roughness)
+    if planes.objection:
+        logger.warning(
+            "%s: %s, so its lateral planes cannot improve a model; use the shipped one, or align the slices",
+            path,
+            planes.objection,
+        )
+    return planes
 
 
 def _correlation(sources: list[PatchSource]) -> NoiseCorrelation:

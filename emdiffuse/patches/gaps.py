@@ -12,7 +12,7 @@ Conventions
   from an anisotropic volume alone: y or x is depth, and in the remaining plane (z by x, or z by y) the coarse
   z axis is first interpolated linearly to the pixel size of the other, so that structures have their true
   shape, and mirrored if it is shorter than a patch (Lu et al., doi 10.1038/s41467-024-49125-z, train on the
-  same planes).
+  same planes). For planes that are restored instead, see `patches.lateral`.
 * With `patches.left_out_slices`, vemdiffuse-a also learns from gaps along z, of twice the volume's factor:
   every second slice is left out and is the target between its neighbours. These planes are as sharp as those
   that the model is applied to, whereas the lateral ones are partly interpolated; but they are fewer. Slices
@@ -152,23 +152,35 @@ class GapSource:
 
     def blocks(self) -> NDArray[np.float16]:
         """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
-        ranges = self._region(TRAINING)
-        sides = [(high - low) // ceil((high - low) / BLOCK_SIDE) for low, high in ranges]
-        zs, ys, xs = (range(low, high - n + 1, n) for (low, high), n in zip(ranges, sides, strict=True))
-        intact = [z for z in zs if not self._overlaps_missing(z, z + sides[0])]
         blocks = []
-        for corner in np.random.default_rng(0).permutation(list(_sample_grid(intact, ys, xs, [0]))).tolist():
-            box = tuple(slice(start, start + n) for start, n in zip(corner, sides, strict=True))
-            if self.volume.is_tissue(box) and (block := self._read(box)).std() >= BLANK:
+        for box in self._divided(TRAINING, (BLOCK_SIDE,) * 3):
+            intact = not self._overlaps_missing(box[0].start, box[0].stop)
+            if intact and self.volume.is_tissue(box) and (block := self._read(box)).std() >= BLANK:
                 blocks.append(block.astype(np.float16))
             if len(blocks) == MAX_BLOCKS:
                 break
         if not blocks:
             raise DataError(
-                f"{self.path}: no block of {' x '.join(map(str, sides))} voxels is all tissue without "
+                f"{self.path}: no block of up to {BLOCK_SIDE} voxels on each side is all tissue without "
                 "missing slices; `crop` the volume, or move it to `examples.recorded`"
             )
         return np.stack(blocks)
+
+    def _divided(self, split: int, longest: Sequence[int]) -> Iterator[Box]:
+        """Divide the region of a split into equal boxes, and yield them in random order."""
+        ranges = self._region(split)
+        if any(high <= low for low, high in ranges):
+            return
+        sides = [
+            (high - low) // ceil((high - low) / n) for (low, high), n in zip(ranges, longest, strict=True)
+        ]
+        zs, ys, xs = (range(low, high - n + 1, n) for (low, high), n in zip(ranges, sides, strict=True))
+        for corner in np.random.default_rng(0).permutation(list(_sample_grid(zs, ys, xs, [0]))).tolist():
+            yield tuple(slice(start, start + n) for start, n in zip(corner, sides, strict=True))
+
+    def _parts(self, split: int) -> list[Box]:
+        """Return the boxes within which the patches of a split lie."""
+        return [tuple(slice(*ends) for ends in self._region(split))]
 
     def _read(self, box: tuple[slice, ...]) -> NDArray[np.float32]:
         return network_input(
@@ -195,16 +207,17 @@ class GapSource:
         return ranges
 
     def _grid(self, number: int, factor: int, split: int, left_out: bool = False) -> Iterator[Origin]:
-        settings, ranges, lateral = self.model.patches, self._region(split), self.stretch > 1
+        settings, lateral = self.model.patches, self.stretch > 1
         chosen = ["zyx".index(axis) for axis in settings.axes]
         axes = (1, 2) if lateral else chosen if split == TRAINING else (0,)
         axes = (0,) if left_out else axes
-        for axis in axes:
+        for part, axis in itertools.product(self._parts(split), axes):
             extent = self.extent(Origin(number, axis, 0, 0, 0, factor, split))
             stride = 1 - settings.overlap if split == TRAINING else 1.0
-            depth_step = 1 if left_out else factor
+            # restored planes are few, so their slabs begin at every offset
+            depth_step = 1 if left_out else factor - 1 if settings.restored_planes else factor
             steps = [depth_step if i == axis else max(round(e * stride), 1) for i, e in enumerate(extent)]
-            lows, highs = map(list, zip(*ranges, strict=True))
+            lows, highs = [side.start for side in part], [side.stop for side in part]
             if lateral and not left_out:
                 highs[0] = max(highs[0], extent[0])
             starts = [

@@ -4,14 +4,16 @@ Patches are too small for that: their borders count too much, and a restoration 
 than a patch. A region is the group ``held_out/N`` of a patch store, with images in their raw intensities:
 
 * ``truth``: the clean image of a pair, NaN where the pair does not overlap; or a box of a volume.
+  Restored lateral planes are an isotropic volume (y, z, x) in network units.
 * ``input``: for pairs, the noisy or coarse image, with the intensity range of its whole field.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
@@ -22,6 +24,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, hull, intersect, overlaps
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.patches.images import PairSource
+from emdiffuse.patches.lateral import RestoredSource
 from emdiffuse.patches.origins import VALIDATION, Origin, PatchSource
 from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.facts import VolumeFacts
@@ -35,6 +38,9 @@ SIDE = 192
 """Largest height and width of a region, in input pixels."""
 GAPS = 8
 """Largest depth of a region, in gaps."""
+
+Writer = Callable[[Path], None]
+"""Writes a region into its group."""
 
 
 @dataclass(frozen=True)
@@ -57,22 +63,25 @@ def read_regions(store: Path) -> list[Region]:
 
 def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[Origin]) -> None:
     """Write regions that are spread evenly over the validation patches."""
-    regions = list(_candidates(sources, patches))
+    restored = [source for source in sources if isinstance(source, RestoredSource)]
+    regions = list(_lateral_regions(restored) if restored else _candidates(sources, patches))
     (store / FOLDER).mkdir()
     most = MOST_VOLUMES if isinstance(sources[0], GapSource) else MOST_IMAGES
     for number, index in enumerate(np.linspace(0, len(regions) - 1, min(len(regions), most)).astype(int)):
-        (source, field, box), group = regions[index], store / FOLDER / f"{number:02d}"
-        if isinstance(source, PairSource):
-            _write_pair(group, source, field, box)
-        else:
-            _write(group / "truth", source.volume.array[box], source.volume, box[0].start)
+        group = store / FOLDER / f"{number:02d}"
+        regions[index](group)
         write_group(group, {})
     write_group(store / FOLDER, {})
 
 
-def _candidates(
-    sources: Sequence[PatchSource], patches: Sequence[Origin]
-) -> Iterator[tuple[PairSource | GapSource, int, Box]]:
+def _lateral_regions(sources: Sequence[RestoredSource]) -> Iterator[Writer]:
+    for source in sources:
+        depth = GAPS * max(source.model.factors) + 1
+        for block in source.held_out():
+            yield partial(_write_planes, block[:depth, :SIDE, :SIDE], source.pixel)
+
+
+def _candidates(sources: Sequence[PatchSource], patches: Sequence[Origin]) -> Iterator[Writer]:
     """Divide the validation part of each field or volume into boxes, and yield those that hold a patch."""
     boxes: dict[tuple[int, int], list[Box]] = defaultdict(list)
     for origin in (patch for patch in patches if patch.split == VALIDATION):
@@ -90,7 +99,10 @@ def _candidates(
         for box in product(*map(_divided, hull(usable), (depth, SIDE, SIDE))):
             intact = not any(box[0].start <= z < box[0].stop for z in missing)
             if intact and any(overlaps(box, patch) for patch in usable):
-                yield source, field, box
+                if isinstance(source, PairSource):
+                    yield partial(_write_pair, source, field, box)
+                else:
+                    yield partial(_write_box, source.volume, box)
 
 
 def _divided(side: slice, longest: int) -> list[slice]:
@@ -99,7 +111,15 @@ def _divided(side: slice, longest: int) -> list[slice]:
     return [slice(begin, end) for begin, end in pairwise(edges.tolist())]
 
 
-def _write_pair(group: Path, source: PairSource, field: int, box: Box) -> None:
+def _write_planes(block: NDArray[np.float32], pixel: float, group: Path) -> None:
+    _write_image(group / "truth", block, (pixel,) * 3, intensity=Intensity(low=-1, high=1))
+
+
+def _write_box(volume: Volume, box: Box, group: Path) -> None:
+    _write(group / "truth", volume.array[box], volume, box[0].start)
+
+
+def _write_pair(source: PairSource, field: int, box: Box, group: Path) -> None:
     """Write a box of the input of a field, and its target."""
     scan, clean = source.image(field, "moving"), source.image(field, "fixed")
     fine = (box[0], *(slice(side.start * source.scale, side.stop * source.scale) for side in box[1:]))
@@ -113,15 +133,18 @@ def _write_pair(group: Path, source: PairSource, field: int, box: Box) -> None:
 
 def _write(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:
     """Write a part of an image or a volume, with the intensity range of its slice `z`."""
+    scaling, facts = whole.intensity.at(z), whole.facts
+    intensity = Intensity(low=scaling.low.item(), high=scaling.high.item(), invert=whole.intensity.invert)
+    _write_image(
+        path, values, whole.voxel_size, kind=facts.kind, intensity=intensity, thickness=facts.thickness
+    )
+
+
+def _write_image(
+    path: Path, values: NDArray[Any], voxel_size: tuple[float, float, float], **facts: Any
+) -> None:
     array = create_image_array(path / "0", values.shape, values.dtype)
     for box in array.boxes():
         array[box] = values[box]
-    scaling = whole.intensity.at(z)
-    facts = VolumeFacts(
-        stage="register",
-        kind=whole.facts.kind,
-        made=made_by("patches", FOLDER, {"region": path.parent.name}),
-        intensity=Intensity(low=scaling.low.item(), high=scaling.high.item(), invert=whole.intensity.invert),
-        thickness=whole.facts.thickness,
-    )
-    write_image(path, path.name, whole.voxel_size, facts)
+    made = made_by("patches", FOLDER, {"region": path.parent.name})
+    write_image(path, path.name, voxel_size, VolumeFacts(stage="register", made=made, **facts))

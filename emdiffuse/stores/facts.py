@@ -216,11 +216,29 @@ class PairsFacts(Facts):
     degraded: Diagnostics | None = None
 
 
+ROUGHEST = 1.3
+"""Largest `LateralPlanes.roughness` of tissue that counts as isotropic; at 1.5, a stated gain was false."""
+
+
 class NoiseCorrelation(Record):
     """Noise correlation of pixels 1, 2, ... apart; see `patches.correlation`."""
 
     y: tuple[float, ...]
     x: tuple[float, ...]
+
+
+class LateralPlanes(Record):
+    """The slice spacing in pixels, and the `roughness` of the tissue along z; see `patches.lateral`."""
+
+    spacing: int = Field(ge=1)
+    roughness: float
+
+    @property
+    def objection(self) -> str:
+        """Why a gain on the lateral planes would not hold along z, if there is such a reason."""
+        if self.roughness <= ROUGHEST:
+            return ""
+        return f"the tissue changes {self.roughness:.1f} times as much along z as sideways"
 
 
 class PatchFacts(Facts):
@@ -242,6 +260,7 @@ class PatchFacts(Facts):
     measured: bool = True
     noise: NoiseCorrelation | None = None
     pixels: tuple[float, float] | None = added_field(None)
+    lateral: LateralPlanes | None = added_field(None)
 
 
 FactsType = TypeVar("FactsType", bound=Facts)

@@ -9,6 +9,8 @@ Conventions
 * An anisotropic region has no truth between its slices, so every second slice is left out and predicted. That
   is the only test along z, and a strict one: the gaps are twice as wide, and the noise of the slices hides a
   part of any gain.
+* Restored lateral planes are tested like an isotropic region, but only by what the slices measured
+  (`training.lateral`).
 * Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
 """
 
@@ -23,6 +25,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
+import torch
 from numpy.typing import NDArray
 from scipy.special import stdtrit
 
@@ -39,6 +42,7 @@ from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.training.lateral import SliceAxis
 from emdiffuse.training.recipes import TYPICAL_SECTIONS
 
 Errors = NDArray[np.float64]
@@ -83,6 +87,7 @@ class Trial:
     input: Volume
     truth: NDArray[Any]
     weights: NDArray[np.float64]
+    axis: SliceAxis | None = None
 
     def restore(self, model: RestorationModel, sampler: Sampler) -> NDArray[np.float64]:
         """Return what a model makes of the input, in the form of the truth."""
@@ -94,7 +99,10 @@ class Trial:
         parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))
         sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
         restored = assemble(plan, volume, sums, "restored", box)[: self.weights.shape[1]]
-        return np.tensordot(self.weights, restored, 1)
+        estimate = np.tensordot(self.weights, restored, 1)
+        if self.axis is None:
+            return estimate
+        return self.axis.as_measured(torch.from_numpy(estimate), torch.from_numpy(self.truth)).numpy()
 
     def in_blocks(self, errors: NDArray[np.float64]) -> Errors:
         """Return the means of errors (n, y, x) in the blocks that have a truth."""
@@ -105,18 +113,21 @@ class Trial:
         return np.array([np.nanmean(block) for block in blocks if np.isfinite(block).any()])
 
 
-def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator[Trial]:
+def trials_of(
+    regions: Sequence[Region], model: Model, folder: Path, axis: SliceAxis | None = None
+) -> Iterator[Trial]:
     """Yield a trial for each region that is deep enough; thinned volumes are written into a folder."""
     for number, region in enumerate(regions):
         volume, path = region.truth, folder / f"{number}.ome.zarr"
         depth = volume.array.shape[0]
         if region.input is not None:
             yield Trial(_without_size(region.input, 1), volume.array[:, :, :], np.ones((1, 1)))
-        elif model.task == "vemdiffuse-a":
+        elif model.task == "vemdiffuse-a" and axis is None:
             if depth > 2:
                 yield _leaving_out(volume, path)
         elif factors := [factor for factor in model.factors if 3 * factor < depth]:
-            yield _thinned(volume, path, model, factors[-1 - number % len(factors)], number)
+            trial = _thinned(volume, path, model, factors[-1 - number % len(factors)], number)
+            yield replace(trial, axis=axis)
 
 
 def squared_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:

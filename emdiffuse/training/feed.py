@@ -34,6 +34,7 @@ from emdiffuse.stores.array import Array
 from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment
 from emdiffuse.training.blind_spot import blind_spot_of, hide, preserve_scan_axes
 from emdiffuse.training.examples.mixture import draw_examples
+from emdiffuse.training.lateral import slice_axis
 
 MAX_WORKERS = 16
 """Largest number of threads that each read and augment a batch while the network works."""
@@ -115,6 +116,9 @@ def draw_batch(
         hiding = Draws(seed_of(training.seed, step, MASKING), training.batch, indices, device)
         condition, target = hide(condition, target, spot, hiding.uniform)
     settings, clean = preserve_scan_axes(model.augmentation, patches, training), _is_target(condition, target)
+    if axis := slice_axis(patches, model, step):
+        settings = settings.model_copy(update={"transposition": False})
+        condition, target = (condition.mT, target.mT) if axis.transposed else (condition, target)
     condition, target, positions = augment(condition, target, batch.positions, settings, choices, noise)
     draws = Draws(seed_of(training.seed, step, MICROSCOPE), training.batch, indices, device)
     return _recorded(batch._replace(condition=condition, positions=positions), clean, settings, draws), target

@@ -41,13 +41,16 @@ TIMED_SECONDS = 10.0
 
 
 class Choice(NamedTuple):
-    """Whether the `trained` weights replace the starting model, and their gain in dB on some `data`."""
+    """Whether the `trained` weights replace the starting model, and their gain in dB on some `data`.
+
+    The `objection` says why they do not, despite a clear gain.
+    """
 
     trained: bool
     gain: float
     error: float
     data: str
-    worse_samples: bool = False
+    objection: str = ""
 
 
 class Outlook(Record):
@@ -86,7 +89,7 @@ class Outlook(Record):
         measured = f"{abs(choice.gain):.2f} ± {choice.error:.2f} dB {direction}"
         if choice.trained:
             return f"kept: step {self.kept_step}, {measured} than the starting model on {choice.data}"
-        reason = "but its samples were worse" if choice.worse_samples else "which is no clear gain"
+        reason = f"but {choice.objection}" if choice.objection else "which is no clear gain"
         return f"kept: the starting model, unchanged; the best step was {measured} on {choice.data}, {reason}"
 
     @property

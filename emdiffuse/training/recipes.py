@@ -7,6 +7,7 @@ A GPU gets steps of at least 0.5 TFLOP, so that it does not wait for launches, a
 
 from __future__ import annotations
 
+from math import sqrt
 from typing import Any, Literal
 
 import numpy as np
@@ -46,22 +47,32 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
         training["precision"] = "bfloat16"
     if network and not volumetric:
         network = {**network, "mean": dict(network)}
-    patches: dict[str, Any] = {"size": size}
-    if task == "vemdiffuse-i" and device != "gpu":  # little data, and no samples that other axes would spoil
-        patches |= {"axes": ["z", "y", "x"], "validation": 0.25, "limit": 8000}
+    if task == "vemdiffuse-a" and fine_tuning:  # it has little to learn, and much to forget
+        training["learning_rate"] = 4e-4
     return {
-        "patches": patches,
+        "patches": {"size": size, **_patches(task, device)},
         "augmentation": {} if volumetric else {"transposition": False},  # scan noise has a direction
         "network": network,
         "training": {**({"init_from": init_from} if init_from else {}), **training, "optimizer": "muon"},
     }
 
 
+def _patches(task: str, device: Device) -> dict[str, Any]:
+    # a CPU gets little data, of which a smaller part would not show a gain reliably
+    held_out = {} if device == "gpu" else {"validation": 0.25}
+    dense = {"overlap": 0.75, "limit": 6000}
+    if task == "vemdiffuse-a":
+        return {"restored_planes": True, **held_out, **dense}
+    if task == "vemdiffuse-i" and device != "gpu":  # there are no samples that other axes would spoil
+        return {"axes": ["z", "y", "x"], **held_out, **dense}
+    return held_out
+
+
 def _for_cpu(fine_tuning: bool) -> tuple[int, dict[str, Any], dict[str, Any]]:
-    common = {"batch": 4, "mean_share": 1, "warmup": 20, "ema": 0.99, "validate_every": 250}
+    common = {"batch": 4, "mean_share": 1, "warmup": 20, "ema": 0.99}
     if fine_tuning:
-        return 48, {}, {"steps": 1000, "learning_rate": 1e-3, **common}
-    return 48, {"blocks": 1}, {"steps": 5000, "learning_rate": 5e-3, **common}
+        return 48, {}, {"steps": 1000, "learning_rate": 1e-3, "validate_every": 100, **common}
+    return 48, {"blocks": 1}, {"steps": 5000, "learning_rate": 5e-3, "validate_every": 250, **common}
 
 
 def _for_gpu(fine_tuning: bool, side: int) -> tuple[int, dict[str, Any], dict[str, Any]]:
@@ -75,14 +86,21 @@ def _for_gpu(fine_tuning: bool, side: int) -> tuple[int, dict[str, Any], dict[st
     return size, {"channels": 48}, {"steps": 20000, "minutes": 120, "batch": batch, "learning_rate": 2e-3}
 
 
-def disturbances_of(volume: Voxels, thick: bool) -> dict[str, float]:
+def disturbances_of(volume: Voxels, thick: bool, training: Voxels | None = None) -> dict[str, float]:
     """Return the key `augmentation.disturbances` for a volume that is to be restored.
 
     The noise is measured. Thick slices also get some flicker and warps, which a model would otherwise
-    forget to correct.
+    forget to correct. Thin slices of an isotropic `training` volume keep their own noise, so they get only
+    what they lack.
     """
+    noise = _relative_noise(volume)
+    if training is not None and not thick:
+        noise = sqrt(max(noise**2 - _relative_noise(training) ** 2, 0))
+    return {"noise": round(noise, 3), **(LEFT_OVER if thick else {})}
+
+
+def _relative_noise(volume: Voxels) -> float:
     windows = tissue_windows(volume, range(volume.shape[0]), WINDOW, WINDOWS)
     images = [volume[slice(z, z + 1), rows, columns][0] for z, rows, columns in windows]
     ratios = [haar_noise(image) / max(np.ptp(np.percentile(image, (0.5, 99.5))), 1e-12) for image in images]
-    others = LEFT_OVER if thick else {}
-    return {"noise": round(float(np.nan_to_num(np.median(ratios or [0]))), 3), **others}
+    return float(np.nan_to_num(np.median(ratios or [0])))

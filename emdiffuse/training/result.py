@@ -35,6 +35,7 @@ from emdiffuse.models.specs import (
 )
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import read_regions
+from emdiffuse.patches.lateral import RESTORER
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import remove
@@ -43,6 +44,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, SourceFile
 from emdiffuse.training.blind_spot import self_supervision_summary
 from emdiffuse.training.comparison import Errors, Improvement, sample_errors, squared_errors, trials_of
+from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.outlook import Choice, outlook
 from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import restored_patches
@@ -109,7 +111,7 @@ class _Comparison:
     def __init__(self, start: RestorationModel, model: Model, patches: PatchStore, work: Path) -> None:
         self.start, self.model, self.patches, self.work = start, model, patches, work
         regions = read_regions(patches.path) if start.description.native else []
-        self.trials = list(trials_of(regions, model, work))
+        self.trials = list(trials_of(regions, model, work, slice_axis(patches)))
 
     def choose(self, network: nn.Module, description: Description) -> tuple[Description, Choice]:
         """Return the better description of a network, with or without its filter, and whether to keep it."""
@@ -121,10 +123,22 @@ class _Comparison:
             if (cost := Improvement.of(errors, filtered_errors)).decibels - cost.error < FILTER_COST:
                 trained, errors = filtered, filtered_errors
         gain = Improvement.of(errors, self._errors(self.start))
-        worse_samples = gain.clear and self._has_worse_samples(trained)
-        data = "left-out slices" if self.model.task == "vemdiffuse-a" else "held-out regions"
-        data = data if self.trials else "held-out patches"
-        return trained.description, Choice(gain.clear and not worse_samples, *gain, data, worse_samples)
+        objection = self._objection(trained) if gain.clear else ""
+        return trained.description, Choice(gain.clear and not objection, *gain, self._data, objection)
+
+    @property
+    def _data(self) -> str:
+        if not self.trials:
+            return "held-out patches"
+        if self.patches.facts.lateral:
+            return "held-out lateral planes"
+        return "left-out slices" if self.model.task == "vemdiffuse-a" else "held-out regions"
+
+    def _objection(self, trained: RestorationModel) -> str:
+        """Return why weights with a clear gain are not kept, if there is such a reason."""
+        if (planes := self.patches.facts.lateral) and planes.objection:
+            return planes.objection
+        return "its samples were worse" if self._has_worse_samples(trained) else ""
 
     def _loaded(self, network: nn.Module, description: Description, name: str) -> RestorationModel:
         save_model(self.work / name, network, description)
@@ -230,6 +244,6 @@ def _noise_level(patches: PatchStore, model: Model) -> float | None:
 
 
 def _inherited_sources(model: Model) -> tuple[SourceFile, ...]:
-    """Return the training sources of the starting model."""
-    init_from = model.training.init_from
-    return training_sources(model_folder(init_from)) if init_from else ()
+    """Return the training sources of the starting model, and of the one that restored the patches."""
+    teachers = [model.training.init_from, RESTORER if model.patches.restored_planes else None]
+    return tuple(source for name in teachers if name for source in training_sources(model_folder(name)))

@@ -26,6 +26,7 @@ from emdiffuse.core.process import Draws
 from emdiffuse.runtime.interruption import Stop
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.training.feed import DIFFUSION, DROPOUT, seed_of
+from emdiffuse.training.lateral import SliceAxis, slice_axis
 from emdiffuse.training.optimizers import learning_rate, update, update_average
 from emdiffuse.training.parallel import Ranks
 from emdiffuse.training.run import open_run
@@ -73,7 +74,8 @@ def train(
     with open_run(local_path(store), model, name, local_path(experiment), device, stop or Stop()) as run:
         state, training = run.state, run.model.training
         for examples, fraction in run.steps():
-            loss = run.mean_over_processes(_backward(state, run.forward, training, examples, run.ranks))
+            axis = slice_axis(run.patches, run.model, state.step)
+            loss = run.mean_over_processes(_backward(state, run.forward, training, examples, run.ranks, axis))
             rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
             update(state.network, state.optimizer, rate, state.scaler)
             update_average(state.average, state.network, training.ema, state.step)
@@ -90,6 +92,7 @@ def _backward(
     training: Training,
     examples: tuple[Batch, Tensor],
     ranks: Ranks,
+    axis: SliceAxis | None,
 ) -> Tensor:
     """Compute the gradients of this process's part of a batch, averaged over processes; return its loss."""
     inputs, target = examples[0].to(ranks.device), to_device(examples[1], ranks.device)
@@ -105,6 +108,7 @@ def _backward(
         with ranks.exchanging(forward, number == len(parts)):
             with state.autocast:
                 output = forward(*part)
+            output = axis.as_measured(output, wanted) if axis else output
             loss = state.loss(output, wanted) * (len(wanted) / len(objective))
             state.scaler.scale(loss).backward()
         losses.append(loss.detach())

@@ -39,6 +39,7 @@ from emdiffuse.training import checkpoints
 from emdiffuse.training.blind_spot import hide
 from emdiffuse.training.curve import STATS_FILE, describe_validation
 from emdiffuse.training.feed import MASKING, VALIDATION, read_batch, seed_of
+from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.outlook import score
 from emdiffuse.training.state import TrainingState
 
@@ -120,7 +121,10 @@ def restored_patches(
             restored = process.sample(network, batch.to(device), sampler, partial(_noise, row, batch, device))
         present = ~batch.positions[0].isnan()
         plain = plain_estimate(batch.condition, batch.positions, spot)
-        images = (image[0].float().cpu()[present].numpy() for image in (plain, restored, target))
+        estimates = [plain, restored.float().cpu()]
+        if axis := slice_axis(patches):
+            estimates = [axis.as_measured(estimate, target) for estimate in estimates]
+        images = (image[0, present].numpy() for image in (*estimates, target))
         yield Restored(batch.condition[0, batch.condition.shape[1] // 2].numpy(), *images)
 
 

@@ -31,6 +31,8 @@ OVERWRITE = "add `--overwrite` to replace it"
 _STAMP = re.compile(r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?")
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
 _METHODS = re.compile(r'; methods: ([^;"]*)')
+_SAME: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
+"""These tasks differ only in how they are trained."""
 _NOWHERE = digest("")[:12]
 """The place of an array, which identifies nothing."""
 
@@ -85,7 +87,7 @@ def require_replaceable(
         problem = f"this is not an earlier {new.kind} of the same input"
     elif old.part != new.part or not (old.place == new.place != _NOWHERE or _mentions(history, evidence())):
         problem = f"this is the {old.kind} of another file"
-    elif new.kind == "result" and old_task != task:
+    elif new.kind == "result" and _SAME.get(old_task, old_task) != _SAME.get(task, task):
         problem = f"this is the result of another task ({old_task or 'check'})"
     else:
         return

@@ -180,6 +180,7 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.limit": (MODEL, 6),
     "patches.context": (OF_NOISE, 1),
     "patches.left_out_slices": (OF_PLANES, True),
+    "patches.restored_planes": (OF_PLANES, True),
     "examples.simulated": (
         {**OF_TWO, "examples": {"simulated": {"iso": 1, "iso2": 1}}},
         {"iso": 1, "iso2": 9},

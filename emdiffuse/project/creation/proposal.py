@@ -120,8 +120,10 @@ def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     if volumetric and proposal.restored:
         thicknesses = [data.slice_thickness for data in proposal.restored]
         thin, thick = min(thicknesses), max(thicknesses)
-        source = open_source(proposal.restored[0].typed_path)
-        keys["augmentation"]["disturbances"] = disturbances_of(voxels_of(source), thick > 0)
+        volume, *isotropic = (
+            voxels_of(open_source(data.typed_path)) for data in (proposal.restored[0], *proposal.training[:1])
+        )
+        keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
         keys = {"thickness": thick if thin == thick else [thin, thick], **keys}
     settings = {key: value for key, value in keys.items() if value}
     return replace(proposal, model=replace(model, settings=settings))

@@ -3,7 +3,6 @@
 import filecmp
 import json
 import os
-import re
 import shutil
 import signal
 from fractions import Fraction
@@ -12,17 +11,16 @@ import numpy as np
 import pytest
 import tifffile
 import torch
-import yaml
 from dying import adapt_and_die, fork_server
 from exhaustive import subset
-from helpers import ROOT, write_volume
+from helpers import write_volume
 from learning import model_settings, weights
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.enhance.adapt import FILES, adapt, settings_for
+from emdiffuse.enhance.adapt import FILES, adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
@@ -30,11 +28,11 @@ from emdiffuse.patches import gaps
 from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore, cut_patches
 from emdiffuse.patches.origins import TRAINING, VALIDATION
 from emdiffuse.runtime.errors import EmdiffuseError, OutputError
+from emdiffuse.runtime.files.work_folders import mark
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training import train as training
-from emdiffuse.training.state import network_spec
 from emdiffuse.training.train import train
 
 
@@ -66,19 +64,11 @@ def test_adapted_model_restores_its_volume(thin, small_model, tmp_path):
     output = run.invoke(app, ["provenance", str(out)]).output
     assert all(f"  {stage} " in output for stage in ("train", "patches", "acquire", "raw"))
     assert "the starting model" in (out / "README.md").read_text()
-    arguments = ["enhance", str(thin), str(tmp_path / "out.tif"), "--model", str(out), "--factor", "6"]
-    assert run.invoke(app, arguments, catch_exceptions=False).exit_code == 0
+    arguments = ["enhance", str(thin), str(tmp_path / "out.tif"), "--factor", "6", "--model"]
+    for model in (small_model, out):  # the second result replaces the first
+        assert run.invoke(app, [*arguments, str(model)], catch_exceptions=False).exit_code == 0
     assert tifffile.imread(tmp_path / "out.tif").shape == (25, 100, 84)
     assert not list(tmp_path.glob(".*"))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("sigma", [0, 30])
-def test_adapting_to_thin_noisy_slices_gets_a_warning(thin, tmp_path, caplog, sigma):
-    slices = np.random.default_rng(0).normal(tifffile.imread(thin), sigma).astype(np.float32)
-    tifffile.imwrite(thin, slices, photometric="minisblack")
-    adapt(thin, tmp_path / "mine", Enhancement(model_folder("vemdiffuse"), factor=Fraction(6)), minutes=0.01)
-    assert ("denoise them with" in caplog.text) == bool(sigma)
 
 
 @pytest.mark.slow
@@ -150,25 +140,21 @@ def test_foreign_folder_is_refused_and_stays(thin, small_model, tmp_path, foreig
     assert (out / (foreign or "")).read_text() in ("{}", "mine") and not list(tmp_path.glob(".*"))
 
 
-def test_adaptation_has_an_equivalent_configuration():
-    """The configuration in the documentation does what `adapt` does with a volume of this size."""
-    page = (ROOT / "docs/tutorials/noisy-images.md").read_text()
-    (text,) = re.findall(r"^```yaml\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-    (message,) = yaml.safe_load(text)["models"].values()
-    written = Model.model_validate({**message, "training": {**message["training"], "init_from": None}})
-    known = read_description(model_folder("vemdiffuse"))
-    settings = Enhancement(model_folder("vemdiffuse"))
-    done = settings_for(known, Fraction(6), (20, 400, 400), settings, minutes=10)
-    assert network_spec(written, 1, known.network) == network_spec(done, 1, known.network)
-    # ten minutes are over before the limits of steps
-    entry = {
-        "datasets": True,
-        "network": True,
-        "factor": True,
-        "training": {"init_from", "steps", "patience", "checkpoint_minutes"},
-    }
-    assert written.factors == done.factors
-    assert written.model_dump(exclude=entry) == done.model_dump(exclude=entry)
+@pytest.mark.parametrize("began", [None, {}, {"restored_planes": True}], ids=["new", "earlier", "resumed"])
+def test_only_work_of_an_earlier_version_learns_from_interpolated_planes(thin, tmp_path, monkeypatch, began):
+    if began is not None:
+        (tmp_path / ".mine.adapting").mkdir()
+        mark(tmp_path / ".mine.adapting")
+        (tmp_path / ".mine.adapting/adapting.json").write_text(json.dumps(began))
+
+    def stop(stores, model, *more):
+        raise StopIteration(model.patches)
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt.cut_patches", stop)
+    with pytest.raises(StopIteration) as stopped:
+        adapt(thin, tmp_path / "mine", Enhancement(model_folder("vemdiffuse"), factor=Fraction(6)))
+    patches = stopped.value.value
+    assert (patches.left_out_slices, patches.restored_planes) == (began == {}, began != {})
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """The recipes that `init` and `adapt` propose."""
 
+import numpy as np
 import pytest
 import torch
 from torch.utils.flop_counter import FlopCounterMode
@@ -12,7 +13,7 @@ from emdiffuse.core.process import Draws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import new_process
-from emdiffuse.training.recipes import recipe
+from emdiffuse.training.recipes import disturbances_of, recipe
 from emdiffuse.training.state import network_spec
 
 
@@ -46,3 +47,12 @@ def test_step_on_a_gpu_has_half_a_teraflop(task, fine_tuning, side):
 def test_precision_suits_the_device(device, precision):
     model = Model(task="emdiffuse-n", datasets=("a",), **recipe("emdiffuse-n", None, device))
     assert model.training.precision == precision
+
+
+def test_thin_training_slices_get_only_the_noise_that_they_lack(specimen):
+    random = np.random.default_rng(0)
+    quiet, noisy = (random.normal(specimen[:8], sigma) for sigma in (9, 15))
+    whole, lacking = (disturbances_of(noisy, False, training)["noise"] for training in (None, quiet))
+    assert 0.65 * whole < lacking < 0.85 * whole
+    assert disturbances_of(quiet, False, noisy) == {"noise": 0}
+    assert disturbances_of(noisy, True, quiet)["noise"] == whole

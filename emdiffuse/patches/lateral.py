@@ -1,0 +1,114 @@
+"""The lateral planes of an anisotropic volume, cut from a restoration of it (`patches.restored_planes`).
+
+Conventions
+-----------
+* Interpolated planes are blurred and noisy, whereas the model is applied to sharp slices. So a few blocks of
+  the volume are restored by the shipped model, each on its own, and all gaps are cut from these.
+* In every patch, z runs along the rows. The detail along z is the shipped model's guess, so only errors that
+  are averaged over a slice spacing count, in training as in validation (`training.lateral`).
+* What is learned along y and x holds along z only if the tissue changes no faster there: see `roughness`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from fractions import Fraction
+from functools import cached_property
+from itertools import islice
+from math import ceil, floor, prod
+
+import numpy as np
+from numpy.typing import NDArray
+from scipy.ndimage import uniform_filter
+
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.boxes import Box, overlaps, relative_to, shape_of
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.imaging.slabs import window
+from emdiffuse.patches.gaps import BLOCK_SIDE, MAX_BLOCKS, GapSource
+from emdiffuse.patches.origins import BLANK, TRAINING, VALIDATION, Origin
+from emdiffuse.runtime.progress import progress
+
+RESTORER = "vemdiffuse@4"
+"""The version is fixed, so that patches depend on their settings alone."""
+MOST_BLOCKS = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
+
+Images = NDArray[np.float32]
+
+
+class RestoredSource(GapSource):
+    """An anisotropic volume whose gaps along y and x are cut from restored blocks."""
+
+    @cached_property
+    def _blocks(self) -> dict[int, list[Box]]:
+        """Blocks with tissue in the region of each split, chosen at random."""
+        splits = (TRAINING, VALIDATION) if self.validated else (TRAINING,)
+        return {split: list(islice(self._with_tissue(split), MOST_BLOCKS[split])) for split in splits}
+
+    @property
+    def _boxes(self) -> list[Box]:
+        return [box for boxes in self._blocks.values() for box in boxes]
+
+    @cached_property
+    def _restored(self) -> list[tuple[Box, NDArray[np.float16]]]:
+        from emdiffuse.models.blocks import restore_block  # which loads PyTorch
+
+        model, boxes = model_folder(RESTORER), self._boxes
+        return [
+            (box, restore_block(model, self._read(box), self._grid_of(box)).astype(np.float16))
+            for box in progress(boxes, len(boxes), "restoring lateral planes", "block")
+        ]
+
+    def held_out(self) -> Iterator[Images]:
+        """Yield the restored validation blocks as (y, z, x), in network units."""
+        for box, block in self._restored:
+            if box in self._blocks.get(VALIDATION, ()):
+                yield block.transpose(1, 0, 2).astype(np.float32)
+
+    def roughness(self) -> float:
+        """Return how many times more the blocks change from slice to slice than over that distance in x-y."""
+        thickness = round(window(self.stretch, self.facts.thickness))
+        changes = [_changes(self._read(box), self.stretch, thickness) for box in self._boxes]
+        along_z, sideways = np.average(changes, axis=0, weights=[prod(shape_of(box)) for box in self._boxes])
+        return float(along_z / sideways)
+
+    def stack(self, origin: Origin) -> Images:
+        """Return the planes of a gap, (depth, z, x or y)."""
+        size, patch = self.model.patches.size, self.box(origin)
+        box, block = next(pair for pair in self._restored if overlaps(pair[0], patch))
+        slices, rows, columns = relative_to(patch, box)
+        values = block[floor(slices.start * self.stretch) :, rows, columns][:size]
+        values = np.pad(values, [(0, size - len(values)), (0, 0), (0, 0)], mode="symmetric")
+        return np.moveaxis(values, origin.axis, 0).astype(np.float32)
+
+    def _parts(self, split: int) -> list[Box]:
+        return self._blocks[split]
+
+    def _with_tissue(self, split: int) -> Iterator[Box]:
+        for box in self._divided(split, (ceil(BLOCK_SIDE / self.stretch), BLOCK_SIDE, BLOCK_SIDE)):
+            mask = self.volume.tissue_mask
+            if (mask is None or mask.cells[mask.in_cells(box)].any()) and self._read(box).std() >= BLANK:
+                yield box
+
+    def _grid_of(self, box: Box) -> SliceGrid:
+        start, stop = box[0].start, box[0].stop
+        missing = tuple(z - start for z in self.facts.missing if start <= z < stop)
+        factor, thickness = (
+            Fraction(value).limit_denominator(1000) for value in (self.stretch, self.facts.thickness)
+        )
+        return SliceGrid(stop - start, factor, missing, thickness)
+
+
+def _changes(slices: Images, spacing: float, thickness: int) -> tuple[float, float]:
+    """Return the mean squared change from slice to slice, and that over the same distance along y and x.
+
+    The slices are first averaged sideways over their own thickness, so that z is no special direction.
+    """
+    along_z = sideways = 0.0
+    for planes in (slices, slices.swapaxes(1, 2)):
+        planes = uniform_filter(planes, (1, thickness, round(spacing)))
+        along_z += np.diff(planes, axis=0).var((1, 2)).mean()  # a change of brightness does not count
+        steps = [floor(spacing), floor(spacing) + 1]
+        changes = [np.square(planes[:, step:] - planes[:, :-step]).mean() for step in steps]
+        sideways += np.interp(spacing, steps, changes)
+    return along_z, sideways

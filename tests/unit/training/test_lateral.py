@@ -1,0 +1,126 @@
+"""vemdiffuse-a on restored lateral planes."""
+
+import json
+from fractions import Fraction
+
+import numpy as np
+import pytest
+import torch
+from helpers import write_volume
+from learning import model_settings
+from pydantic import ValidationError
+from scipy.ndimage import gaussian_filter
+
+from emdiffuse.config import Model
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.models.blocks import restore_block
+from emdiffuse.patches import lateral
+from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.patches.lateral import RestoredSource
+from emdiffuse.patches.origins import TRAINING, VALIDATION
+from emdiffuse.training.feed import draw_batch
+from emdiffuse.training.lateral import SliceAxis, slice_axis
+from emdiffuse.training.train import train
+
+
+def settings(patches=(), training=(), **keys):
+    patches = {"size": 32, "validation": 0.25, "restored_planes": True, **dict(patches)}
+    common = model_settings(**dict(training)).model_dump()
+    return Model.model_validate({**common, "task": "vemdiffuse-a", "patches": patches, **keys})
+
+
+def thick(tissue, path, factor=3, **facts):
+    slices = tissue[: len(tissue) // factor * factor].reshape(-1, factor, *tissue.shape[1:]).mean(1)
+    return write_volume(path / "a.ome.zarr", np.uint8(slices), (10 * factor, 10, 10), thickness=1.0, **facts)
+
+
+def field(sigma, shape=(48, 112, 64)):
+    smooth = gaussian_filter(np.random.default_rng(0).standard_normal(shape), sigma, mode="wrap")
+    return np.clip(128 + 30 * smooth / smooth.std(), 0, 255)
+
+
+@pytest.mark.parametrize("transposed", [False, True])
+def test_only_errors_that_the_slices_measured_count(transposed):
+    truth, axis = torch.rand(1, 2, 24, 24), SliceAxis(4, transposed)
+    along_rows = torch.tensor([1.0, 1, -1, -1]).repeat(6)[:, None].expand(24, 24)
+    hidden, measured = (along_rows.T, along_rows) if transposed else (along_rows, along_rows.T)
+    assert (axis.as_measured(truth + hidden, truth) - truth)[..., 2:-2, 2:-2].abs().max() < 1e-5
+    torch.testing.assert_close(axis.as_measured(truth + measured, truth), truth + measured)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transposition", [False, True])
+def test_loss_averages_along_z_at_every_step(tmp_path, transposition):
+    """The tissue is constant along z, which shows where that axis is in an example."""
+    model = settings(augmentation={"transposition": transposition})
+    cut_patches([thick(field(2)[:1].repeat(36, 0), tmp_path)], model, tmp_path / "p.zarr")
+    patches, transposed = PatchStore(tmp_path / "p.zarr"), set()
+    for step in range(4):
+        batch, _ = draw_batch(patches, model, step, np.arange(4))
+        rows, columns = (batch.condition.diff(dim=axis).std((1, 2, 3)) for axis in (2, 3))
+        assert ((columns < rows) == slice_axis(patches, model, step).transposed).all()
+        transposed.add(slice_axis(patches, model, step).transposed)
+    assert transposed == {False, transposition}
+
+
+@pytest.mark.slow
+def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch):
+    monkeypatch.setattr(lateral, "BLOCK_SIDE", 48)
+    monkeypatch.setattr(lateral, "MOST_BLOCKS", {TRAINING: 2, VALIDATION: 1})
+    tissue = field(2, (96, 160, 144))
+    mask = np.zeros((32, 160, 144), bool)
+    mask[:, :, 48:] = True
+    source = RestoredSource(thick(tissue, tmp_path, missing=[3]), settings(), tissue_mask=mask)
+    origins = [origin for origin in source.origins(0) if source.usable(origin)]
+    assert len(source._boxes) == 3 and {origin.split for origin in origins} == {TRAINING, VALIDATION}
+    for origin in origins:
+        slices, rows, columns = source.box(origin)
+        assert columns.start >= 48 and not slices.start <= 3 < slices.stop
+        truth = np.moveaxis(tissue[3 * origin.z :, rows, columns][:32], origin.axis, 0)
+        assert np.corrcoef(source.stack(origin).ravel(), truth.ravel())[0, 1] > 0.97
+
+
+@pytest.mark.parametrize("thickness", [0, 1])
+@pytest.mark.parametrize("factor", [Fraction(3), Fraction(5, 2)])
+def test_restored_block_has_every_slice_in_its_place(factor, thickness):
+    grid = SliceGrid(4, factor, (), Fraction(thickness))
+    levels = np.float32([float(grid.centre(z)) / 10 - 0.5 for z in range(4)])
+    slices = levels[:, None, None] + np.zeros((4, 21, 30), np.float32)
+    block = restore_block(model_folder(lateral.RESTORER), slices, grid)
+    assert block.shape == (grid.length, 21, 30)
+    np.testing.assert_allclose(block.mean((1, 2))[1:-2], np.arange(1, grid.length - 2) / 10 - 0.5, atol=0.05)
+
+
+@pytest.mark.parametrize("factor", [2, 4])
+@pytest.mark.parametrize(
+    ("sigma", "least", "most"), [(3, 0.85, 1.15), ((2, 3, 3), 1.5, 3), ((5, 3, 3), 0, 0.7)]
+)
+def test_roughness_compares_z_with_the_other_axes(tmp_path, factor, sigma, least, most):
+    assert least < RestoredSource(thick(field(sigma), tmp_path, factor), settings()).roughness() < most
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("layered", [False, True])
+def test_gain_on_lateral_planes_is_kept_only_in_isotropic_tissue(small_model, tmp_path, caplog, layered):
+    """The starting model is random, so that a few steps improve it."""
+    training = {"init_from": str(small_model), "steps": 20, "validate_every": 20, "learning_rate": 0.01}
+    model = settings(training={**training, "mean_share": 1}, thickness=1)
+    cut_patches(
+        [thick(field((1, 3, 3) if layered else 3, (96, 112, 96)), tmp_path)], model, tmp_path / "p.zarr"
+    )
+    assert ("times as much along z as sideways" in caplog.text) == layered
+    train(tmp_path / "p.zarr", model, "m", tmp_path, "cpu")
+    outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
+    assert "better" in outlook["sentences"][1] and "on held-out lateral planes" in outlook["sentences"][1]
+    assert ("but the tissue changes" in outlook["sentences"][1]) == layered
+    assert (outlook["kept_step"], outlook["gain"] > 0) == ((0, False) if layered else (20, True))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"task": "vemdiffuse-i"}, {"patches": {"left_out_slices": True}}, {"network": {"architecture": "unet"}}],
+)
+def test_restored_planes_are_refused_where_they_do_not_apply(changes):
+    with pytest.raises(ValidationError, match="restored_planes"):
+        settings(**changes)
