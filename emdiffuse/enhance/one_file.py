@@ -99,7 +99,8 @@ def enhance(
             data.require_earlier_result(path)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
     paths, more = [source, _beside_isotropic(output)], ("--format", format) if format else ()
-    log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), data.is_displaced())
+    if (displaced := data.is_displaced()) or computed is None:  # `restore` has given the other hints
+        log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), displaced)
     requested = data.settings.model
     with resumed(output, "restoring", _has_results) as work:
         names: dict[Path, Path | str] = {work / "input.ome.zarr": data.source.name, work: output}

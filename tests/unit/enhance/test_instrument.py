@@ -60,6 +60,12 @@ def test_instrument_equals_the_explicit_settings(instrument, spacing, explicit, 
     np.testing.assert_array_equal(restored, emdiffuse.restore(stack, voxel_size=size, **explicit))
 
 
+def test_saving_does_not_repeat_the_hint(specimen, tmp_path, caplog):
+    caplog.set_level("INFO", "emdiffuse")
+    emdiffuse.restore(specimen[:9:3, :48, :48], "linear", voxel_size=(30, 10, 10)).save(tmp_path / "a.tif")
+    assert caplog.text.count("Name your instrument") == 1
+
+
 def test_explicit_settings_override_the_instrument(displaced):
     explicit = {"model": "linear", "thickness": 0, "align": False}
     restored = emdiffuse.restore(displaced, instrument="serial-sections", **explicit)
