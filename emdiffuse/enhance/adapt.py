@@ -18,13 +18,10 @@ Conventions
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from fractions import Fraction
-from math import ceil
 from pathlib import Path
-from typing import Any
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.layouts import Pair, find_pairs
@@ -32,28 +29,22 @@ from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import (
     MINIMUM_FACTOR,
     Alignment,
-    Augmentation,
     Model,
-    Network,
-    Patches,
-    Training,
     anisotropy_factor,
 )
-from emdiffuse.config.datasets import training_factors
 from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.config.settings import parse, parse_record
+from emdiffuse.config.settings import parse_record
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance import DEFAULT_MODEL
+from emdiffuse.enhance.adapt_settings import distils, settings_for, settings_for_pairs, settings_for_planes
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.ignored import warn_of_ignored
 from emdiffuse.enhance.inputs import OpenedInput, source_of, with_model
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement, plain_name
-from emdiffuse.imaging.slabs import window
-from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
@@ -67,22 +58,15 @@ from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import require_model_folder
 from emdiffuse.models.specs import (
-    FILTERS,
     FirstNativeSpec,
     LinearSpec,
     NativeSpec,
-    NetworkSpec,
     PluginSpec,
-    Unet3dSpec,
-    UnetSpec,
 )
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.patches.gaps import left_out_factor
-from emdiffuse.patches.origins import training_length
 from emdiffuse.readers import open_source
 from emdiffuse.readers.tissue import masked
 from emdiffuse.registration.register import register
-from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
 from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.atomic import write_json
@@ -94,14 +78,8 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
-from emdiffuse.training.recipes import disturbances_of, recipe, this_cpu
 from emdiffuse.writers.from_source import voxels_of
 
-SIDES = (64, 48, 32, 16)
-"""Candidate patch sizes; the largest that fits is used."""
-PATCHES = 4000
-"""Maximum number of patches: more than one core uses in ten minutes."""
-MAX_STEPS = 100_000
 STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
 FILES = (WEIGHTS_FILE, DESCRIPTION_FILE, "metrics.json", "batch.png", CARD_FILE)
@@ -155,7 +133,7 @@ def _adapt_to_pairs(
     if not requested.model_named:
         requested = replace(requested, model=model_folder(task))
     settings = resumed_adaptation(requested, out)
-    model = _settings_for_pairs(task, settings, min(clean.shape[1:]), minutes, seed)
+    model = settings_for_pairs(task, settings, min(clean.shape[1:]), minutes, seed)
     pixel = (settings.voxel_size or clean.voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
     with _adapting(out, ResolvedSettings.of(requested, settings), model, settings.device) as job:
@@ -183,7 +161,7 @@ def _adapt_to_volume(
     data = OpenedInput(source, settings)
     log_hint(data, displaced=data.is_displaced())
     _require_free(out, data.inputs, overwrite)
-    if _distils(description) and data.source.shape[0] < FEWEST_SLICES:
+    if distils(description) and data.source.shape[0] < FEWEST_SLICES:
         raise DataError(
             f"{source}: a denoiser learns from neighbouring slices, and needs {FEWEST_SLICES} or more; "
             "for separate images, train a model (`task: emdiffuse-n` in a configuration)"
@@ -197,7 +175,7 @@ def _adapt_to_volume(
         volume = job.store.with_name("input.ome.zarr")
         with with_user_paths({volume: str(source)}):
             data.acquire(volume)
-            if _distils(description):
+            if distils(description):
                 logger.info("%s: %s", out, _distil(volume, job, settings))
             else:
                 cut_patches([volume], model, job.store, dict.fromkeys(model.datasets, settings.tissue_mask))
@@ -219,55 +197,10 @@ def _adapting(out: Path, record: ResolvedSettings, model: Model, device: str) ->
         move(work / "model" / "best", out)
 
 
-def _settings_for_pairs(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> Model:
-    """Return the recipe for fine-tuning on pairs whose clean images are at least `side` pixels wide."""
-    description = read_description(settings.model)
-    spec = description.network
-    if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
-        raise ConfigError(f"--model {settings.model}: it cannot learn from these pairs; use `--model {task}`")
-    return parse(Model, {**_fine_tuning(task, settings, side, minutes, seed), "datasets": ("pairs",)})
-
-
-def settings_for_planes(
-    volume: Voxels, factor: Fraction, settings: Enhancement, minutes: float, seed: int = 0
-) -> Model:
-    """Return the recipe for fine-tuning a native model on the restored lateral planes of a volume."""
-    keys = _fine_tuning("vemdiffuse-a", settings, min(volume.shape[1:]), minutes, seed)
-    patches, factors = keys["patches"], training_factors([factor])
-    length = 3 * max(factors) + ceil(window(max(factors), settings.thickness))
-    held_out = patches.get("validation", Patches().validation)
-    patches["size"] = min(patches["size"], _patch_size(volume.shape, length, max(factors), held_out))
-    keys["augmentation"]["disturbances"] = disturbances_of(volume, settings.thickness > 0)
-    return parse(Model, {**keys, "datasets": ("volume",), "factor": factors, "thickness": settings.thickness})
-
-
-def _fine_tuning(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> dict[str, Any]:
-    """Return the keys that `init` proposes for fine-tuning a native model, with a limit on the time alone."""
-    spec, gpu = read_description(settings.model).network, resolve_device(settings.device).startswith("cuda")
-    assert isinstance(spec, NativeSpec)
-    sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
-    training = sections["training"]
-    training |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
-    if spec.mean is None and not gpu:  # the same weights draw the samples, and would forget how
-        training["mean_share"] = 0.75
-    return {**sections, "task": task, "network": _network_like(spec)}
-
-
 def _began_on_interpolated_planes(out: Path) -> bool:
     """Return whether an earlier version began this adaptation, which then keeps its recipe."""
     state = work_folder(out, "adapting") / STATE
     return state.is_file() and "restored_planes" not in json.loads(state.read_text(encoding="utf-8"))
-
-
-def _network_like(spec: NativeSpec | UnetSpec | Unet3dSpec) -> Network:
-    """Return the settings of a network that can take the weights of another."""
-    return Network(
-        architecture=spec.architecture,
-        channels=spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
-        multipliers=spec.multipliers,
-        blocks=spec.blocks,
-        mean=spec.model_dump(exclude={"mean": FILTERS}).get("mean"),
-    )
 
 
 def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
@@ -291,11 +224,6 @@ def _with_default_model(source: Path | str, settings: Enhancement) -> Enhancemen
         return settings
     logger.info("%s: no gaps between its slices are known, so the denoiser is adapted; see `--model`", source)
     return replace(settings, model=model_folder(DEFAULT_MODEL))
-
-
-def _distils(description: Description) -> bool:
-    """Return whether a model is adapted by `distillation`."""
-    return denoises_images(description) and description.learned_from != "hidden pixels"
 
 
 def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
@@ -342,88 +270,10 @@ def _require_adaptable(folder: Path, description: Description) -> None:
     if (
         TASKS[description.task].volumetric
         or description.learned_from == "hidden pixels"
-        or _distils(description)
+        or distils(description)
     ):
         return
     raise ConfigError(
         f"--model {folder}: {description.task} cannot be adapted without ground truth; give a folder of "
         "image pairs"
-    )
-
-
-def settings_for(
-    description: Description,
-    factor: Fraction | None,
-    shape: tuple[int, int, int],
-    settings: Enhancement,
-    minutes: float,
-    seed: int = 0,
-) -> Model:
-    """Return the settings of the fine-tuning, in the form of a configuration; for parameters see `adapt`.
-
-    `factor` and `shape` (z, y, x) are those of the data; images have no factor.
-    """
-    spec = description.network
-    assert not isinstance(spec, PluginSpec)
-    if factor is None:
-        patches = Patches(size=_patch_size(shape, 1, 16), limit=PATCHES, context=description.context)
-        keys = {"task": "emdiffuse-n", "patches": patches}
-        learning = {"blind_spot": getattr(spec, "blind_spot", None)}
-        if _distils(description):
-            keys["patches"] = patches.model_copy(update={"overlap": 0.0})
-            keys["augmentation"] = Augmentation(transposition=False)  # scan noise has a direction
-            learning = {"mean_share": 1.0 if getattr(spec, "mean", None) else 0.75}
-    else:
-        keys = {"task": "vemdiffuse-a", **_gap_settings(spec, factor, shape, settings.thickness)}
-        disturbances = description.corrects_slices
-        keys["augmentation"] = Augmentation(gain=0.3, brightness_jump=0.03, disturbances=disturbances)
-        learning = {"mean_share": 0.75}
-    training = Training(
-        steps=MAX_STEPS,
-        minutes=minutes,
-        learning_rate=3e-4,
-        warmup=50,
-        ema=0.99,
-        validate_every=50,
-        checkpoint_minutes=0.5,
-        patience=None,  # the user sets the time
-        init_from=str(settings.model),
-        seed=seed,
-        **learning,
-    )
-    return parse(
-        Model, {**keys, "datasets": ("volume",), "network": _network_like(spec), "training": training}
-    )
-
-
-def _gap_settings(
-    spec: NetworkSpec, factor: Fraction, shape: tuple[int, int, int], thickness: float
-) -> dict[str, Any]:
-    """Return the settings that a volume of some anisotropy factor needs."""
-    factors = training_factors([factor])
-    if not isinstance(spec, NativeSpec):
-        factors = training_factors([round(factor)])
-    length = 3 * max(factors) + ceil(window(max(factors), thickness))
-    twice = left_out_factor(float(factor))
-    in_range = isinstance(spec, NativeSpec) and twice is not None and twice <= spec.factors[1]
-    thin = window(float(factor), thickness) == 1
-    return {
-        "factor": tuple(factors),
-        "thickness": thickness,
-        "patches": Patches(
-            size=_patch_size(shape, length, max(factors)), limit=PATCHES, left_out_slices=in_range and thin
-        ),
-    }
-
-
-def _patch_size(shape: Sequence[int], length: int, largest: int, held_out: float = 0.125) -> int:
-    """Return the largest patch size that fits beside the held-out part."""
-    _, height, width = shape
-    for size in SIDES:
-        end, _ = training_length(height, held_out, max(length, size), largest)
-        if end >= size and width >= size:
-            return size
-    raise DataError(
-        f"{height} x {width} pixels are too few to train on and hold out a part, at gaps of {length} "
-        "pixels; give a larger part of the volume"
     )

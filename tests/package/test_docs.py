@@ -57,7 +57,7 @@ def workspace(tmp_path, samples, models, monkeypatch):
     copy_samples(tmp_path)
     monkeypatch.setattr("emdiffuse.acquisition.samples.write_samples", copy_samples)
     monkeypatch.setattr(shipped, "SHIPPED_FOLDER", models)
-    monkeypatch.setattr("emdiffuse.enhance.adapt.MAX_STEPS", 2)
+    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 2)
     monkeypatch.chdir(tmp_path)
     return tmp_path
 

@@ -82,7 +82,7 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
             os.kill(os.getpid(), signal.SIGTERM)
 
     monkeypatch.setattr(training, "update_average", interrupted)
-    monkeypatch.setattr("emdiffuse.enhance.adapt.MAX_STEPS", 6)
+    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 6)
     with pytest.raises(Interrupted, match="after step 4 is saved"):
         adapt(thin, tmp_path / "mine", settings)
     assert not (tmp_path / "mine").exists() and (tmp_path / ".mine.adapting").is_dir()
@@ -105,7 +105,7 @@ def test_killed_adaptation_leaves_no_broken_model_and_resumes(
     """`earlier` and `mine` are the renamings of the previous model and of the new one."""
     context = fork_server()
     out = tmp_path / "mine"
-    monkeypatch.setattr("emdiffuse.enhance.adapt.MAX_STEPS", 6)
+    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 6)
     if before:
         shutil.copytree(small_model, out)
     for place in subset(PLACES, 3) if before else ("step 3", "mine"):
@@ -179,7 +179,7 @@ def test_self_supervised_denoiser_adapts_to_other_images(specimen, tmp_path, mon
     noise = np.random.default_rng(0).normal(0, 20, (3, 100, 84))
     noisy = np.clip(specimen[:3, :100, :84] + noise, 0, 255).astype(np.uint8)
     tifffile.imwrite(tmp_path / "noisy.tif", noisy, photometric="minisblack")
-    monkeypatch.setattr("emdiffuse.enhance.adapt.MAX_STEPS", 3)
+    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 3)
     model = image_model(tmp_path / "model", "emdiffuse-n", (0, 1))
     adapt(tmp_path / "noisy.tif", tmp_path / "mine", Enhancement(model, device="cpu"))
     history = json.loads((tmp_path / "mine/metrics.json").read_text())["history"]

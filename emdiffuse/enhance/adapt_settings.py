@@ -1,0 +1,173 @@
+"""The training settings with which `adapt` fine-tunes a model, in the form of a configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from fractions import Fraction
+from math import ceil
+from typing import Any
+
+from emdiffuse.config import (
+    Augmentation,
+    Model,
+    Network,
+    Patches,
+    Training,
+)
+from emdiffuse.config.datasets import training_factors
+from emdiffuse.config.settings import parse
+from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.imaging.slabs import window
+from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.models.description import (
+    Description,
+    read_description,
+)
+from emdiffuse.models.devices import resolve_device
+from emdiffuse.models.specs import (
+    FILTERS,
+    NativeSpec,
+    NetworkSpec,
+    PluginSpec,
+    Unet3dSpec,
+    UnetSpec,
+)
+from emdiffuse.patches.gaps import left_out_factor
+from emdiffuse.patches.origins import training_length
+from emdiffuse.restoration.planning.planner import denoises_images
+from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.training.recipes import disturbances_of, recipe, this_cpu
+
+SIDES = (64, 48, 32, 16)
+"""Candidate patch sizes; the largest that fits is used."""
+PATCHES = 4000
+"""Maximum number of patches: more than one core uses in ten minutes."""
+MAX_STEPS = 100_000
+
+
+def settings_for_pairs(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> Model:
+    """Return the recipe for fine-tuning on pairs whose clean images are at least `side` pixels wide."""
+    description = read_description(settings.model)
+    spec = description.network
+    if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
+        raise ConfigError(f"--model {settings.model}: it cannot learn from these pairs; use `--model {task}`")
+    return parse(Model, {**_fine_tuning(task, settings, side, minutes, seed), "datasets": ("pairs",)})
+
+
+def settings_for_planes(
+    volume: Voxels, factor: Fraction, settings: Enhancement, minutes: float, seed: int = 0
+) -> Model:
+    """Return the recipe for fine-tuning a native model on the restored lateral planes of a volume."""
+    keys = _fine_tuning("vemdiffuse-a", settings, min(volume.shape[1:]), minutes, seed)
+    patches, factors = keys["patches"], training_factors([factor])
+    length = 3 * max(factors) + ceil(window(max(factors), settings.thickness))
+    held_out = patches.get("validation", Patches().validation)
+    patches["size"] = min(patches["size"], _patch_size(volume.shape, length, max(factors), held_out))
+    keys["augmentation"]["disturbances"] = disturbances_of(volume, settings.thickness > 0)
+    return parse(Model, {**keys, "datasets": ("volume",), "factor": factors, "thickness": settings.thickness})
+
+
+def settings_for(
+    description: Description,
+    factor: Fraction | None,
+    shape: tuple[int, int, int],
+    settings: Enhancement,
+    minutes: float,
+    seed: int = 0,
+) -> Model:
+    """Return the settings for learning from noisy images, or from interpolated lateral planes.
+
+    `factor` and `shape` (z, y, x) are those of the data; images have no factor.
+    """
+    spec = description.network
+    assert not isinstance(spec, PluginSpec)
+    if factor is None:
+        patches = Patches(size=_patch_size(shape, 1, 16), limit=PATCHES, context=description.context)
+        keys = {"task": "emdiffuse-n", "patches": patches}
+        learning = {"blind_spot": getattr(spec, "blind_spot", None)}
+        if distils(description):
+            keys["patches"] = patches.model_copy(update={"overlap": 0.0})
+            keys["augmentation"] = Augmentation(transposition=False)  # scan noise has a direction
+            learning = {"mean_share": 1.0 if getattr(spec, "mean", None) else 0.75}
+    else:
+        keys = {"task": "vemdiffuse-a", **_gap_settings(spec, factor, shape, settings.thickness)}
+        disturbances = description.corrects_slices
+        keys["augmentation"] = Augmentation(gain=0.3, brightness_jump=0.03, disturbances=disturbances)
+        learning = {"mean_share": 0.75}
+    training = Training(
+        steps=MAX_STEPS,
+        minutes=minutes,
+        learning_rate=3e-4,
+        warmup=50,
+        ema=0.99,
+        validate_every=50,
+        checkpoint_minutes=0.5,
+        patience=None,  # the user sets the time
+        init_from=str(settings.model),
+        seed=seed,
+        **learning,
+    )
+    return parse(
+        Model, {**keys, "datasets": ("volume",), "network": _network_like(spec), "training": training}
+    )
+
+
+def distils(description: Description) -> bool:
+    """Return whether a model is adapted by `distillation`."""
+    return denoises_images(description) and description.learned_from != "hidden pixels"
+
+
+def _fine_tuning(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> dict[str, Any]:
+    """Return the keys that `init` proposes for fine-tuning a native model, with a limit on the time alone."""
+    spec, gpu = read_description(settings.model).network, resolve_device(settings.device).startswith("cuda")
+    assert isinstance(spec, NativeSpec)
+    sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
+    training = sections["training"]
+    training |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
+    if spec.mean is None and not gpu:  # the same weights draw the samples, and would forget how
+        training["mean_share"] = 0.75
+    return {**sections, "task": task, "network": _network_like(spec)}
+
+
+def _network_like(spec: NativeSpec | UnetSpec | Unet3dSpec) -> Network:
+    """Return the settings of a network that can take the weights of another."""
+    return Network(
+        architecture=spec.architecture,
+        channels=spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
+        multipliers=spec.multipliers,
+        blocks=spec.blocks,
+        mean=spec.model_dump(exclude={"mean": FILTERS}).get("mean"),
+    )
+
+
+def _gap_settings(
+    spec: NetworkSpec, factor: Fraction, shape: tuple[int, int, int], thickness: float
+) -> dict[str, Any]:
+    """Return the settings that a volume of some anisotropy factor needs."""
+    factors = training_factors([factor])
+    if not isinstance(spec, NativeSpec):
+        factors = training_factors([round(factor)])
+    length = 3 * max(factors) + ceil(window(max(factors), thickness))
+    twice = left_out_factor(float(factor))
+    in_range = isinstance(spec, NativeSpec) and twice is not None and twice <= spec.factors[1]
+    thin = window(float(factor), thickness) == 1
+    return {
+        "factor": tuple(factors),
+        "thickness": thickness,
+        "patches": Patches(
+            size=_patch_size(shape, length, max(factors)), limit=PATCHES, left_out_slices=in_range and thin
+        ),
+    }
+
+
+def _patch_size(shape: Sequence[int], length: int, largest: int, held_out: float = 0.125) -> int:
+    """Return the largest patch size that fits beside the held-out part."""
+    _, height, width = shape
+    for size in SIDES:
+        end, _ = training_length(height, held_out, max(length, size), largest)
+        if end >= size and width >= size:
+            return size
+    raise DataError(
+        f"{height} x {width} pixels are too few to train on and hold out a part, at gaps of {length} "
+        "pixels; give a larger part of the volume"
+    )
