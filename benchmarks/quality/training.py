@@ -6,7 +6,7 @@ The first 60 % of an isotropic volume are the training data, and the last third 
 is the simulated specimen, which no shipped model has seen, unless one is given. Denoising meets streaky noise
 that is unlike that of any training; the other tasks get noisy, coarse pixels and thick, noisy slices. The
 times are CPU seconds of training on one thread. "Stated" is the gain over the shipped model that the
-training run reports.
+training run reports. The U-Net learns from the same patches as our network does from scratch.
 """
 
 import json

@@ -18,8 +18,8 @@ from itertools import islice
 from math import ceil, floor, prod
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
-from scipy.ndimage import uniform_filter
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import Box, overlaps, relative_to, shape_of
@@ -70,12 +70,13 @@ class RestoredSource(GapSource):
         thickness = round(window(self.stretch, self.facts.thickness))
         changes = [_changes(self._read(box), self.stretch, thickness) for box in self._boxes]
         along_z, sideways = np.average(changes, axis=0, weights=[prod(shape_of(box)) for box in self._boxes])
-        return float(along_z / sideways)
+        return float(along_z / max(sideways, 1e-12))
 
     def stack(self, origin: Origin) -> Images:
         """Return the planes of a gap, (depth, z, x or y)."""
         size, patch = self.model.patches.size, self.box(origin)
-        box, block = next(pair for pair in self._restored if overlaps(pair[0], patch))
+        corner = tuple(slice(side.start, side.start + 1) for side in patch)
+        box, block = next(pair for pair in self._restored if overlaps(pair[0], corner))
         slices, rows, columns = relative_to(patch, box)
         values = block[floor(slices.start * self.stretch) :, rows, columns][:size]
         values = np.pad(values, [(0, size - len(values)), (0, 0), (0, 0)], mode="symmetric")
@@ -85,9 +86,11 @@ class RestoredSource(GapSource):
         return self._blocks[split]
 
     def _with_tissue(self, split: int) -> Iterator[Box]:
-        for box in self._divided(split, (ceil(BLOCK_SIDE / self.stretch), BLOCK_SIDE, BLOCK_SIDE)):
-            mask = self.volume.tissue_mask
-            if (mask is None or mask.cells[mask.in_cells(box)].any()) and self._read(box).std() >= BLANK:
+        side = max(BLOCK_SIDE, 5 * self.model.patches.size // 2)  # a block may be half as large
+        mask = self.volume.tissue_mask
+        for box in self._divided(split, (ceil(side / self.stretch), side, side)):
+            marked = mask is None or mask.cells[mask.in_cells(box)].any()
+            if marked and shape_of(box)[0] > 1 and self._read(box).std() >= BLANK:
                 yield box
 
     def _grid_of(self, box: Box) -> SliceGrid:
@@ -106,7 +109,8 @@ def _changes(slices: Images, spacing: float, thickness: int) -> tuple[float, flo
     """
     along_z = sideways = 0.0
     for planes in (slices, slices.swapaxes(1, 2)):
-        planes = uniform_filter(planes, (1, thickness, round(spacing)))
+        for axis, width in ((1, thickness), (2, round(spacing))):
+            planes = sliding_window_view(planes, width, axis).mean(-1)
         along_z += np.diff(planes, axis=0).var((1, 2)).mean()  # a change of brightness does not count
         steps = [floor(spacing), floor(spacing) + 1]
         changes = [np.square(planes[:, step:] - planes[:, :-step]).mean() for step in steps]

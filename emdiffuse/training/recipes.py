@@ -50,16 +50,16 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
     if task == "vemdiffuse-a" and fine_tuning:  # it has little to learn, and much to forget
         training["learning_rate"] = 4e-4
     return {
-        "patches": {"size": size, **_patches(task, device)},
+        "patches": {"size": size, **_patches(task, fine_tuning, device)},
         "augmentation": {} if volumetric else {"transposition": False},  # scan noise has a direction
         "network": network,
         "training": {**({"init_from": init_from} if init_from else {}), **training, "optimizer": "muon"},
     }
 
 
-def _patches(task: str, device: Device) -> dict[str, Any]:
+def _patches(task: str, fine_tuning: bool, device: Device) -> dict[str, Any]:
     # a CPU gets little data, of which a smaller part would not show a gain reliably
-    held_out = {} if device == "gpu" else {"validation": 0.25}
+    held_out = {"validation": 0.25} if fine_tuning and device != "gpu" else {}
     dense = {"overlap": 0.75, "limit": 6000}
     if task == "vemdiffuse-a":
         return {"restored_planes": True, **held_out, **dense}

@@ -31,6 +31,11 @@ MODELS = {
         "factor": [2, 4],
         "augmentation": {**TONE, "brightness_jump": 0.03, "disturbances": True},
     },
+    "lateral planes": {
+        "task": "vemdiffuse-a",
+        "factor": 2,
+        "patches": {"size": 16, "limit": 16, "restored_planes": True},
+    },
     "hidden pixels": {"task": "emdiffuse-n"},
     "published": {
         "task": "vemdiffuse-i",
@@ -57,6 +62,8 @@ def write_data(path, kind, specimen):
     if kind == "denoiser":
         noisy = np.random.default_rng(0).normal(values, 15).clip(0, 255).astype(np.uint8)
         return write_pairs(path, list(zip(noisy[::6], values[::6], strict=True)))
+    if kind == "lateral planes":
+        return write_volume(path, specimen[:24:2, :48, :32], (20, 10, 10))
     return write_volume(path, values, (10, 10, 10), sources=[raw_file("x")])
 
 
@@ -69,6 +76,7 @@ def write_data(path, kind, specimen):
         ("denoiser", T4, {"mean_share": 1}, 2),  # the gradient scaler of float16 looks for overflows
         ("gaps", A100, {}, 1),
         ("gaps", T4, {"optimizer": "muon", "accumulate": 2}, 2),
+        ("lateral planes", T4, {"optimizer": "muon"}, 2),
         ("hidden pixels", A100, {}, 1),
         ("published", A100, {}, 1),
     ],

@@ -66,7 +66,7 @@ def test_loss_averages_along_z_at_every_step(tmp_path, transposition):
 
 @pytest.mark.slow
 def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch):
-    monkeypatch.setattr(lateral, "BLOCK_SIDE", 48)
+    monkeypatch.setattr(lateral, "BLOCK_SIDE", 1)  # as small as the patches allow
     monkeypatch.setattr(lateral, "MOST_BLOCKS", {TRAINING: 2, VALIDATION: 1})
     tissue = field(2, (96, 160, 144))
     mask = np.zeros((32, 160, 144), bool)
