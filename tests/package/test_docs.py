@@ -19,7 +19,7 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.config import json_schema, read_config, shipped
 from emdiffuse.core.networks.unet import UNet
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import CORRECTING, Description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
@@ -57,6 +57,9 @@ def workspace(tmp_path, samples, models, monkeypatch):
     copy_samples(tmp_path)
     monkeypatch.setattr("emdiffuse.acquisition.samples.write_samples", copy_samples)
     monkeypatch.setattr(shipped, "SHIPPED_FOLDER", models)
+    for module in ("patches.lateral", "training.result"):  # the small models have no versions
+        monkeypatch.setattr(f"emdiffuse.{module}.RESTORER", "vemdiffuse")
+    monkeypatch.setitem(CORRECTING, "denoiser", "emdiffuse-n@1")
     monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 2)
     monkeypatch.chdir(tmp_path)
     return tmp_path
