@@ -22,6 +22,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.layouts import Pair, find_pairs
@@ -199,8 +200,16 @@ def _adapting(out: Path, record: ResolvedSettings, model: Model, device: str) ->
 
 def _began_on_interpolated_planes(out: Path) -> bool:
     """Return whether an earlier version began this adaptation, which then keeps its recipe."""
+    recorded = _interrupted(out)
+    return recorded is not None and "restored_planes" not in recorded
+
+
+def _interrupted(out: Path) -> dict[str, Any] | None:
+    """Return what an interrupted adaptation has recorded, or None if there is none."""
     state = work_folder(out, "adapting") / STATE
-    return state.is_file() and "restored_planes" not in json.loads(state.read_text(encoding="utf-8"))
+    if state.is_file():
+        return migrate("adaptation", json.loads(state.read_text(encoding="utf-8")), state)
+    return {} if state.with_name("model").is_dir() else None  # the first version recorded nothing
 
 
 def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
@@ -228,11 +237,11 @@ def _with_default_model(source: Path | str, settings: Enhancement) -> Enhancemen
 
 def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
     """Return the settings, with the model version and the defaults of an interrupted adaptation."""
-    state = work_folder(out, "adapting") / STATE
-    if not state.is_file():
+    recorded = _interrupted(out)
+    if recorded is None:
         return settings
-    recorded = migrate("adaptation", json.loads(state.read_text(encoding="utf-8")), state)
     if "settings" in recorded:
+        state = work_folder(out, "adapting") / STATE
         record = parse_record(ResolvedSettings, recorded["settings"], state, StoreError)
         return record.continued(settings, out, OTHER_MODEL) or settings
     model = recorded.get("model") or model_link(first_version(settings.model)).hash

@@ -162,7 +162,8 @@ def test_interrupted_restoration_keeps_its_model_version(specimen, tmp_path, mon
 def test_interrupted_adaptation_keeps_its_model(tmp_path):
     settings, state = Enhancement(model_folder("vemdiffuse")), tmp_path / ".mine.adapting/adapting.json"
     assert adapt.resumed_adaptation(settings, tmp_path / "mine") == settings
-    state.parent.mkdir()
+    state.with_name("model").mkdir(parents=True)  # without a record, as commit efc07a6 left it
+    assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_folder("vemdiffuse@1")
     older = Enhancement(model_folder("vemdiffuse@1"))
     for version, record in (
         ("vemdiffuse@1", {}),
