@@ -116,7 +116,7 @@ class Problem:
         for role, images in (("noisy", self.measured(clean, 0)), ("clean", clean)):
             (self.folder / "pairs" / role).mkdir(parents=True)
             for number, image in enumerate(images):
-                tifffile.imwrite(self.folder / "pairs" / role / f"{number}.tif", image)
+                tifffile.imwrite(self.folder / "pairs" / role / f"{number:03}.tif", image)
         acquire_pairs(str(self.folder / "pairs"), (PIXEL,) * 3, store, "data", scale=TASKS[self.task].scale)
         return store
 
