@@ -60,7 +60,7 @@ SLICE_NOISE = 0.15
 """Noise of the thick slices, relative to the contrast of the tissue."""
 IMAGE_SPACING = 6
 """Distance between the slices that serve as separate images."""
-UNET_PATCHES = 2000
+UNET_PATCHES = 6000
 
 
 @dataclass

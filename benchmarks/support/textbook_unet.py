@@ -2,6 +2,7 @@
 
 import math
 import time
+from typing import cast
 
 import numpy as np
 import torch
@@ -9,11 +10,15 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 WIDTHS = (32, 64, 128)
-BATCH, LEARNING_RATE = 8, 1e-3
+BATCH, LEARNING_RATE = 2, 2e-3
+"""The best of several settings for 40 seconds, on another specimen than that of the benchmark."""
 
 
 def _block(inputs: int, outputs: int) -> nn.Module:
     convolutions = nn.Conv2d(inputs, outputs, 3, padding=1), nn.Conv2d(outputs, outputs, 3, padding=1)
+    for convolution in convolutions:  # with PyTorch's default, it takes far longer to learn anything
+        nn.init.kaiming_normal_(convolution.weight, nonlinearity="relu")
+        nn.init.zeros_(cast(Tensor, convolution.bias))
     return nn.Sequential(convolutions[0], nn.ReLU(), convolutions[1], nn.ReLU())
 
 
