@@ -46,7 +46,7 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
     if device == "cpu with bfloat16":
         training["precision"] = "bfloat16"
     if network and not volumetric:
-        network = {**network, "mean": dict(network)}
+        network = {**network, "mean": {**network, "blocks": 2}}
     if task == "vemdiffuse-a" and fine_tuning:  # it has little to learn, and much to forget
         training["learning_rate"] = 4e-4
     return {
@@ -65,6 +65,8 @@ def _patches(task: str, fine_tuning: bool, device: Device) -> dict[str, Any]:
         return {"restored_planes": True, **held_out, **dense}
     if task == "vemdiffuse-i" and device != "gpu":  # there are no samples that other axes would spoil
         return {"axes": ["z", "y", "x"], **held_out, **dense}
+    if device != "gpu":  # with an odd stride, the patches meet the network's grid in every phase
+        return {**held_out, **dense, "overlap": 0.77}
     return held_out
 
 
@@ -72,7 +74,8 @@ def _for_cpu(fine_tuning: bool) -> tuple[int, dict[str, Any], dict[str, Any]]:
     common = {"batch": 4, "mean_share": 1, "warmup": 20, "ema": 0.99}
     if fine_tuning:
         return 48, {}, {"steps": 1000, "learning_rate": 1e-3, "validate_every": 100, **common}
-    return 48, {"blocks": 1}, {"steps": 5000, "learning_rate": 5e-3, "validate_every": 250, **common}
+    narrow = {"multipliers": [1, 1, 1], "blocks": 1}  # updating wide levels takes longer than running them
+    return 48, narrow, {"steps": 5000, "learning_rate": 4e-3, "validate_every": 250, **common}
 
 
 def _for_gpu(fine_tuning: bool, side: int) -> tuple[int, dict[str, Any], dict[str, Any]]:
