@@ -75,7 +75,8 @@ def _for_cpu(fine_tuning: bool) -> tuple[int, dict[str, Any], dict[str, Any]]:
     if fine_tuning:
         return 48, {}, {"steps": 1000, "learning_rate": 1e-3, "validate_every": 100, **common}
     narrow = {"multipliers": [1, 1, 1], "blocks": 1}  # updating wide levels takes longer than running them
-    return 48, narrow, {"steps": 5000, "learning_rate": 4e-3, "validate_every": 250, **common}
+    schedule = {"steps": 5000, "learning_rate": 4e-3, "validate_every": 250}
+    return 48, narrow, {**schedule, "weight_decay": 0.5, **common}  # or it learns a few images by heart
 
 
 def _for_gpu(fine_tuning: bool, side: int) -> tuple[int, dict[str, Any], dict[str, Any]]:
