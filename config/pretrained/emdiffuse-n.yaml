@@ -19,17 +19,17 @@ models:
     task: emdiffuse-n
     datasets: [tissue, cells, sections, brain, spheres, scans, transplanted, validation]
     examples:
-      simulated: {tissue: 28, cells: 33, sections: 17}
-      recorded: {brain: 4, spheres: 10, scans: 3, transplanted: 5}
+      simulated: {tissue: 27, cells: 29, sections: 12}
+      recorded: {brain: 3, spheres: 16, scans: 8, transplanted: 5}
     # this overlap gives an odd stride, so the patches meet the network's grid in every phase
     patches: {size: 64, overlap: 0.7, limit: 40000, validation: 0.75, validation_datasets: [validation]}
     # without transposition, noise stays correlated along the scan lines
     augmentation: {gain: 0.3, inversion: 0.5, transposition: false}
     network: {mean: {channels: 32, multipliers: [1, 2, 4], blocks: 2}}
     training:
-      steps: 12000
-      batch: 12
-      mean_share: 0.83  # ten examples train the mean network, and two the sampler
+      steps: 8000
+      batch: 16
+      mean_share: 0.94  # fifteen examples train the mean network, and one the sampler
       loss: even
       optimizer: muon
       learning_rate: 1.5e-3
