@@ -180,9 +180,9 @@ class Training(Section):
     accumulate: int = Field(
         1, ge=1, description="Parts into which a batch is split to save memory (gradient accumulation)."
     )
-    learning_rate: float = Field(1e-3, gt=0, description="Peak learning rate of AdamW.")
+    learning_rate: float = Field(1e-3, gt=0, description="Peak learning rate.")
     warmup: int = Field(100, ge=0, description="Steps of linear warm-up, before the cosine decay.")
-    weight_decay: float = Field(1e-4, ge=0, description="Weight decay of AdamW.")
+    weight_decay: float = Field(1e-4, ge=0, description="Decoupled weight decay, as in AdamW.")
     ema: float = Field(0.999, ge=0, lt=1, description="Decay of the moving average of the weights.")
     loss: str = Field(
         "mse",
