@@ -30,10 +30,13 @@ if method == "structn2v":
     settings |= dict(struct_n2v_axes="horizontal", struct_n2v_span=3)
 if method == "care":
     settings |= dict(augmentations=["x_flip", "y_flip"])  # scan noise has a direction
+    settings |= dict(early_stopping_params={})  # or it gives up after three epochs without a gain
+    method = "advanced_care"
 settings = getattr(config, f"create_{method}_config")(experiment_name="benchmark", **settings)
 engine = CAREamist(settings, work_dir=".", callbacks=[Limit()], enable_progress_bar=False)
 start = time.process_time()
 engine.train(train_data=data["noisy"], train_data_target=data.get("clean"))
+assert time.process_time() - start >= float(seconds), "the training ended before its time"
 sides = data["test"].shape[1:]
 padded = np.pad(data["test"], [(0, 0), *((0, -side % 16) for side in sides)], mode="symmetric")
 made, _ = engine.predict(padded, data_type="array", axes="SYX")
