@@ -4,7 +4,8 @@ Patches are too small for that: their borders count too much, and a restoration 
 than a patch. A region is the group ``held_out/N`` of a patch store, with images in their raw intensities:
 
 * ``truth``: the clean image of a pair, NaN where the pair does not overlap; or a box of a volume.
-  Restored lateral planes are an isotropic volume (y, z, x) in network units.
+  Restored lateral planes are an isotropic volume (y, z, x) or (x, z, y), in network units.
+* ``slices``: for lateral planes, the measured slices in the same order and units, NaN where they are missing.
 * ``input``: for pairs, the noisy or coarse image, with the intensity range of its whole field.
 """
 
@@ -24,7 +25,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, hull, intersect, overlaps
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.patches.images import PairSource
-from emdiffuse.patches.lateral import RestoredSource
+from emdiffuse.patches.lateral import Images, RestoredSource
 from emdiffuse.patches.origins import VALIDATION, Origin, PatchSource
 from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.facts import VolumeFacts
@@ -49,16 +50,19 @@ class Region:
 
     truth: Volume
     input: Volume | None
+    slices: Volume | None
 
 
 def read_regions(store: Path) -> list[Region]:
     """Return the regions of a patch store; single noisy images have none, nor have earlier versions."""
     return [
-        Region(
-            open_volume(group / "truth"), open_volume(scan) if (scan := group / "input").exists() else None
-        )
+        Region(open_volume(group / "truth"), _optional(group / "input"), _optional(group / "slices"))
         for group in sorted((store / FOLDER).glob("[0-9]*"))
     ]
+
+
+def _optional(path: Path) -> Volume | None:
+    return open_volume(path) if path.exists() else None
 
 
 def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[Origin]) -> None:
@@ -77,8 +81,10 @@ def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence
 def _lateral_regions(sources: Sequence[RestoredSource]) -> Iterator[Writer]:
     for source in sources:
         depth = GAPS * max(source.model.factors) + 1
-        for block in source.held_out():
-            yield partial(_write_planes, block[:depth, :SIDE, :SIDE], source.pixel)
+        for blocks, axis in product(source.held_out(), (1, 2)):
+            planes, slices = (np.moveaxis(block, axis, 0)[:, :, :SIDE] for block in blocks)
+            for part in _divided(slice(0, len(planes)), depth):
+                yield partial(_write_planes, source, planes[part], slices[part])
 
 
 def _candidates(sources: Sequence[PatchSource], patches: Sequence[Origin]) -> Iterator[Writer]:
@@ -111,8 +117,11 @@ def _divided(side: slice, longest: int) -> list[slice]:
     return [slice(begin, end) for begin, end in pairwise(edges.tolist())]
 
 
-def _write_planes(block: NDArray[np.float32], pixel: float, group: Path) -> None:
-    _write_image(group / "truth", block, (pixel,) * 3, intensity=Intensity(low=-1, high=1))
+def _write_planes(source: RestoredSource, planes: Images, slices: Images, group: Path) -> None:
+    pixel, intensity = source.pixel, Intensity(low=-1, high=1)
+    _write_image(group / "truth", planes, (pixel,) * 3, intensity=intensity)
+    size = (pixel, source.stretch * pixel, pixel)
+    _write_image(group / "slices", slices, size, intensity=intensity, thickness=source.facts.thickness)
 
 
 def _write_box(volume: Volume, box: Box, group: Path) -> None:

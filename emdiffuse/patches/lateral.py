@@ -5,7 +5,8 @@ Conventions
 * Interpolated planes are blurred and noisy, whereas the model is applied to sharp slices. So a few blocks of
   the volume are restored by the shipped model, each on its own, and all gaps are cut from these.
 * In every patch, z runs along the rows. The detail along z is the shipped model's guess, so only errors that
-  are averaged over a slice spacing count, in training as in validation (`training.lateral`).
+  are averaged over a slice spacing count in training (`training.lateral`). The trained model is judged by the
+  measured slices (`training.comparison`).
 * What is learned along y and x holds along z only if the tissue changes no faster there: see `roughness`.
 """
 
@@ -59,11 +60,13 @@ class RestoredSource(GapSource):
             for box in progress(boxes, len(boxes), "restoring lateral planes", "block")
         ]
 
-    def held_out(self) -> Iterator[Images]:
-        """Yield the restored validation blocks as (y, z, x), in network units."""
+    def held_out(self) -> Iterator[tuple[Images, Images]]:
+        """Yield each restored validation block and its slices, in network units; missing slices are NaN."""
         for box, block in self._restored:
             if box in self._blocks.get(VALIDATION, ()):
-                yield block.transpose(1, 0, 2).astype(np.float32)
+                slices = self._read(box)
+                slices[list(self._grid_of(box).missing)] = np.nan
+                yield block.astype(np.float32), slices
 
     def roughness(self) -> float:
         """Return how many times more the blocks change from slice to slice than over that distance in x-y."""

@@ -9,8 +9,9 @@ Conventions
 * An anisotropic region has no truth between its slices, so every second slice is left out and predicted. That
   is the only test along z, and a strict one: the gaps are twice as wide, and the noise of the slices hides a
   part of any gain.
-* Restored lateral planes are tested like an isotropic region, but only by what the slices measured
-  (`training.lateral`).
+* Restored lateral planes are thinned like an isotropic region. The result is averaged along z as the
+  microscope did, and scored against the measured slices, because the planes themselves would reward a model
+  for imitating the one that restored them. What the slices add to them is taken for noise.
 * Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
 """
 
@@ -25,7 +26,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
-import torch
 from numpy.typing import NDArray
 from scipy.special import stdtrit
 
@@ -42,7 +42,6 @@ from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import Volume, open_volume
-from emdiffuse.training.lateral import SliceAxis
 from emdiffuse.training.recipes import TYPICAL_SECTIONS
 
 Errors = NDArray[np.float64]
@@ -80,14 +79,31 @@ class Improvement(NamedTuple):
         return self.decibels > max(self.error, SMALLEST_GAIN)
 
 
+class Scores(NamedTuple):
+    """A model's squared errors in blocks, and the part of them that is the noise of the truth."""
+
+    errors: Errors
+    noise: Errors | float = 0.0
+
+    def gain_over(self, other: Scores) -> Improvement:
+        """Return the gain over another model, as it would be against a truth without noise."""
+        noise = np.minimum(self.noise, other.noise)
+        return Improvement.of(self.errors - noise, other.errors - noise)
+
+
 @dataclass(frozen=True)
 class Trial:
-    """An input, and the truth (n, y, x) of n weighted sums of its restored slices, with `weights` (n, z)."""
+    """An input, and the truth (n, y, x) of n weighted sums of its restored slices, with `weights` (n, z).
+
+    In lateral planes, the rows are weighted too, with `row_weights` (y, y), and the truth is also known
+    `denoised`.
+    """
 
     input: Volume
     truth: NDArray[Any]
     weights: NDArray[np.float64]
-    axis: SliceAxis | None = None
+    row_weights: NDArray[np.float64] | None = None
+    denoised: NDArray[np.float64] | None = None
 
     def restore(self, model: RestorationModel, sampler: Sampler) -> NDArray[np.float64]:
         """Return what a model makes of the input, in the form of the truth."""
@@ -100,9 +116,7 @@ class Trial:
         sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
         restored = assemble(plan, volume, sums, "restored", box)[: self.weights.shape[1]]
         estimate = np.tensordot(self.weights, restored, 1)
-        if self.axis is None:
-            return estimate
-        return self.axis.as_measured(torch.from_numpy(estimate), torch.from_numpy(self.truth)).numpy()
+        return estimate if self.row_weights is None else self.row_weights @ estimate
 
     def in_blocks(self, errors: NDArray[np.float64]) -> Errors:
         """Return the means of errors (n, y, x) in the blocks that have a truth."""
@@ -113,32 +127,33 @@ class Trial:
         return np.array([np.nanmean(block) for block in blocks if np.isfinite(block).any()])
 
 
-def trials_of(
-    regions: Sequence[Region], model: Model, folder: Path, axis: SliceAxis | None = None
-) -> Iterator[Trial]:
+def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator[Trial]:
     """Yield a trial for each region that is deep enough; thinned volumes are written into a folder."""
     for number, region in enumerate(regions):
         volume, path = region.truth, folder / f"{number}.ome.zarr"
         depth = volume.array.shape[0]
         if region.input is not None:
             yield Trial(_without_size(region.input, 1), volume.array[:, :, :], np.ones((1, 1)))
-        elif model.task == "vemdiffuse-a" and axis is None:
+        elif model.task == "vemdiffuse-a" and not model.patches.restored_planes:
             if depth > 2:
                 yield _leaving_out(volume, path)
+        elif model.patches.restored_planes and region.slices is None:
+            continue  # cut by an earlier version
         elif factors := [factor for factor in model.factors if 3 * factor < depth]:
             trial = _thinned(volume, path, model, factors[-1 - number % len(factors)], number)
-            yield replace(trial, axis=axis)
+            yield _against_slices(trial, region.slices) if region.slices else trial
 
 
-def squared_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
-    """Return the squared error of a model's default restoration in each block, in units of the range."""
-    errors = [
-        trial.in_blocks(
-            np.square((trial.restore(model, Sampler()) - trial.truth) / trial.input.intensity.span)
-        )
-        for trial in trials
-    ]
-    return np.concatenate(errors)
+def scores_of(model: RestorationModel, trials: Sequence[Trial]) -> Scores:
+    """Return the scores of a model's default restoration, in units of the range."""
+    errors, noise = [], []
+    for trial in trials:
+        estimate, span = trial.restore(model, Sampler()), trial.input.intensity.span
+        squares = np.square((estimate - trial.truth) / span)
+        without_noise = squares if trial.denoised is None else np.square((estimate - trial.denoised) / span)
+        errors.append(trial.in_blocks(squares))
+        noise.append(trial.in_blocks(squares - without_noise))
+    return Scores(np.concatenate(errors), np.concatenate(noise))
 
 
 def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
@@ -179,10 +194,26 @@ def _leaving_out(volume: Volume, path: Path) -> Trial:
     kept = replace(kept, facts=kept.facts.model_copy(update={"thickness": volume.facts.thickness / 2}))
     grid = SliceGrid(2 * kept.array.shape[0] - 1, Fraction(factor), thickness=_thickness(volume))
     left_out = list(range(1, grid.slices, 2))
-    weights = np.zeros((len(left_out), (grid.slices - 1) * factor))
-    for row, (first, shares) in zip(weights, map(grid.integrated, left_out), strict=True):
-        row[first : first + len(shares)] = shares
+    weights = _slice_weights(grid, left_out, (grid.slices - 1) * factor)
     return Trial(_without_size(kept, 2 * factor), volume.array[:, :, :][left_out], weights)
+
+
+def _against_slices(trial: Trial, slices: Volume) -> Trial:
+    """Return a trial of lateral planes in which the truth of each row is the nearest measured slice."""
+    spacing = Fraction(slices.voxel_size[1] / slices.voxel_size[2]).limit_denominator(1000)
+    grid = SliceGrid(slices.array.shape[1], spacing, thickness=_thickness(slices))
+    nearest = [grid.nearest(z) for z in range(grid.length)]
+    weights = _slice_weights(grid, nearest, grid.length)
+    measured = slices.array[:, :, :][trial.weights.argmax(1)][:, nearest]
+    return replace(trial, truth=measured, row_weights=weights, denoised=weights @ trial.truth)
+
+
+def _slice_weights(grid: SliceGrid, slices: Sequence[int], length: int) -> NDArray[np.float64]:
+    """Return the weights (slices, length) with which real slices average the restored ones."""
+    weights = np.zeros((len(slices), length))
+    for row, (first, shares) in zip(weights, map(grid.integrated, slices), strict=True):
+        row[first : first + len(shares)] = shares
+    return weights
 
 
 def _thickness(volume: Volume) -> Fraction:

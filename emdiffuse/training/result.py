@@ -43,8 +43,7 @@ from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, SourceFile
 from emdiffuse.training.blind_spot import self_supervision_summary
-from emdiffuse.training.comparison import Errors, Improvement, sample_errors, squared_errors, trials_of
-from emdiffuse.training.lateral import slice_axis
+from emdiffuse.training.comparison import Improvement, Scores, sample_errors, scores_of, trials_of
 from emdiffuse.training.outlook import Choice, outlook
 from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import restored_patches
@@ -111,18 +110,18 @@ class _Comparison:
     def __init__(self, start: RestorationModel, model: Model, patches: PatchStore, work: Path) -> None:
         self.start, self.model, self.patches, self.work = start, model, patches, work
         regions = read_regions(patches.path) if start.description.native else []
-        self.trials = list(trials_of(regions, model, work, slice_axis(patches)))
+        self.trials = list(trials_of(regions, model, work))
 
     def choose(self, network: nn.Module, description: Description) -> tuple[Description, Choice]:
         """Return the better description of a network, with or without its filter, and whether to keep it."""
         trained = self._loaded(network, description, "trained")
-        errors = self._errors(trained)
+        scores = self._scores(trained)
         if with_filter := _with_periodic_filter(description, self.start.description):
             filtered = self._loaded(network, with_filter, "filtered")
-            filtered_errors = self._errors(filtered)
-            if (cost := Improvement.of(errors, filtered_errors)).decibels - cost.error < FILTER_COST:
-                trained, errors = filtered, filtered_errors
-        gain = Improvement.of(errors, self._errors(self.start))
+            filtered_scores = self._scores(filtered)
+            if (cost := scores.gain_over(filtered_scores)).decibels - cost.error < FILTER_COST:
+                trained, scores = filtered, filtered_scores
+        gain = scores.gain_over(self._scores(self.start))
         objection = self._objection(trained) if gain.clear else ""
         return trained.description, Choice(gain.clear and not objection, *gain, self._data, objection)
 
@@ -144,12 +143,12 @@ class _Comparison:
         save_model(self.work / name, network, description)
         return RestorationModel.load(self.work / name, str(self.start.device), self.start.precision)
 
-    def _errors(self, model: RestorationModel) -> Errors:
+    def _scores(self, model: RestorationModel) -> Scores:
         """Return the squared errors of a model in blocks of the regions or, without any, in patches."""
         if self.trials:
-            return squared_errors(model, self.trials)
+            return scores_of(model, self.trials)
         examples = restored_patches(model.network, model.process, self.patches, self.model.augmentation)
-        return np.array([example.error(example.restored) for example in examples])
+        return Scores(np.array([example.error(example.restored) for example in examples]))
 
     def _has_worse_samples(self, trained: RestorationModel) -> bool:
         comparable = not (trained.description.mean_only or self.start.description.mean_only)

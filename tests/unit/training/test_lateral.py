@@ -15,10 +15,13 @@ from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.models.blocks import restore_block
+from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches import lateral
 from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.lateral import RestoredSource
 from emdiffuse.patches.origins import TRAINING, VALIDATION
+from emdiffuse.training.comparison import Scores, scores_of, trials_of
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.lateral import SliceAxis, slice_axis
 from emdiffuse.training.train import train
@@ -98,6 +101,47 @@ def test_restored_block_has_every_slice_in_its_place(factor, thickness):
 )
 def test_roughness_compares_z_with_the_other_axes(tmp_path, factor, sigma, least, most):
     assert least < RestoredSource(thick(field(sigma), tmp_path, factor), settings()).roughness() < most
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("spacing", "thickness"), [(3, 1), (3, 0), (2.5, 0.6)])
+def test_lateral_planes_are_judged_by_the_measured_slices(tmp_path, spacing, thickness):
+    """Each slice holds its own number, which shows where a value of the truth comes from."""
+    slices = np.uint8(field(3, (20, 112, 64)).clip(0, 239) // 20 * 20 + np.arange(20)[:, None, None])
+    size, model = (10 * spacing, 10, 10), settings(thickness=thickness)
+    path = write_volume(tmp_path / "a.ome.zarr", slices, size, thickness=thickness, missing=[17])
+    cut_patches([path], model, tmp_path / "p.zarr")
+    trials = list(trials_of(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work"))
+    intensity = RestoredSource(path, model).volume.intensity
+
+    assert len({trial.truth.shape[2] for trial in trials}) == 2  # planes along y and along x
+    for trial in trials:
+        rows = np.arange(trial.truth.shape[1])
+        distances = abs(trial.row_weights @ rows - rows)
+        assert distances.max() <= spacing / 2 + 0.5
+        numbers = np.rint((trial.row_weights @ rows - (max(spacing * thickness, 1) - 1) / 2) / spacing)
+        grey = np.rint((trial.truth + 1) / 2 * intensity.span + intensity.low)
+        expected = np.where(numbers == 17, np.nan, numbers)[:, None]
+        np.testing.assert_array_equal(grey % 20, np.broadcast_to(expected, grey.shape))
+
+
+@pytest.mark.slow
+def test_noise_of_the_slices_is_told_from_the_errors_of_a_model(specimen, tmp_path):
+    tissue, model = specimen[:48, :112, :64], settings(thickness=1)
+    noise = np.random.default_rng(1).normal(0, 15, tissue[::3].shape).repeat(3, 0)
+    path = thick(np.clip(tissue + noise, 0, 255), tmp_path)
+    cut_patches([path], model, tmp_path / "p.zarr")
+    trial = next(trials_of(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work"))
+    scores = scores_of(RestorationModel.load(model_folder("vemdiffuse")), [trial])
+    span = trial.input.intensity.span * RestoredSource(path, model).volume.intensity.span / 2
+    assert np.sqrt(scores.noise.mean()) * span == pytest.approx(15, rel=0.2)
+
+
+def test_noise_of_the_truth_does_not_dilute_a_gain():
+    errors, noise = np.random.default_rng(0).lognormal(0, 0.5, (2, 20))
+    better, worse = Scores(errors + noise, noise), Scores(2 * errors + noise, 1.1 * noise)
+    assert better.gain_over(worse).decibels == pytest.approx(3.01, abs=0.01)
+    assert worse.gain_over(better).decibels == pytest.approx(-3.01, abs=0.01)
 
 
 @pytest.mark.slow
