@@ -20,6 +20,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal
@@ -34,7 +35,7 @@ from emdiffuse.patches.correlation import noise_correlation
 from emdiffuse.patches.gaps import BLOCK_SCALES, GapSource
 from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import NoisySource, PairSource
-from emdiffuse.patches.lateral import RestoredSource
+from emdiffuse.patches.lateral import RestoredSource, keeping_blocks
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION, Origin, PatchSource
 from emdiffuse.patches.provenance import datasets_with_blocks, patches_link, validated
 from emdiffuse.runtime.errors import DataError
@@ -90,12 +91,13 @@ def cut_patches(
         lambda: {"datasets": list(model.datasets), "sources": sources_as_json(training_files)},
     ):
         return
-    chosen, candidates = _draw(sources, model)
-    size, lateral = model.patches.size, _lateral_planes(sources)
-    logger.info(
-        "cutting %d patches of %d x %d pixels, from %d positions", len(chosen), size, size, candidates
-    )
-    with replaced(out, stores) as partial:
+    restored = [source for source in sources if isinstance(source, RestoredSource)]
+    with keeping_blocks(restored, out) if restored else nullcontext(), replaced(out, stores) as partial:
+        chosen, candidates = _draw(sources, model)
+        size, lateral = model.patches.size, _lateral_planes(restored) if restored else None
+        logger.info(
+            "cutting %d patches of %d x %d pixels, from %d positions", len(chosen), size, size, candidates
+        )
         _write_patches(partial, sources, chosen)
         write_regions(partial, sources, chosen)
         _write_blocks(partial, sources, model)
@@ -203,11 +205,8 @@ def _pixel_range(sources: list[PatchSource], model: Model) -> tuple[float, float
     return min(sizes), max(sizes)
 
 
-def _lateral_planes(sources: list[PatchSource]) -> LateralPlanes | None:
-    """Describe restored lateral planes, if there are any, and warn if they are unlike the slices."""
-    volumes = [source for source in sources if isinstance(source, RestoredSource)]
-    if not volumes:
-        return None
+def _lateral_planes(volumes: list[RestoredSource]) -> LateralPlanes:
+    """Describe restored lateral planes, and warn if they are unlike the slices."""
     roughness, path = max((volume.roughness(), volume.path) for volume in volumes)
     planes = LateralPlanes(spacing=round(max(volume.stretch for volume in volumes)), roughness=roughness)
     if planes.objection:

@@ -12,11 +12,14 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from fractions import Fraction
 from functools import cached_property
 from itertools import islice
 from math import ceil, floor, prod
+from pathlib import Path
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -28,7 +31,10 @@ from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.imaging.slabs import window
 from emdiffuse.patches.gaps import BLOCK_SIDE, MAX_BLOCKS, GapSource
 from emdiffuse.patches.origins import BLANK, TRAINING, VALIDATION, Origin
+from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.work_folders import resumed
 from emdiffuse.runtime.progress import progress
+from emdiffuse.stores.provenance import digest
 
 RESTORER = "vemdiffuse@4"
 """The version is fixed, so that patches depend on their settings alone."""
@@ -39,6 +45,9 @@ Images = NDArray[np.float32]
 
 class RestoredSource(GapSource):
     """An anisotropic volume whose gaps along y and x are cut from restored blocks."""
+
+    work: Path | None = None
+    """The folder in which restored blocks outlast an interruption; see `keeping_blocks`."""
 
     @cached_property
     def _blocks(self) -> dict[int, list[Box]]:
@@ -52,13 +61,20 @@ class RestoredSource(GapSource):
 
     @cached_property
     def _restored(self) -> list[tuple[Box, NDArray[np.float16]]]:
+        boxes = progress(self._boxes, len(self._boxes), "restoring lateral planes", "block")
+        return [(box, self._restore(box)) for box in boxes]
+
+    def _restore(self, box: Box) -> NDArray[np.float16]:
         from emdiffuse.models.blocks import restore_block  # which loads PyTorch
 
-        model, boxes = model_folder(RESTORER), self._boxes
-        return [
-            (box, restore_block(model, self._read(box), self._grid_of(box)).astype(np.float16))
-            for box in progress(boxes, len(boxes), "restoring lateral planes", "block")
-        ]
+        path = self.work / f"{digest(self.made.hash, str(box))}.npy" if self.work else None
+        if path and path.exists():
+            return np.asarray(np.load(path))
+        block = restore_block(model_folder(RESTORER), self._read(box), self._grid_of(box)).astype(np.float16)
+        if path:
+            with replaced_file(path) as temporary, temporary.open("wb") as file:
+                np.save(file, block)
+        return block
 
     def held_out(self) -> Iterator[tuple[Images, Images]]:
         """Yield each restored validation block and its slices, in network units; missing slices are NaN."""
@@ -103,6 +119,15 @@ class RestoredSource(GapSource):
             Fraction(value).limit_denominator(1000) for value in (self.stretch, self.facts.thickness)
         )
         return SliceGrid(stop - start, factor, missing, thickness)
+
+
+@contextmanager
+def keeping_blocks(sources: Sequence[RestoredSource], out: Path) -> Iterator[None]:
+    """Keep the restored blocks beside a patch store if the body is interrupted, so that it can resume."""
+    with resumed(out, "restoring", lambda work: not isinstance(sys.exception(), Exception)) as work:
+        for source in sources:
+            source.work = work
+        yield
 
 
 def _changes(slices: Images, spacing: float, thickness: int) -> tuple[float, float]:

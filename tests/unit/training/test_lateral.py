@@ -84,6 +84,30 @@ def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch
         assert np.corrcoef(source.stack(origin).ravel(), truth.ravel())[0, 1] > 0.97
 
 
+@pytest.mark.slow
+def test_interrupted_cutting_keeps_its_restored_blocks(tmp_path, monkeypatch):
+    volume, calls = thick(field(2), tmp_path), []
+    cut_patches([volume], settings(), tmp_path / "whole.zarr")
+
+    def interrupted_once(*arguments):
+        calls.append(arguments)
+        if len(calls) == 2:
+            raise KeyboardInterrupt
+        return restore_block(*arguments)
+
+    monkeypatch.setattr("emdiffuse.models.blocks.restore_block", interrupted_once)
+    with pytest.raises(KeyboardInterrupt):
+        cut_patches([volume], settings(), tmp_path / "resumed.zarr")
+    cut_patches([volume], settings(), tmp_path / "resumed.zarr")
+
+    assert len(calls) == len(RestoredSource(volume, settings())._boxes) + 1
+    whole, resumed = (
+        PatchStore(tmp_path / name).target[:, :, :, :] for name in ("whole.zarr", "resumed.zarr")
+    )
+    np.testing.assert_array_equal(resumed, whole)
+    assert not list(tmp_path.glob(".resumed*"))
+
+
 @pytest.mark.parametrize("thickness", [0, 1])
 @pytest.mark.parametrize("factor", [Fraction(3), Fraction(5, 2)])
 def test_restored_block_has_every_slice_in_its_place(factor, thickness):
