@@ -49,8 +49,8 @@ Errors = NDArray[np.float64]
 BLOCK = 32
 """Side of the blocks whose errors count as independent, in pixels."""
 CONFIDENCE = 0.95
-SMALLEST_GAIN = 0.02
-"""Gain in dB below which a model is not replaced, however certain the gain is."""
+SMALLEST_GAIN = 0.05
+"""Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
 SAMPLED_REGIONS = 1
 """Number of regions in which samples are drawn, which takes 16 times as long as the mean."""
 WIDEST_GAP = 12
