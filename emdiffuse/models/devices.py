@@ -60,6 +60,12 @@ def resolve_device(device: str) -> str:
     return device
 
 
+def usable_gpus() -> list[int]:
+    """Return the numbers of the NVIDIA GPUs that PyTorch can use."""
+    count = torch.cuda.device_count() if torch.cuda.is_available() else 0
+    return [number for number in range(count) if unusable(number) is None]
+
+
 def _first_gpu() -> str | None:
     """Return the first NVIDIA GPU that PyTorch can use; if there is none, log the reason once."""
     count = torch.cuda.device_count() if torch.cuda.is_available() else 0

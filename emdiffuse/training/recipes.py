@@ -42,7 +42,7 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
     """
     volumetric = TASKS[task].volumetric
     fine_tuning = bool(init_from)
-    size, network, training = _for_gpu(fine_tuning, side) if device == "gpu" else _for_cpu(fine_tuning)
+    size, network, training = _for_gpu(side) if device == "gpu" else _for_cpu(fine_tuning)
     if device == "cpu with bfloat16":
         training["precision"] = "bfloat16"
     if network and not volumetric:
@@ -79,15 +79,9 @@ def _for_cpu(fine_tuning: bool) -> tuple[int, dict[str, Any], dict[str, Any]]:
     return 48, narrow, {**schedule, "weight_decay": 0.5, **common}  # or it learns a few images by heart
 
 
-def _for_gpu(fine_tuning: bool, side: int) -> tuple[int, dict[str, Any], dict[str, Any]]:
-    size, batch = (128, 48) if side >= 3 * 128 else (64, 192)  # batches that 2, 3, 4 or 8 GPUs can share
-    if fine_tuning:
-        return (
-            size,
-            {},
-            {"steps": 2000, "minutes": 20, "batch": 2 * batch, "learning_rate": 1e-3, "ema": 0.99},
-        )
-    return size, {"channels": 48}, {"steps": 20000, "minutes": 120, "batch": batch, "learning_rate": 2e-3}
+def _for_gpu(side: int) -> tuple[int, dict[str, Any], dict[str, Any]]:
+    size, batch = (128, 96) if side >= 3 * 128 else (64, 384)  # batches that 2, 3, 4 or 8 GPUs can share
+    return size, {}, {"steps": 2000, "minutes": 20, "batch": batch, "learning_rate": 1e-3, "ema": 0.99}
 
 
 def disturbances_of(volume: Voxels, thick: bool, training: Voxels | None = None) -> dict[str, float]:

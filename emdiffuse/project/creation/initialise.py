@@ -84,7 +84,8 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     few = sum(data.kind == "volume" for data in datasets) <= MAX_CHECKED
     datasets = [_with_alignment(data, few) if data.kind == "volume" else data for data in datasets]
     proposal = propose(datasets, options.model or (None if options.train else shipped_for(datasets)))
-    proposal = with_recipe(proposal, _training_device(options.cluster))
+    gpus = _gpu_count()
+    proposal = with_recipe(proposal, _training_device(options.cluster, gpus))
     logger.info("%s", proposal.reason)
     for data in datasets:
         if data not in (*proposal.restored, *proposal.training, *proposal.thinned):
@@ -95,7 +96,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     files = {
         "config.yaml": config_text(proposal, sheet),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
-        "profiles/local/profile.yaml": local_profile(machine.cores(), len(machine.gpus()), len(datasets)),
+        "profiles/local/profile.yaml": local_profile(machine.cores(), gpus, len(datasets)),
         "profiles/slurm/profile.yaml": slurm_profile(_complete_cluster(options.cluster, ask)),
     }
     if sheet:
@@ -294,8 +295,19 @@ def _ask_partition(ask: Ask, gpu: str, names: Sequence[str], default: str) -> st
     return answer
 
 
-def _training_device(cluster: Cluster) -> Device:
+def _gpu_count() -> int:
+    """Count the GPUs of this machine that PyTorch can use."""
+    if not (listed := machine.gpus()):
+        return 0
+    from emdiffuse.models.devices import usable_gpus  # loads PyTorch
+
+    if not (usable := usable_gpus()):
+        logger.warning("PyTorch cannot use the %s, so it is left out; `emdiffuse doctor` says why", listed[0])
+    return len(usable)
+
+
+def _training_device(cluster: Cluster, gpus: int) -> Device:
     """Return what will train the model; the nodes of a cluster may have other processors than this one."""
-    if machine.gpus() or cluster.gpu_partition:
+    if gpus or cluster.gpu_partition:
         return "gpu"
     return "cpu" if cluster.partition else this_cpu()

@@ -5,7 +5,7 @@ Conventions
 * Anisotropic volumes get their gaps filled. Isotropic volumes are training data for that; one on its own is
   denoised. Images are restored.
 * Pairs are training data, except for a few that are held out to evaluate the model.
-* A shipped model is fine-tuned, unless there are much training data and a GPU to train from scratch.
+* A shipped model is fine-tuned on every device, and kept unless the result is better.
 * Images alone are assumed to be noisy, and the shipped denoiser restores them. On request, a denoiser learns
   from them instead.
 * A *given* model is used unchanged: its folder, or the name of a shipped one. If none is named and the data
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from math import ceil, prod
+from math import ceil
 from typing import Any
 
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
@@ -31,8 +31,6 @@ from emdiffuse.writers.from_source import voxels_of
 
 PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
-FROM_SCRATCH = 50_000_000
-"""Number of pixels from which a GPU trains from scratch: about twelve images of 2048 x 2048."""
 HELD_OUT_FRACTION, MAX_HELD_OUT = 1 / 8, 5
 """Fraction and largest number of the specimens or fields of pairs that are held out."""
 
@@ -113,8 +111,7 @@ def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     if isinstance(model, GivenModel) or model.noisy:
         return proposal
     volumetric, training = TASKS[model.task].volumetric, proposal.training or proposal.restored
-    from_scratch = device == "gpu" and sum(prod(data.shape) for data in training) >= FROM_SCRATCH
-    init_from = None if from_scratch else "vemdiffuse" if volumetric else model.task
+    init_from = "vemdiffuse" if volumetric else model.task
     side = min(min(data.shape[1:]) for data in training)
     keys: dict[str, Any] = recipe(model.task, init_from, device, side)
     if volumetric and proposal.restored:

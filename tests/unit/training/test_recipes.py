@@ -33,10 +33,9 @@ def step_flops(model):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", ["emdiffuse-n", "vemdiffuse-i"])
-@pytest.mark.parametrize("fine_tuning", [False, True])
 @pytest.mark.parametrize("side", [200, 2000])
-def test_step_on_a_gpu_has_half_a_teraflop(task, fine_tuning, side):
-    sections = recipe(task, task.removesuffix("-i") if fine_tuning else None, "gpu", side)
+def test_step_on_a_gpu_has_half_a_teraflop(task, side):
+    sections = recipe(task, task.removesuffix("-i"), "gpu", side)
     gaps = {"factor": 6} if TASKS[task].volumetric else {}
     assert step_flops(Model(task=task, datasets=("a",), **gaps, **sections)) >= 0.5e12
 
