@@ -26,6 +26,7 @@ from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.transforms import Transforms, from_entries
 from emdiffuse.writers import outcome, require_writable, write
 from emdiffuse.writers.from_source import image_of_source
@@ -101,6 +102,7 @@ def aligned(
     tolerance: float = 1.0,
     transforms: Path | None = None,
     journal: Journal = NO_JOURNAL,
+    saved: Path | None = None,
 ) -> tuple[Aligned, StackAlignment]:
     """Return a lazily aligned view of a stack, and the alignment.
 
@@ -119,6 +121,8 @@ def aligned(
         File of transforms to apply instead of estimating them.
     journal : Journal, optional
         Shares the measurements among processes, and lets them resume.
+    saved : Path, optional
+        File that keeps the estimate for later calls with the same settings. It must belong to this source.
 
     Returns
     -------
@@ -138,11 +142,14 @@ def aligned(
             still = Transforms.still(source.shape[0], source.shape[1:])
             return Aligned(source, still), StackAlignment(still, [], [])
     source = screened(source, aligning=transforms is None)
-    alignment = (
-        read_transforms(transforms, source)
-        if transforms
-        else estimate(source, spacing, method, tolerance, journal)
-    )
+    key = digest(str((source.shape, source.altered, float(spacing), method, float(tolerance))))
+    alignment = StackAlignment.load(saved, key) if saved else None
+    if transforms:
+        alignment = read_transforms(transforms, source)
+    elif alignment is None:
+        alignment = estimate(source, spacing, method, tolerance, journal)
+        if saved:
+            alignment.save(saved, key)
     return Aligned(source, alignment.transforms), alignment
 
 

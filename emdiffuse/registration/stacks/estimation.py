@@ -14,10 +14,11 @@ significantly better.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from pathlib import Path
+from zipfile import BadZipFile
 
 import numpy as np
 from numpy.typing import NDArray
@@ -35,6 +36,7 @@ from emdiffuse.registration.stacks.motion_modes import MODE_COUNTS, matrix_of_mo
 from emdiffuse.registration.stacks.patch_motion import SEARCH_RADIUS, PatchGrid, SliceMotions, measure_motions
 from emdiffuse.registration.stacks.poses import coarse_matrices
 from emdiffuse.registration.stacks.trajectory import TissueLimits, solve_displacements
+from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.transforms import Transforms
 from emdiffuse.writers.from_source import voxels_of
@@ -70,25 +72,21 @@ class StackAlignment:
     freedom: list[str]
     notes: list[str]
 
-    def arrays(self) -> dict[str, Any]:
-        """Return the alignment as arrays for `numpy.savez`."""
-        transforms = self.transforms
-        texts = {"freedom": np.array(self.freedom, np.str_), "notes": np.array(self.notes, np.str_)}
-        return {
-            "size": transforms.size,
-            "matrices": transforms.matrices,
-            "bends": transforms.bends,
-            "order": transforms.order,
-            **texts,
-        }
+    def save(self, path: Path, key: str) -> None:
+        """Save the alignment without rounding, under a `key` that stands for its stack and settings."""
+        with replaced_file(path) as temporary, temporary.open("wb") as file:
+            np.savez(file, made=key, freedom=self.freedom, notes=self.notes, **vars(self.transforms))
 
     @classmethod
-    def from_arrays(cls, arrays: Mapping[str, NDArray[Any]]) -> StackAlignment:
-        """Rebuild an alignment from its `arrays`."""
-        height, width = arrays["size"].tolist()
-        order = tuple(arrays["order"].tolist())
-        transforms = Transforms((height, width), arrays["matrices"], arrays["bends"], order)
-        return cls(transforms, arrays["freedom"].tolist(), arrays["notes"].tolist())
+    def load(cls, path: Path, key: str) -> StackAlignment | None:
+        """Return a saved alignment; None if it is missing, is damaged or has another key."""
+        with suppress(FileNotFoundError, BadZipFile, EOFError, ValueError), path.open("rb") as file:
+            arrays = np.load(file)
+            if str(arrays["made"]) == key:
+                size, order = (tuple(arrays[name].tolist()) for name in ("size", "order"))
+                transforms = Transforms(size, arrays["matrices"], arrays["bends"], order)
+                return cls(transforms, arrays["freedom"].tolist(), arrays["notes"].tolist())
+        return None
 
     @property
     def sentence(self) -> str:

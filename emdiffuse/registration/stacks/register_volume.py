@@ -24,7 +24,7 @@ from emdiffuse.registration.stacks.alignment_check import link_registered, measu
 from emdiffuse.registration.stacks.estimation import StackAlignment
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ReplacedError, StoreError
-from emdiffuse.runtime.files.atomic import replaced_file, write_json
+from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import discard
 from emdiffuse.runtime.files.work_folders import join_work_folder
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
@@ -106,11 +106,7 @@ class AlignmentJob:
         return Journal(folder, share)
 
     def _saved(self) -> StackAlignment | None:
-        if self._cache.exists():
-            with np.load(self._cache) as content:
-                if str(content["made"]) == self.provenance.hash:
-                    return StackAlignment.from_arrays(content)
-        return None
+        return StackAlignment.load(self._cache, self.provenance.hash)
 
     def measure(self, share: Share | None = None) -> StackAlignment:
         """Return the saved alignment, or estimate it together with any other process that does so."""
@@ -136,8 +132,7 @@ class AlignmentJob:
         if any(map(alignment.transforms.moves, range(self.source.shape[0]))):
             source = self.volume.array
             create_image_array(self.path, source.shape, source.dtype, {"hash": self.provenance.hash})
-        with replaced_file(self._cache) as partial, partial.open("wb") as file:
-            np.savez(file, made=self.provenance.hash, **alignment.arrays())
+        alignment.save(self._cache, self.provenance.hash)
         return alignment
 
     def write(self, share: Share | None = None) -> None:
