@@ -16,7 +16,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -25,10 +25,9 @@ import torch
 import torch.distributed as dist
 from numpy.typing import NDArray
 from torch import Tensor, nn
-from torch.nn.parallel import DistributedDataParallel
 
 from emdiffuse.core.devices import to_device
-from emdiffuse.models.devices import resolve_device
+from emdiffuse.models.devices import resolve_device, upload
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
 
@@ -66,19 +65,30 @@ class Ranks:
         """Return this process's rows of a batch: every size-th, which mixes kinds of examples."""
         return np.arange(self.rank, batch, self.size)
 
-    def wrap(self, network: nn.Module) -> nn.Module:
-        """Wrap a network so that its gradients are averaged over all processes."""
-        if self.size == 1:
-            return network
-        # see `NativeNetwork.forward`; `device_ids` would move its argument `pure_noise` to the GPU
-        has_two_networks = getattr(network, "mean", None) is not None
-        return DistributedDataParallel(network, find_unused_parameters=has_two_networks)
+    def share_weights(self, network: nn.Module) -> None:
+        """Give all processes the weights of the first."""
+        for values in (*network.parameters(), *network.buffers()) if self.size > 1 else ():
+            shared = values.detach().contiguous()
+            dist.broadcast(shared, 0)
+            values.detach().copy_(shared)
 
-    def exchanging(self, network: nn.Module, now: bool) -> AbstractContextManager[None]:
-        """Return a context for a backward pass in which processes exchange gradients, now or later."""
-        if isinstance(network, DistributedDataParallel) and not now:
-            return network.no_sync()
-        return nullcontext()
+    def average_gradients(self, network: nn.Module) -> None:
+        """Average the gradients over all processes; a weight that none of them used keeps having none.
+
+        Unlike `DistributedDataParallel`, this exchanges nothing during a backward pass, so a process that
+        runs out of memory can repeat its pass alone.
+        """
+        if self.size == 1:
+            return
+        weights = list(network.parameters())
+        used = [weight.grad is not None for weight in weights]
+        gradients = [torch.zeros_like(weight) if weight.grad is None else weight.grad for weight in weights]
+        flat = torch.cat([*map(torch.flatten, gradients), upload(np.array(used, np.float32), self.device)])
+        dist.all_reduce(flat.div_(self.size))
+        *means, users = flat.split([*map(torch.numel, weights), len(used)])
+        used = used if all(used) else users.bool().tolist()  # this waits for a GPU
+        for weight, gradient, mean, is_used in zip(weights, gradients, means, used, strict=True):
+            weight.grad = gradient.copy_(mean.view_as(weight)) if is_used else None
 
     def gather(self, *values: float | Tensor) -> list[list[float]]:
         """Return the values of each process, in order of rank; this waits once for a GPU."""

@@ -9,21 +9,19 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
-from functools import cached_property
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import imagecodecs
 import numpy as np
-from torch import Tensor, nn
+from torch import Tensor
 
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.backups import kept_model
 from emdiffuse.models.devices import device_errors
-from emdiffuse.models.networks.precision import arithmetic
 from emdiffuse.models.networks.weights import require_model_folder
 from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
@@ -66,8 +64,7 @@ def open_run(
     folder.mkdir(parents=True, exist_ok=True)
     with (
         process_group(device) as ranks,
-        device_errors("raise `training.accumulate`"),
-        arithmetic(ranks.device, model.training.precision),
+        device_errors("lower `patches.size`"),
         checkpoints.training_lock(folder / "lock") if ranks.first else nullcontext(),
     ):
         ranks.require_divides(model.training.batch)
@@ -101,11 +98,6 @@ class Run:
     _seconds: float = 0.0
     _saved: float = 0.0
 
-    @cached_property
-    def forward(self) -> nn.Module:
-        """The network, whose gradients are averaged over the processes."""
-        return self.ranks.wrap(self.state.network)
-
     def resume(self) -> None:
         """Load the latest saved state of the same settings and data, if there is one."""
         state, ranks, identities = self.state, self.ranks, [link.hash for link in self.rounds]
@@ -119,6 +111,7 @@ class Run:
             raise StoreError(
                 f"{self.folder}: the processes found different states; all nodes must share this folder"
             )
+        ranks.share_weights(state.network)
         logger.info(
             "training %s on %s, process %d of %d: %d weights, %d training patches, %d validation patches",
             self.rounds[0].name, ranks.device, ranks.rank + 1, ranks.size,

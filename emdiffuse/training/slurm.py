@@ -49,14 +49,21 @@ IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_
 
 def names_gpus(resources: Mapping[str, Any]) -> bool:
     """Return whether the resources of a rule ask for GPUs by other means than `gpu`."""
-    return "gpu" in str(resources.get("gres", "")) or "--gpus" in str(resources.get("slurm_extra", ""))
+    return bool(re.search(r"--gpus|--gres[= ]+\S*gpu", _as_options(resources)))
+
+
+def _as_options(resources: Mapping[str, Any]) -> str:
+    return re.sub("['\"]", "", f"{resources.get('slurm_extra', '')} --gres={resources.get('gres', '')}")
 
 
 def gpu_count(resources: Mapping[str, Any]) -> int:
-    """Return the GPUs per node in the resources of a rule; `gres` is ``gpu[:TYPE][:NUMBER]``."""
-    name, *parts = str(resources.get("gres", "")).split(":")
-    if name == "gpu":
-        return int(parts[-1]) if parts and parts[-1].isdecimal() else 1
+    """Return the GPUs per node in the resources of a rule: by `slurm_extra`, by `gres`, or by `gpu`."""
+    for name, value in re.findall(r"--(gres|gpus|gpus-per-node)[= ]+(\S+)", _as_options(resources)):
+        entries = [entry.split(":") for entry in value.split(",")]  # each is [gpu:][TYPE:][NUMBER]
+        if counts := [entry[-1] for entry in entries if name != "gres" or entry[0] == "gpu"]:
+            total = sum(int(count) if count.isdecimal() else 1 for count in counts)
+            nodes = str(resources.get("nodes", 1))
+            return total // max(int(nodes), 1) if name == "gpus" and nodes.isdecimal() else total
     return int(count) if (count := str(resources.get("gpu", 0))).isdecimal() else 1
 
 

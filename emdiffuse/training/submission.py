@@ -33,6 +33,7 @@ from emdiffuse.training.slurm import (
     Log,
     cancel,
     failure,
+    names_gpus,
     nodes_down,
     query_job,
     require_plain_folder,
@@ -140,7 +141,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     from submitit.core.utils import FailedJobError
 
     gpus = f"{resources.gpu_model}:{resources.gpus}" if resources.gpu_model else resources.gpus
-    gpus_in_gres = (resources.gres or "").partition(":")[0] == "gpu"
+    named = names_gpus({"gres": resources.gres, "slurm_extra": resources.extra})
     per_cpu, cpus = resources.memory_mb_per_cpu, resources.cpus
     optional = {
         "partition": resources.partition,
@@ -151,7 +152,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
         "reservation": resources.reservation,
         "exclude": resources.exclude,
         "gres": resources.gres,
-        "gpus_per_node": gpus if resources.gpus and not gpus_in_gres else None,
+        "gpus_per_node": gpus if resources.gpus and not named else None,
         "cpus_per_task": cpus or None,
         "mem_per_cpu": f"{per_cpu}M" if per_cpu else None,
         "mem": None if per_cpu else f"{resources.memory_mb}M",

@@ -14,22 +14,28 @@ Conventions
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from math import ceil
 from pathlib import Path
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
 from emdiffuse.config import Model, Training
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
+from emdiffuse.models.devices import ran_out_of_memory
+from emdiffuse.models.networks.precision import arithmetic
 from emdiffuse.runtime.interruption import Stop
 from emdiffuse.runtime.paths import local_path
+from emdiffuse.runtime.progress import logger
 from emdiffuse.training.feed import DIFFUSION, DROPOUT, seed_of
 from emdiffuse.training.lateral import SliceAxis, slice_axis
 from emdiffuse.training.optimizers import learning_rate, update, update_average
 from emdiffuse.training.parallel import Ranks
-from emdiffuse.training.run import open_run
+from emdiffuse.training.run import Run, open_run
 from emdiffuse.training.state import TrainingState
 
 
@@ -72,29 +78,51 @@ def train(
         If the loss becomes NaN, naming the step; or if the starting model has another network.
     """
     with open_run(local_path(store), model, name, local_path(experiment), device, stop or Stop()) as run:
-        state, training = run.state, run.model.training
-        for examples, fraction in run.steps():
-            axis = slice_axis(run.patches, run.model, state.step)
-            loss = run.mean_over_processes(_backward(state, run.forward, training, examples, run.ranks, axis))
-            rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
-            update(state.network, state.optimizer, rate, state.scaler)
-            update_average(state.average, state.network, training.ema, state.step)
-            run.count_step(loss)
-            if state.step % training.validate_every == 0:
-                run.validate()
-            run.save_if_due()
-        run.finish()
+        with arithmetic(run.ranks.device, model.training.precision):
+            _take_steps(run)
+        run.finish()  # it restores regions in other threads, so this one must have released the GPU
+
+
+def _take_steps(run: Run) -> None:
+    state, training, ranks = run.state, run.model.training, run.ranks
+    at_once = ceil(training.batch / ranks.size / training.accumulate)
+    for examples, fraction in run.steps():
+        axis = slice_axis(run.patches, run.model, state.step)
+        own_loss, at_once = _within_memory(
+            partial(_backward, state, training, examples, ranks, axis), at_once
+        )
+        ranks.average_gradients(state.network)
+        loss = run.mean_over_processes(own_loss)
+        rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
+        update(state.network, state.optimizer, rate, state.scaler)
+        update_average(state.average, state.network, training.ema, state.step)
+        run.count_step(loss)
+        if state.step % training.validate_every == 0:
+            run.validate()
+        run.save_if_due()
+
+
+def _within_memory(backward: Callable[[int], Tensor], at_once: int) -> tuple[Tensor, int]:
+    """Halve the number of patches in a pass until it fits the device; return the loss and that number."""
+    while True:
+        try:
+            return backward(at_once), at_once
+        except RuntimeError as error:
+            if at_once == 1 or not ran_out_of_memory(error):
+                raise
+        at_once = ceil(at_once / 2)
+        logger.info("the GPU's memory is full; accumulating the gradients of %d patches at a time", at_once)
 
 
 def _backward(
     state: TrainingState,
-    forward: nn.Module,
     training: Training,
     examples: tuple[Batch, Tensor],
     ranks: Ranks,
     axis: SliceAxis | None,
+    at_once: int,
 ) -> Tensor:
-    """Compute the gradients of this process's part of a batch, averaged over processes; return its loss."""
+    """Compute the gradients of this process's part of a batch, and return its loss."""
     inputs, target = examples[0].to(ranks.device), to_device(examples[1], ranks.device)
     device = ranks.device if ranks.device.type == "cuda" else "cpu"
     rows = torch.from_numpy(ranks.part(training.batch))
@@ -102,14 +130,12 @@ def _backward(
     arguments, objective = state.process.example(inputs, target, draws)
     state.optimizer.zero_grad(set_to_none=True)
     torch.manual_seed(seed_of(training.seed, state.step, DROPOUT))
-    parts = list(zip(*(each.chunk(training.accumulate) for each in (*arguments, objective)), strict=True))
     losses = []
-    for number, (*part, wanted) in enumerate(parts, 1):
-        with ranks.exchanging(forward, number == len(parts)):
-            with state.autocast:
-                output = forward(*part)
-            output = axis.as_measured(output, wanted) if axis else output
-            loss = state.loss(output, wanted) * (len(wanted) / len(objective))
-            state.scaler.scale(loss).backward()
+    for *part, wanted in zip(*(each.split(at_once) for each in (*arguments, objective)), strict=True):
+        with state.autocast:
+            output = state.network(*part)
+        output = axis.as_measured(output, wanted) if axis else output
+        loss = state.loss(output, wanted) * (len(wanted) / len(objective))
+        state.scaler.scale(loss).backward()
         losses.append(loss.detach())
     return torch.stack(losses).sum()

@@ -1,0 +1,90 @@
+"""Training on cards that are small or used by several threads, and the ways to request them."""
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import torch
+import torch.distributed as dist
+from helpers import write_volume
+from learning import model_settings, weights
+
+from benchmarks.support.simulated_gpus import simulated
+from benchmarks.support.simulated_gpus.cards import M2
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.models.devices import exclusive
+from emdiffuse.patches.cut import cut_patches
+from emdiffuse.training import slurm, validation
+from emdiffuse.training.parallel import Ranks
+from emdiffuse.training.run import Run
+from emdiffuse.training.train import train
+
+
+@pytest.fixture
+def patches(specimen, tmp_path, monkeypatch):
+    monkeypatch.setattr(validation, "PATCHES", 1)
+    volume = write_volume(tmp_path / "a.ome.zarr", specimen[:48, :32, :32], (10, 10, 10))
+    cut_patches([volume], model_settings(), tmp_path / "p.zarr")
+    return tmp_path / "p.zarr"
+
+
+@pytest.mark.slow
+def test_batch_that_no_longer_fits_is_split(patches, tmp_path, monkeypatch):
+    model, forward, sizes = model_settings(steps=3), NativeNetwork.forward, []
+    train(patches, model, "m", tmp_path / "large", "cpu")
+
+    def limited(network, *arguments):
+        output = forward(network, *arguments)
+        if output.requires_grad:
+            sizes.append(len(output))
+            if len(sizes) > 1 and len(output) > 2:
+                output.sum().backward()  # a failed pass leaves gradients behind
+                raise torch.OutOfMemoryError("CUDA out of memory")
+        return output
+
+    monkeypatch.setattr(NativeNetwork, "forward", limited)
+    train(patches, model, "m", tmp_path / "small", "cpu")
+    assert sizes == [4, 4, 2, 2, 2, 2]
+    torch.testing.assert_close(weights(tmp_path / "small"), weights(tmp_path / "large"), atol=1e-4, rtol=0)
+
+
+@pytest.mark.slow
+def test_other_threads_can_use_the_gpu_when_the_model_is_judged(patches, tmp_path, monkeypatch):
+    def use_gpu():
+        with exclusive(torch.device("mps")):
+            return "used"
+
+    outcomes = []
+    with ThreadPoolExecutor(1) as pool, simulated(M2):
+        monkeypatch.setattr(Run, "finish", lambda run: outcomes.append(pool.submit(use_gpu).result(60)))
+        train(patches, model_settings(steps=1), "m", tmp_path / "m", "mps")
+    assert outcomes == ["used"]
+
+
+def test_weight_gets_a_gradient_if_any_process_used_it(monkeypatch):
+    sent = []
+
+    def all_reduce(values):
+        sent.append(values.clone())
+        values.copy_(sum(sent))
+
+    monkeypatch.setattr(dist, "all_reduce", all_reduce)
+    for rank in range(2):
+        network = torch.nn.ParameterList(torch.ones(1) for _ in range(4))
+        (network[rank] + network[2]).backward()
+        Ranks(torch.device("cpu"), rank, 2).average_gradients(network)
+    assert [weight.grad for weight in network] == [0.5, 0.5, 1, None]
+
+
+def test_gpus_are_counted_however_they_are_requested():
+    rng = random.Random(0)
+    for _ in range(200):
+        count, nodes = rng.randint(1, 8), rng.randint(1, 3)
+        kind, sign, quote = rng.choice(["", "a100:", "3090:"]), rng.choice("= "), rng.choice(["", "'"])
+        gres = f"{rng.choice(['', 'tmp:20,'])}gpu:{kind}{count}"
+        options = {"gpus-per-node": f"{kind}{count}", "gpus": f"{kind}{count * nodes}", "gres": gres}
+        extras = [f"{quote}--cpus-per-gpu=9 --{name}{sign}{value}{quote}" for name, value in options.items()]
+        for given in ({"gres": gres}, *({"slurm_extra": extra} for extra in extras)):
+            assert slurm.names_gpus(given)
+            assert slurm.training_request({"gpu": 1, "nodes": nodes, **given}, {}, 2)["gpus"] == count
+    assert not slurm.names_gpus({"gres": "tmp:20", "slurm_extra": "--cpus-per-gpu=9"})
