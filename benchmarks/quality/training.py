@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from fractions import Fraction
 from functools import cached_property
 from itertools import product
+from math import lcm
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Annotated, Any, Literal
@@ -23,7 +24,7 @@ from typing import Annotated, Any, Literal
 import numpy as np
 import tifffile
 import torch
-from scipy.ndimage import gaussian_filter
+from scipy import ndimage
 from scipy.signal import lfilter
 
 import emdiffuse
@@ -70,6 +71,11 @@ class Problem:
     task: Task
     volume: Images
     folder: Path
+    zoom: int = 2
+
+    @property
+    def scale(self) -> int:
+        return self.zoom if self.task == "emdiffuse-r" else 1
 
     @property
     def gaps(self) -> bool:
@@ -85,7 +91,9 @@ class Problem:
             return thick_slices(tissue, FACTOR, Disturbances(noise=SLICE_NOISE, seed=seed))
         random, contrast = np.random.default_rng(seed), self.volume.std()
         if self.task == "emdiffuse-r":
-            binned = tissue.reshape(len(tissue), tissue.shape[1] // 2, 2, -1, 2).mean((2, 4))
+            binned = tissue.reshape(len(tissue), tissue.shape[1] // self.zoom, self.zoom, -1, self.zoom).mean(
+                (2, 4)
+            )
             return to_uint8(binned + random.normal(0, 0.3 * contrast, binned.shape))
         streaks = lfilter([0.6], [1, -0.8], random.standard_normal(tissue.shape))
         return to_uint8(tissue + 0.5 * contrast * streaks + random.normal(0, 0.2 * contrast, tissue.shape))
@@ -117,7 +125,7 @@ class Problem:
             (self.folder / "pairs" / role).mkdir(parents=True)
             for number, image in enumerate(images):
                 tifffile.imwrite(self.folder / "pairs" / role / f"{number:03}.tif", image)
-        acquire_pairs(str(self.folder / "pairs"), (PIXEL,) * 3, store, "data", scale=TASKS[self.task].scale)
+        acquire_pairs(str(self.folder / "pairs"), (PIXEL,) * 3, store, "data", scale=self.scale)
         return store
 
     def model(self, init_from: str | None, changes: dict[str, Any]) -> Model:
@@ -146,8 +154,8 @@ class Problem:
         if self.gaps:
             yield from smoothed_interpolations(self.test, self.grid)
             return
-        images = enlarge(self.test, TASKS[self.task].scale)
-        yield from (gaussian_filter(images, (0, y, x)) for y, x in product(SIGMAS[::2], repeat=2))
+        images = enlarge(self.test, self.scale)
+        yield from (ndimage.gaussian_filter(images, (0, y, x)) for y, x in product(SIGMAS[::2], repeat=2))
 
     @property
     def grid(self) -> SliceGrid:
@@ -156,12 +164,14 @@ class Problem:
     def restored(self, model: str | Path) -> Images:
         if self.gaps:
             return np.asarray(emdiffuse.restore(self.test, model, factor=FACTOR, thickness=1))
-        return np.stack([np.asarray(emdiffuse.restore(image, model)) for image in self.test])
+        images = np.stack([np.asarray(emdiffuse.restore(image, model), np.float32) for image in self.test])
+        rest = self.truth.shape[1] / images.shape[1]  # beyond the zoom of the shipped model
+        return np.asarray(ndimage.zoom(images, (1, rest, rest), mode="reflect", grid_mode=True))
 
     @torch.no_grad()
     def restored_by_unet(self, network: TextbookUNet) -> Images:
         low, high = np.percentile(self.test, (0.5, 99.5))
-        images = torch.from_numpy(enlarge(2 * (self.test - low) / (high - low) - 1, TASKS[self.task].scale))
+        images = torch.from_numpy(enlarge(2 * (self.test - low) / (high - low) - 1, self.scale))
         if self.gaps:
             inner = [network(images[None, self.grid.around(gap)])[0] for gap in range(self.grid.gaps)]
             restored = np.pad(torch.cat(inner), [(FACTOR // 2,) * 2, (0, 0), (0, 0)], "edge")
@@ -207,6 +217,7 @@ def main(
     tasks: Sequence[Task] = ("emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"),
     methods: Sequence[Method] = ("fine-tuned", "scratch", "unet"),
     seconds: Sequence[float] = (40, 300),
+    zoom: Annotated[int, "of super-resolution; the shipped model is followed by interpolation"] = 2,
     seeds: Sequence[int] = (0, 1),
     careamics: Annotated[str | None, "Python of an environment with CAREamics, to include CARE"] = None,
     variants: Annotated[Sequence[str], "changes to the recipe to try, each as JSON"] = ("{}",),
@@ -214,13 +225,14 @@ def main(
     torch.set_num_threads(1)
     keep_freed_memory()
     tissue = tifffile.imread(volume) if volume else simulate_specimen((188, 160, 160), seed=5).image[4:-4]
-    tissue = tissue[:, : tissue.shape[1] // 16 * 16, : tissue.shape[2] // 16 * 16]
+    cell = lcm(16, zoom)
+    tissue = tissue[:, : tissue.shape[1] // cell * cell, : tissue.shape[2] // cell * cell]
     table = Table(
         "task", "method", "seconds", "seed", "steps", "PSNR", "gain over shipped", "stated", "variant"
     )
     for task in tasks:
         with temporary_folder() as folder:
-            problem = Problem(task, tissue, folder)
+            problem = Problem(task, tissue, folder, zoom)
             shipped = problem.psnr(problem.restored(problem.shipped))
             classical = max(map(problem.psnr, problem.classical()))
             table.row(task, "best classical", None, None, None, classical, classical - shipped)

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from math import floor
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,6 +26,7 @@ from emdiffuse.acquisition.provenance import pairs_settings
 from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.config.sources import source_text
+from emdiffuse.config.tasks import Scale
 from emdiffuse.core.boxes import central_slice
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import DataError
@@ -176,9 +177,9 @@ def write_fields(
             write_image(out / field.group / role, field.name, sizes[role], facts)
 
 
-def _majority_format(pairs: Sequence[Pair], scale: int | None) -> tuple[Literal[1, 2], np.dtype[Any]]:
+def _majority_format(pairs: Sequence[Pair], scale: int | None) -> tuple[Scale, np.dtype[Any]]:
     """Return the scale (unless given) and the type of most pairs."""
-    counts: Counter[tuple[Literal[1, 2], str]] = Counter()
+    counts: Counter[tuple[Scale, str]] = Counter()
     first_error: DataError | None = None
     for pair in pairs[:50]:
         try:
@@ -192,7 +193,7 @@ def _majority_format(pairs: Sequence[Pair], scale: int | None) -> tuple[Literal[
     if not counts and first_error:
         raise first_error
     if not counts:
-        expected = {1: "that", 2: "half", None: "that, or half,"}[scale]
+        expected = {1: "that", 2: "half"}.get(scale or 0, "a whole fraction")
         raise DataError(
             f"{pairs[0].moving}: its size is not {expected} of {pairs[0].fixed}, or its pixels have another "
             f"type; {'check `scale`, ' if scale else ''}crop the pairs to the same field, and convert them "

@@ -14,6 +14,7 @@ from emdiffuse.config.names import Name
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.settings import PathText, Section, added_field
 from emdiffuse.config.sources import parse_source
+from emdiffuse.config.tasks import Scale
 from emdiffuse.config.units import NANOMETERS
 from emdiffuse.runtime.errors import ConfigError
 
@@ -157,8 +158,8 @@ class Degrade(Section):
     blur: Range = Field(
         0.0, description="Standard deviation of a Gaussian blur, in pixels; a number, or a range."
     )
-    bin: Literal[1, 2] = Field(
-        1, description="With 2, the pixels become twice as large, as emdiffuse-r needs."
+    bin: Scale = Field(
+        1, description="The pixels become this many times as large; emdiffuse-r needs 2, 3 or 4."
     )
     noise: Noise = Field(default_factory=Noise, description="Noise, added last.")
     seed: int = Field(0, ge=0, description="Random seed of the noise.")
@@ -220,10 +221,10 @@ class Pairs(Section):
         description="If there are no clean images: the `{role}` names of two or more noisy scans of each "
         "field. Each scan learns to predict the next, and vice versa (Noise2Noise).",
     )
-    scale: Literal[1, 2] | None = Field(
+    scale: Scale | None = Field(
         None,
-        description="The pixel size of the input divided by that of the clean image: 1 for denoising, 2 for "
-        "super-resolution. It is needed if a folder contains both kinds of pairs.",
+        description="The pixel size of the input divided by that of the clean image: 1 for denoising, 2 to 4 "
+        "for super-resolution. It is needed if a folder contains both kinds of pairs.",
     )
     keep_going: bool = Field(False, description="Skip unusable pairs with a warning, instead of stopping.")
     only: tuple[str, ...] = added_field(
@@ -240,7 +241,7 @@ class Pairs(Section):
     def _scans_differ(self) -> Pairs:
         if self.scans and len({name.lower() for name in self.scans}) < len(self.scans):
             raise ValueError("`scans` names a scan twice")
-        if self.scans and self.scale == 2:
+        if self.scans and self.scale not in (None, 1):
             raise ValueError("`scans` all have the same resolution; remove `scale`")
         return self
 

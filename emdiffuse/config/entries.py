@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Literal
 
 from pydantic import Field
 
@@ -160,6 +161,12 @@ class Entries(Section):
         name = item.second_scan or self.truth(item)
         assert name is not None
         return f"{name}/truth" if self.datasets[name].pairs else name
+
+    def zoom(self, model: Model) -> Literal[3, 4] | None:
+        """Return the magnification that a model will learn, if its datasets state one above 2."""
+        datasets = [self.datasets[name] for name in model.datasets if model.task == "emdiffuse-r"]
+        scales = [each.degrade.bin if each.degrade else each.pairs and each.pairs.scale for each in datasets]
+        return 4 if 4 in scales else 3 if 3 in scales else None
 
     def is_checked(self, item: Restoration) -> bool:
         """Return whether a restoration is checked on its own data, for lack of ground truth."""

@@ -130,7 +130,7 @@ def _adapt_to_pairs(
     """Register pairs, and fine-tune the model of their task on them."""
     require_torchvision("Registering image pairs")
     scan, clean = (open_source(str(path)) for path in (pairs[0].moving, pairs[0].fixed))
-    task = "emdiffuse-r" if round(clean.shape[1] / scan.shape[1]) == 2 else "emdiffuse-n"
+    task = "emdiffuse-r" if round(clean.shape[1] / scan.shape[1]) > 1 else "emdiffuse-n"
     if not requested.model_named:
         requested = replace(requested, model=model_folder(task))
     settings = resumed_adaptation(requested, out)

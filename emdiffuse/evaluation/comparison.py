@@ -3,7 +3,7 @@
 Conventions
 -----------
 * Axes are (z, y, x). Output slice 0 is real slice 0 is truth slice 0; all volumes share the lateral grid of
-  the output (the input of emdiffuse-r has half of it).
+  the output (the input of emdiffuse-r has fewer pixels).
 * A displaced truth is moved onto the input, and all volumes are cut to the window that it then covers
   (`truth_alignment`).
 * Training data are never used for evaluation: they are recognized by the checksums of the raw files.
@@ -54,6 +54,11 @@ class EvaluationData:
         return (self.grid.length, height, width)
 
     @property
+    def scale(self) -> int:
+        """Pixels of the truth per pixel of the input, along y and x."""
+        return self.truth.array.shape[2] // self.input.array.shape[2]
+
+    @property
     def low(self) -> float:
         """Lowest intensity of the range."""
         return 0.0 if self.truth.array.dtype == np.uint8 else self.truth.intensity.low
@@ -80,7 +85,8 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
     """Open a registered input and its ground truth, which must cover the same field and depth."""
     source, target = open_volume(dataset), open_volume(truth)
     grid: Grid = slice_grid(source) if TASKS[task].volumetric else ImageStack(source.array.shape[0])
-    sides = tuple(n * TASKS[task].scale for n in source.array.shape[1:])
+    scale = max(target.array.shape[2] // source.array.shape[2], 2) if TASKS[task].scale > 1 else 1
+    sides = tuple(n * scale for n in source.array.shape[1:])
     if target.array.shape[1:] != sides:
         raise DataError(
             f"{target.path}: its slices have {_dimensions(target.array.shape[1:])} pixels, but those of "
@@ -96,7 +102,6 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
             f"{target.path}: its voxels are {target.array.dtype}, those of {source.path} "
             f"{source.array.dtype}; the truth must have the same intensities"
         )
-    scale = TASKS[task].scale
     alignment = align_truth(source, target, grid, scale, move)
     aligned = view_of(target, alignment.window, alignment.shifts)
     cut = input_window(source, alignment.window, scale)

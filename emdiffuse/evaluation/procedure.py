@@ -24,8 +24,10 @@ def procedure(task_name: str, model: str, facts: RestoredFacts) -> str:
     task = TASKS[task_name]
     if task.volumetric:
         action = f"upsampled {float(facts.factor or 1):g}-fold along z"
+    elif task.scale > 1:
+        action = f"enlarged {facts.zoom}-fold" if facts.zoom else "enlarged twofold"
     else:
-        action = "enlarged twofold" if task.scale > 1 else "denoised"
+        action = "denoised"
     checksum = f", whose weights have the SHA-256 checksum {facts.weights[:12]}" if facts.weights else ""
     # the stored wording is part of a plan, and must stay as it is
     estimator = str(facts.estimator).replace("a network of its own", "a separate regression network")

@@ -22,7 +22,6 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.blocks import BlockLayout, Grid
 from emdiffuse.evaluation.comparison import EvaluationData, read
@@ -111,7 +110,7 @@ class _SmoothedSlices:
 
 def tune_smoothing(data: EvaluationData) -> Smoothing:
     """Return the smoothing that brings the input closest to the ground truth."""
-    scale = TASKS[data.task].scale
+    scale = data.scale
     samples = [(box, rows, read(data.truth, box)[rows]) for box, rows in _tuning_boxes(data)]
 
     @cache

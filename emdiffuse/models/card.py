@@ -40,6 +40,7 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
     description = read_description(directory)
     task = TASKS[description.task]
     name = description.name or description.task
+    zoom = f" ({description.scale}x)" if description.scale > 1 else ""
     parts = [
         "---",
         "library_name: emdiffuse",
@@ -48,7 +49,7 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
         "---",
         f"# {name}",
         "",
-        f"Task `{description.task}`: {task.title}.",
+        f"Task `{description.task}`: {task.title}{zoom}.",
         "",
         *_usage(description),
         "",

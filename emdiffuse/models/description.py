@@ -101,6 +101,7 @@ class Description(Record):
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * untrained_sampler: whether only the mean was trained, so that samples would be meaningless.
+    * zoom: the magnification of a super-resolution model, unless it is 2.
     * revision: the version of the steps around the network, which a model keeps for good; see `REVISION`.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
     * made: provenance; None for models of earlier versions.
@@ -128,11 +129,14 @@ class Description(Record):
     student: bool = added_field(False)
     untrained_sampler: bool = added_field(False)
     revision: int = added_field(0, ge=0, le=REVISION)
+    zoom: Literal[3, 4] | None = added_field(None)
 
     @model_validator(mode="after")
     def _network_of_the_task(self) -> Description:
         if not self.network.fits(TASKS[self.task].volumetric):
             raise ValueError(f"`network` does not match the images of {self.task}")
+        if self.zoom and self.task != "emdiffuse-r":
+            raise ValueError("`zoom` is for emdiffuse-r")
         if self.learned_from and not (self.native and self.task == "emdiffuse-n"):
             raise ValueError("`learned_from` is for native networks of emdiffuse-n")
         if (self.learned_from == "hidden pixels") != (getattr(self.network, "blind_spot", None) is not None):
@@ -145,6 +149,11 @@ class Description(Record):
                 "`factors` is missing: give the anisotropy factors that the model was trained for"
             )
         return self
+
+    @property
+    def scale(self) -> int:
+        """Output pixels per input pixel, along y and x."""
+        return self.zoom or TASKS[self.task].scale
 
     @property
     def native(self) -> bool:

@@ -15,6 +15,7 @@ import io
 import warnings
 from collections.abc import Callable
 from importlib.util import find_spec
+from math import gcd
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +58,7 @@ class PosteriorMean(nn.Module):
     def __init__(self, network: NativeNetwork, factor: int = 1, scale: int = 1) -> None:
         super().__init__()
         self.network, self.factor, self.scale = network, factor, scale
+        self.multiple = network.stride // gcd(network.stride, scale)  # of the sides of an input
         positions = torch.arange(1, factor) / factor if factor > 1 else torch.tensor([0.5])
         self.register_buffer("positions", positions)
 
@@ -87,7 +89,7 @@ def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
     if not task.volumetric:
         if factor is not None:
             raise ConfigError(f"--factor: {model} restores images; omit it")
-        return PosteriorMean(network, 1, task.scale).eval()
+        return PosteriorMean(network, 1, description.scale).eval()
     factors = list(description.factors)
     if factor is None and len(factors) > 1:
         raise ConfigError(f"--factor: {model} was trained for {factors}; choose the one to export")
@@ -103,10 +105,8 @@ def export_torch(
     """Write the one-evaluation mean as a `torch.export` graph (.pt2), for a fixed image size."""
     require_free(out, [model], overwrite)
     mean = load_mean(model, factor)
-    if not 1 <= side <= LARGEST_SIDE or side * mean.scale % mean.network.stride:
-        raise ConfigError(
-            f"--side: {side} is not a multiple of {mean.network.stride // mean.scale} up to {LARGEST_SIDE}"
-        )
+    if not 1 <= side <= LARGEST_SIDE or side % mean.multiple:
+        raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {LARGEST_SIDE}")
     graph = export_network(mean, example(mean, side))
     with replaced_file(out) as partial:
         partial.write_bytes(_serialize(torch.export.save, graph))
@@ -205,7 +205,7 @@ def _describe_input(mean: PosteriorMean, channels: list[str], example: Any) -> A
     """Return the description of the input tensor, of which each image is scaled to [-1, 1] by itself."""
     from bioimageio.spec.model import v0_5
 
-    size = v0_5.ParameterizedSize(min=SIDE, step=mean.network.stride // mean.scale)
+    size = v0_5.ParameterizedSize(min=SIDE, step=mean.multiple)
     space = [v0_5.SpaceInputAxis(id=axis, size=size) for axis in "yx"]
     image_axes = [v0_5.AxisId(axis) for axis in ("channel", "y", "x")]
     percentiles = v0_5.ScaleRangeKwargs(axes=image_axes, min_percentile=LOW, max_percentile=HIGH)

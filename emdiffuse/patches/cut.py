@@ -82,7 +82,7 @@ def cut_patches(
     masks = [(tissue_masks or {}).get(name) for name in model.datasets]
     datasets = zip(stores, validated(model), masks, strict=True)
     sources = [_source(path, model, held_out, mask) for path, held_out, mask in datasets]
-    noisy = _self_supervision(sources)
+    noisy, zoom = _self_supervision(sources), _zoom(sources)
     provenance = patches_link(model, [source.made for source in sources])
     training_files = _training_files(sources, noisy)
     if reuse(
@@ -114,6 +114,7 @@ def cut_patches(
             noise=_correlation(sources) if noisy == "hidden pixels" else None,
             pixels=_pixel_range(sources, model),
             lateral=lateral,
+            zoom=zoom,
         )
         write_group(partial, {"emdiffuse": facts.as_json()})
 
@@ -187,6 +188,17 @@ def _self_supervision(sources: list[PatchSource]) -> Noisy | None:
         names = ", ".join(str(source.path) for source in clean)
         logger.info("%s: the clean images are only used to evaluate, not to train", names)
     return "second scan" if scans else "hidden pixels"
+
+
+def _zoom(sources: list[PatchSource]) -> int | None:
+    """Return the scale that all pairs must share, if it is above 2."""
+    paths = {source.scale: source.path for source in sources if isinstance(source, PairSource)}
+    if len(paths) > 1:
+        raise DataError(
+            f"{paths[max(paths)]}: these pairs have scale {max(paths)}, and those of {paths[min(paths)]} "
+            f"{min(paths)}; train one model for each, or give both the same `pairs.scale`"
+        )
+    return next((scale for scale in paths if scale > 2), None)
 
 
 def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[SourceFile, ...]:

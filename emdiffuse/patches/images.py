@@ -170,7 +170,7 @@ class FieldSource(ABC):
 
     def box(self, origin: Origin, scale: int = 1) -> tuple[slice, slice]:
         """Return the box (y, x) of a patch, in pixels `scale` times as large as those of the target."""
-        size = self.model.patches.size // scale
+        size = -(-self.model.patches.size // scale)
         y, x = origin.y // scale, origin.x // scale
         return slice(y, y + size), slice(x, x + size)
 
@@ -186,9 +186,9 @@ class PairSource(FieldSource):
         self.scale = self.pairs.scale
         self.image = lru_cache(OPEN_IMAGES)(self._open)
         expected = TASKS[model.task].scale
-        if self.scale != expected:
+        if (self.scale > 1) != (expected > 1):
             raise DataError(
-                f"{path}: {model.task} learns from pairs of scale {expected}, "
+                f"{path}: {model.task} learns from pairs of scale {expected}{' to 4' * (expected > 1)}, "
                 f"but these have scale {self.scale}"
             )
         self.fields = [field for field in self.pairs.fields if not field.excluded]
@@ -223,7 +223,8 @@ class PairSource(FieldSource):
 
     def area(self, field: int) -> tuple[tuple[int, int], tuple[int, int]]:
         """Return start and stop of a field along y and x, without its masked edges."""
-        _, height, width = self.image(field, "fixed").array.shape
+        scan, clean = (np.array(self.image(field, role).array.shape[1:]) for role in ("moving", "fixed"))
+        height, width = np.minimum(self.scale * scan, clean).tolist()
         if not self.pairs.has_mask(self.fields[field]):
             return (0, height), (0, width)
         return unmasked_bounds(self.image(field, "mask").array[:, :, :][0] > 0)
@@ -240,7 +241,7 @@ class PairSource(FieldSource):
         """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
         condition_name, target_name = ("fixed", "moving") if origin.end else ("moving", "fixed")
         scaling = self.image(origin.axis, condition_name).intensity.at([0])
-        context = self.model.patches.context
+        size, context = self.model.patches.size, self.model.patches.context
         fields = context_slices(origin.axis, self.count) if context else (origin.axis,)
         parts = []
         for field in fields:
@@ -252,7 +253,7 @@ class PairSource(FieldSource):
             contrast, brightness = likeness
             target = (target - brightness) / contrast if origin.end else contrast * target + brightness
         target = network_input(target, scaling)
-        return Cut(np.concatenate(parts), target, np.array([0.5], np.float32))
+        return Cut(np.concatenate(parts)[:, :size, :size], target, np.array([0.5], np.float32))
 
 
 class NoisySource(FieldSource):

@@ -15,6 +15,7 @@ from pydantic import Field, JsonValue, PlainSerializer
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
+from emdiffuse.config.tasks import Scale
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import Placement, Step
@@ -178,6 +179,7 @@ class RestoredFacts(VolumeFacts):
     weights: str | None = None
     calibration: CalibrationFacts | None = None
     training_sources: tuple[SourceFile, ...] = ()
+    zoom: Literal[3, 4] | None = added_field(None)
     real_slices: RealSlices | None = None
     reliability: Reliability | None = None
     empty: EmptyFacts | None = None
@@ -207,7 +209,7 @@ class PairsFacts(Facts):
     written_as = "pairs"
     stage: Literal["acquire", "register"]
     kind: Literal["pairs"] = "pairs"
-    scale: Literal[1, 2]
+    scale: Scale
     sources: tuple[SourceFile, ...] = ()
     fields: tuple[PairField, ...] = Field(min_length=1)
     skipped: dict[str, str] = Field(default_factory=dict)
@@ -245,7 +247,7 @@ class PatchFacts(Facts):
     """Facts of a patch store; see `patches.cut`.
 
     `noisy` is the self-supervision scheme, if any; `measured` says whether validation patches have ground
-    truth; `pixels` is the range of pixel sizes in nanometers.
+    truth; `pixels` is the range of pixel sizes in nanometers; `zoom` is the scale of the pairs, if above 2.
     """
 
     written_as = "patches"
@@ -261,6 +263,7 @@ class PatchFacts(Facts):
     noise: NoiseCorrelation | None = None
     pixels: tuple[float, float] | None = added_field(None)
     lateral: LateralPlanes | None = added_field(None)
+    zoom: Literal[3, 4] | None = added_field(None)
 
 
 FactsType = TypeVar("FactsType", bound=Facts)

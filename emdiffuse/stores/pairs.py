@@ -4,7 +4,7 @@
   resolution) and ``fixed`` (clean, or of high resolution), (z, y, x) with one slice; after registration also
   a ``mask`` on the pixel grid of ``fixed``, 1 where both show the field. Despite their names, it is ``fixed``
   that registration warps (`register_pairs`).
-* `scale` is the number of pixels of the fixed image per pixel of the moving one, along an axis: 1 or 2.
+* `scale` is the number of pixels of the fixed image per pixel of the moving one, along an axis: 1 to 4.
 * A field with the key ``excluded`` is not trained on, for the reason given there.
 """
 
@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal
 
+from emdiffuse.config.tasks import Scale
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.facts import PairField, PairsFacts, parse_facts
 from emdiffuse.stores.volume import Volume, kind_of, open_volume, read_facts, write_group
 
-SCALES: tuple[Literal[1, 2], ...] = (1, 2)
+SCALES: tuple[Scale, ...] = (1, 2, 3, 4)
 
 
 @dataclass(frozen=True)

@@ -81,6 +81,7 @@ def finish(
         work = experiment / "run" / "comparison"
         remove(work)  # of a run that was killed here
         with filtered(lambda record: False):  # the messages would be about temporary files
+            start = _at_zoom(start, description.zoom, work / "start")
             description, choice = _Comparison(start, model, patches, work).choose(network, description)
         remove(work)
         if not choice.trained:
@@ -159,6 +160,15 @@ class _Comparison:
         ).clear
 
 
+def _at_zoom(model: RestorationModel, zoom: int | None, folder: Path) -> RestorationModel:
+    """Return a model that applies the same weights to images which are enlarged by another factor."""
+    if model.description.zoom == zoom:
+        return model
+    update = {"task": "emdiffuse-r", "zoom": zoom, "untrained_sampler": model.description.native}
+    save_model(folder, model.network, model.description.model_copy(update=update))
+    return RestorationModel.load(folder, str(model.device), model.precision)
+
+
 def _with_periodic_filter(trained: Description, start: Description) -> Description | None:
     """Return a description with the filter that keeps lattices, if the starting model has it."""
     mean, inherited = (getattr(each.network, "mean", None) for each in (trained, start))
@@ -179,6 +189,7 @@ def _description(
 ) -> Description:
     """Return the description of the trained weights."""
     native = isinstance(state.network, NativeNetwork)
+    zoom = patches.facts.zoom
     objective = Objective(prediction="flow" if native else "epsilon")
     return Description(
         name=provenance.name,
@@ -189,12 +200,15 @@ def _description(
         learned_from=patches.facts.noisy,
         objective=None if isinstance(state.spec, PluginSpec) else objective,
         sampler=NATIVE_SAMPLER if native else PUBLISHED_SAMPLER,
-        untrained_sampler=native and not patches.facts.noisy and not _has_sampler(model.training, state),
+        untrained_sampler=native
+        and not patches.facts.noisy
+        and not _has_sampler(model.training, state, zoom),
         training={**model.training.model_dump(mode="json"), "ended": stop_reason},
         augmentation=model.augmentation.model_dump(mode="json"),
         sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
         emdiffuse=__version__,
         pixels=_pixel_range(patches, model),
+        zoom=zoom,
         revision=state.revision,
         **(CORRECTING if _corrects_slices(model) else {"noise": _noise_level(patches, model)}),
     )
@@ -205,9 +219,10 @@ def _trains_sampler(training: Training) -> bool:
     return round(training.mean_share * training.batch) < training.batch
 
 
-def _has_sampler(training: Training, state: TrainingState) -> bool:
+def _has_sampler(training: Training, state: TrainingState, zoom: int | None) -> bool:
     """Return whether the sampler was trained, or is that of the starting model and shares no weights."""
-    inherited = state.start is not None and not state.start.description.mean_only
+    start = state.start.description if state.start else None
+    inherited = start is not None and not start.mean_only and start.zoom == zoom
     return _trains_sampler(training) or (inherited and getattr(state.spec, "mean", None) is not None)
 
 

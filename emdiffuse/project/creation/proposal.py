@@ -227,7 +227,7 @@ def _from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> Pr
             f"{pairs[0].typed_path}: a single field to learn from, and nothing to restore; add images or a "
             "volume with another --raw"
         )
-    task = "emdiffuse-r" if pairs[0].scale == 2 else "emdiffuse-n"
+    task = "emdiffuse-r" if pairs[0].scale > 1 else "emdiffuse-n"
     name = "sharpen" if task == "emdiffuse-r" else "denoise"
     reason = f"a model learns from the pairs ({TASKS[task].title})"
     reason += ", and is evaluated on some that are held out" if tested else ""

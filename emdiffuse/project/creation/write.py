@@ -85,7 +85,7 @@ def config_text(proposal: Proposal, sheet: bool) -> str:
         tested=proposal.tested,
         compared=[
             *(f"{data.name}_thin" for data in proposal.thinned),
-            *(f"{data.name}_test" for data in proposal.tested),
+            *(f"{data.name}_test" for data in proposal.tested if data.scale <= 2),  # the shipped zoom
         ],
         shipped=shipped,
         shipped_task=SHIPPED[shipped],

@@ -205,7 +205,7 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     extents = {name: _extent(config, name, folders) for name in config.datasets}
     descriptions = {
         name: _description(model) if model.weights else Description(
-            task=model.task, factors=model.factors, network=network_spec(model, 1.0)
+            task=model.task, factors=model.factors, network=network_spec(model, 1.0), zoom=config.zoom(model)
         )
         for name, model in config.models.items()
     }  # fmt: skip
@@ -278,7 +278,7 @@ def _restoration(
     """Return the work of a restoration, with the tiles that `restoration.planning.planner` will choose."""
     slices, height, width = extent.shape
     task = TASKS[description.task]
-    sides = (height * task.scale, width * task.scale)
+    sides = (height * description.scale, width * description.scale)
     tiling = fit_tiling(item.tiling, sides, description.network)
     z: SliceGrid | ImageStack = ImageStack(slices)
     if task.volumetric:
@@ -293,7 +293,7 @@ def _restoration(
     mask, computed = config.restoration_mask(item), 1.0
     if not config.datasets[item.dataset].holds_pairs and (mask or len(config.datasets) <= FEW_DATASETS):
         computed = computed_share(
-            grid, task.scale, extent.source, converted(item.dataset, folders), mask, extent.size
+            grid, description.scale, extent.source, converted(item.dataset, folders), mask, extent.size
         )
     weights = config.models[item.model].weights
     folder = model_folder(weights) if weights and model_folder(weights).is_dir() else None

@@ -133,8 +133,8 @@ def _like_a_worker() -> Iterator[None]:
 
 def _restoration_speed(cost: RestorationCost, target: torch.device) -> Speed:
     """Time the tiles of a restoration, with all their evaluations and filters."""
-    task = TASKS[cost.description.task]
-    values = _sample(cost.extent, cost.grid.y.tile // task.scale, cost.grid.x.tile // task.scale)
+    task, scale = TASKS[cost.description.task], cost.description.scale
+    values = _sample(cost.extent, cost.grid.y.tile // scale, cost.grid.x.tile // scale)
     if values.min() == values.max():
         values = np.random.default_rng(0).integers(256, size=values.shape, dtype=np.uint8)
     source = ArraySource(values, reading=Reading(axes="zyx"))

@@ -140,7 +140,8 @@ def measure(
     for item in config.restorations:
         name, task = f"{item.dataset}/{item.model}", TASKS[config.models[item.model].task]
         z, y, _ = config.voxel_size(item.dataset) or (UNKNOWN_FACTOR, 1, 1)
-        voxels[name] = int(voxels[item.dataset] * (z / y if task.volumetric else task.scale**2))
+        scale = config.zoom(config.models[item.model]) or task.scale
+        voxels[name] = int(voxels[item.dataset] * (z / y if task.volumetric else scale**2))
         key = (item.model, item.sampler.canonical())
         costs[key] = costs.get(key) or _network_cost(config, item)
         network_seconds[name] = voxels[name] * costs[key] * NETWORK_SECONDS

@@ -2,7 +2,7 @@
 
 * The clean image is warped onto the noisy or coarse one, which stays as it was measured. Interpolation would
   weaken and correlate its noise, and a model would be trained and scored on images that it never meets.
-* If the input has larger pixels (`scale` 2), the clean image is binned for the comparison.
+* If the input has larger pixels (`scale` above 1), the clean image is binned for the comparison.
 * All lengths are in pixels of the input.
 * A field whose images cannot be registered, or still disagree, is excluded with the reason, and copied
   unchanged.

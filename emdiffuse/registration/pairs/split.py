@@ -56,7 +56,7 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
             names.append(field)
             distances.append(distance)
             covered = covered & mask
-        if not names or (overlap := _inner_rectangle(covered)) is None:
+        if not names or (overlap := _inner_rectangle(covered, max(pairs.scale, 2))) is None:
             raise DataError(
                 f"{store}: these pairs cannot be registered, or have no region in common; check that the two "
                 "images of each pair show the same field"
@@ -106,18 +106,18 @@ def _enlarged_map(result: Registered, scale: int) -> NDArray[np.float32]:
     return np.asarray(identity(parts[0].shape) + scale * np.stack(parts), np.float32)
 
 
-def _inner_rectangle(mask: NDArray[np.bool_]) -> tuple[int, int, int, int] | None:
+def _inner_rectangle(mask: NDArray[np.bool_], step: int) -> tuple[int, int, int, int] | None:
     """Return top, bottom, left and right of a rectangle within a mask, by trimming the worst edge each time.
 
-    All four are even, so that they are whole pixels of an input at half the resolution.
+    All four are multiples of `step`, so that they are whole pixels of a coarser input.
     """
-    edges = [0, mask.shape[0] // 2 * 2, 0, mask.shape[1] // 2 * 2]
+    edges = [0, mask.shape[0] // step * step, 0, mask.shape[1] // step * step]
     while (part := mask[edges[0] : edges[1], edges[2] : edges[3]]).size:
         valid = [line.mean() for line in (part[0], part[-1], part[:, 0], part[:, -1])]
         if min(valid) == 1:
             return edges[0], edges[1], edges[2], edges[3]
         worst = int(np.argmin(valid))
-        edges[worst] += -2 if worst % 2 else 2
+        edges[worst] += -step if worst % 2 else step
     return None
 
 

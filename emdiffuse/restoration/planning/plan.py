@@ -31,6 +31,7 @@ from pydantic import Field
 
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
+from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.mirroring import Annotations
@@ -87,7 +88,7 @@ class Plan(Record):
     model: Path
     thickness: Fraction
     images: bool
-    scale: Literal[1, 2]
+    scale: Scale
     context: Literal[0, 1] = 0
     slices: int = Field(ge=1)
     missing: tuple[int, ...]

@@ -127,7 +127,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
         grid = slice_grid(volume)
         cubic = is_nearly_cubic(volume, description, settings.sampler)
         _check_gaps(grid, dataset, model, description, cubic)
-    size = volume.voxel_size[2] / task.scale
+    size = volume.voxel_size[2] / description.scale
     warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN_PIXEL else None
     if warning:
         logger.warning("%s: %s", dataset, warning)
@@ -136,7 +136,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
     require_finite_weights(
         model_file(model, WEIGHTS_FILE), buffers=description.network.architecture == "plugin"
     )
-    shape = (grid.length, height * task.scale, width * task.scale)
+    shape = (grid.length, height * description.scale, width * description.scale)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
     sampler, denoised = resolve_sampler(settings.sampler, volume, model, grid)
     settings = settings.model_copy(update={"tiling": tiling, "sampler": sampler})
@@ -145,7 +145,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
         input=dataset,
         model=model,
         images=not task.volumetric,
-        scale=task.scale,
+        scale=description.scale,
         context=description.context,
         slices=slices,
         thickness=grid.thickness if isinstance(grid, SliceGrid) else Fraction(0),
@@ -206,7 +206,7 @@ def _facts(
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
         provenance = intervals_link(link, require_made(intervals, calibration))
         calibrated = intervals.model_copy(update={"made": None})  # already part of `made`
-    step = restoration_step(grid, volume.array.shape[1:], TASKS[description.task].scale)
+    step = restoration_step(grid, volume.array.shape[1:], description.scale)
     facts = RestoredFacts(
         dataset=settings.dataset,
         made=provenance,
@@ -221,6 +221,7 @@ def _facts(
         version=__version__,
         model=settings.model,
         task=description.task,
+        zoom=description.zoom,
         estimator=CUBIC if cubic else description.estimator(sampler) + neighbours,
         sampler=sampler,
         weights=weights,

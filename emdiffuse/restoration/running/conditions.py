@@ -61,14 +61,14 @@ def read_image(
 ) -> NDArray[np.float32]:
     """Return an input image on the pixel grid of the output, in a tile that may extend past the edges.
 
-    The result is (1, y, x); `origin` and `shape` are in output pixels, multiples of `scale`. An enlarged tile
-    equals that of the whole input, except for two input pixels along inner borders, which are in the halo.
+    The result is (1, y, x); `origin` and `shape` are in output pixels. An enlarged tile equals that of the
+    whole input, except for two input pixels along inner borders, which are in the halo.
     """
     begin = [o // scale for o in origin]
-    ends = [
-        min(b + n // scale, side) for b, n, side in zip(begin, shape, volume.array.shape[1:], strict=True)
-    ]
+    sides = zip(origin, shape, volume.array.shape[1:], strict=True)
+    ends = [min(-(-(o + n) // scale), side) for o, n, side in sides]
     values = volume.tissue((slice(z, z + 1), slice(begin[0], ends[0]), slice(begin[1], ends[1])))
     unit = enlarge(network_input(values, volume.intensity.at(z)), scale)
+    unit = unit[:, origin[0] % scale :, origin[1] % scale :][:, : shape[0], : shape[1]]
     missing = [(0, n - have) for n, have in zip(shape, unit.shape[1:], strict=True)]
     return unit if unit.shape[1:] == shape else np.pad(unit, [(0, 0), *missing], mode="symmetric")

@@ -32,6 +32,8 @@ def draw_examples(
     """Return the batch and target (N, D, H, W) of some slots, given the seed of their step."""
     if patches.facts.noisy:
         raise DataError(f"{patches.path}: `examples` needs pairs with clean images; remove this key")
+    if patches.facts.zoom and model.examples and model.examples.simulated:
+        raise DataError(f"{patches.path}: `examples.simulated` needs pairs of scale 1 or 2; remove this key")
     examples = (
         _example(patches, model, slot, np.random.default_rng([seed, slot])) for slot in slots.tolist()
     )

@@ -184,7 +184,7 @@ def test_data_that_does_not_suit_the_task_is_refused(specimen, tmp_path):
     image = specimen[0, :128, :96]
     store = write_pairs(tmp_path / "a.ome.zarr", [(image, image)])
     volume = write_volume(tmp_path / "v.ome.zarr", specimen[:40], (10, 10, 10))
-    with pytest.raises(DataError, match="pairs of scale 2, but these have scale 1"):
+    with pytest.raises(DataError, match="pairs of scale 2 to 4, but these have scale 1"):
         cut_patches([store], model("emdiffuse-r"), tmp_path / "p.zarr")
     with pytest.raises(DataError, match="learns from image pairs, but this is a volume"):
         cut_patches([volume], model("emdiffuse-r"), tmp_path / "p.zarr")
