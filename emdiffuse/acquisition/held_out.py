@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
-from emdiffuse.acquisition.layouts import find_pairs
+from emdiffuse.acquisition.layouts import pairs_of
 from emdiffuse.config import Config, Dataset
 from emdiffuse.config.sources import source_files
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -43,12 +43,11 @@ def _training_pairs(config: Config, model: str) -> list[str]:
 def _files(dataset: Dataset) -> list[Path]:
     """Return the raw files of a dataset; none if they are archived or unusable, which its stage reports."""
     try:
-        if (pairs := dataset.pairs) is None:
+        if dataset.pairs is None:
             return source_files(dataset.source or "")
-        listing = find_pairs(
-            Path(pairs.folder), pairs.pattern, 1 if pairs.scans else pairs.scale, pairs.scans
-        )
-        return [Path(file) for file in listing.select(pairs.selection, pairs.folder).files()]
+        # the pages of stacks are told apart by the evaluation
+        pairs = [pair for pair in pairs_of(dataset).pairs if pair.page is None]
+        return sorted({path for pair in pairs for path in (pair.moving, pair.fixed)})
     except DataError:
         return []
 

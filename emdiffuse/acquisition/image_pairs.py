@@ -1,19 +1,17 @@
 """Convert image pairs to a canonical store.
 
 * See `emdiffuse.stores.pairs` for the store, and `acquisition.layouts` for how files are found.
-* The voxel size is that of the fixed images; moving ones have pixels `scale` times as large. Pairs need not
-  be aligned, but a moving image must have the size of its partner, or half of it. One that shows twice the
-  field in as many pixels is cropped to its middle half, which its partner shows.
-* Scale and type are those of the majority of pairs; others cannot be used.
+* The voxel size is that of the fixed images; see `pair_pixels` for how they are fitted to the moving ones.
+* Scale and type are those of the majority of pairs; others cannot be used, unless the user states a scale.
 * Every image has its own intensity range.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from math import floor
 from pathlib import Path
 from typing import Any
 
@@ -21,28 +19,29 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.checksums import file_checksums, require_state, state_of_files
-from emdiffuse.acquisition.layouts import Pair, find_pairs
+from emdiffuse.acquisition.layouts import Pair, PairListing, find_pairs
+from emdiffuse.acquisition.pair_pixels import COARSER, PairImages
 from emdiffuse.acquisition.provenance import pairs_settings
 from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import source_text
-from emdiffuse.config.tasks import Scale
-from emdiffuse.core.boxes import central_slice
-from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import write_plane
 from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
-from emdiffuse.stores.pairs import SCALES, finish_pairs
+from emdiffuse.stores.pairs import finish_pairs
+from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import made_by, raw, reuse
 from emdiffuse.stores.volume import write_image
 
 MAX_NAMED = 20
-"""Maximum number of images without a partner that a message names."""
-SIZE_TOLERANCE = 0.02
-"""Tolerance of the ratio of the sizes of a pair."""
+"""Maximum number of images or pairs that a message names."""
+MEASURED = 9
+"""Number of pairs from which the scale and the type are taken."""
 
 logger = logging.getLogger(__name__)
 
@@ -59,6 +58,8 @@ def acquire_pairs(
     override: bool = False,
     scans: Sequence[str] | None = None,
     selection: Mapping[str, Sequence[str]] | None = None,
+    roles: tuple[str, str] | None = None,
+    reading: Reading = AS_STORED,
 ) -> None:
     """Convert image pairs to one store with intensity statistics and a checksum of every file.
 
@@ -86,6 +87,10 @@ def acquire_pairs(
         If there are no clean images: names of the noisy scans of each field.
     selection : mapping, optional
         The pairs to use, as lists of names under the keys "only" and "without".
+    roles : tuple of str, optional
+        The folder or word that marks the moving images, and that of the fixed ones; detected by default.
+    reading : Reading, optional
+        How the files are read; a crop is in pixels of the moving images.
 
     Raises
     ------
@@ -94,9 +99,10 @@ def acquire_pairs(
     """
     folder, out = source_text(folder), local_path(out)
     scale = 1 if scans else scale
-    listing = find_pairs(Path(folder), pattern, scale, scans).select(selection or {}, folder)
+    listing = find_pairs(Path(folder), pattern, scale, scans, roles, reading).select(selection or {}, folder)
     logger.info("%s: %s", folder, listing.summary())
-    settings = pairs_settings(pattern, voxel_size, scale, keep_going, invert, scans) | dict(selection or {})
+    settings = pairs_settings(pattern, voxel_size, scale, keep_going, invert, scans, roles, reading)
+    settings |= selection or {}
     files = [Path(path) for path in listing.files()]
     state = state_of_files(files)
     if reuse(
@@ -107,14 +113,24 @@ def acquire_pairs(
         require_state(files, state, folder)
         return
     skipped = _unpaired(folder, listing.alone, keep_going)
-    scale, dtype = _majority_format(listing.pairs, scale)
+    log_partners(folder, listing.pairs)
+    typical = typical_pair(listing, reading, scale)
+    whole, dtype = scale or typical.scale, typical.moving.dtype
+    if typical.ratio != whole:
+        announce(
+            "%s: the pixel sizes differ by %.3g, so the targets are resampled to a ratio of %d",
+            folder,
+            typical.ratio,
+            whole,
+        )
     fields: list[PairField] = []
-    used: set[Path] = set()
+    pages: dict[Path, list[int]] = defaultdict(list)
+    first_groups: dict[str | bytes, str] = {}
     statistics = {role: Statistics(dtype) for role in ("moving", "fixed")}
     with replaced(out, [folder, *listing.files()]) as partial:
         for pair in progress(listing.pairs, len(listing.pairs), f"acquire {name}", "pair"):
             try:
-                images = _read_pair(pair, scale, dtype, None if override else voxel_size)
+                images = _read_pair(pair, typical, scale, reading, None if override else voxel_size)
             except DataError as error:
                 if not keep_going:
                     raise
@@ -125,21 +141,28 @@ def acquire_pairs(
             for role, image in images.items():
                 write_plane(partial / group / role / "0", image)
                 statistics[role].add_image(image)
-            fields.append(PairField(group=group, name=pair.name, specimen=pair.specimen, level=pair.level))
-            used |= {pair.moving, pair.fixed}
+            fields.append(_field(pair, group, images["fixed"], first_groups))
+            for path in (pair.moving, pair.fixed):
+                pages[path] += [] if pair.page is None else [pair.page]
         if not fields:
             raise DataError(f"{folder}: none of the {len(listing.pairs)} pairs can be used; see the warnings")
         logger.info("%s: %d of %d pairs can be used", name, len(fields), len(listing.pairs))
         sources = file_checksums(files, name)
         z, y, x = voxel_size
-        sizes = {"moving": (z, y * scale, x * scale), "fixed": (z, y, x)}
+        if x != UNKNOWN_PIXEL:
+            y, x = (side * (typical.ratio / whole) for side in (y, x))
+        sizes = {"moving": (z, y * whole, x * whole), "fixed": (z, y, x)}
         write_fields(partial, fields, sizes, name, statistics, invert)
         facts = PairsFacts(
             stage="acquire",
             dataset=name,
             made=made_by("acquire", name, settings, raw(sources)),
-            scale=scale,
-            sources=tuple(source for source in sources if Path(source.path) in used),
+            scale=whole,
+            sources=tuple(
+                file.model_copy(update={"pages": tuple(pages[path])})
+                for file in sources
+                if (path := Path(file.path)) in pages
+            ),
             skipped=skipped,
             scans=tuple(scans) if scans else None,
             fields=tuple(fields),
@@ -177,74 +200,54 @@ def write_fields(
             write_image(out / field.group / role, field.name, sizes[role], facts)
 
 
-def _majority_format(pairs: Sequence[Pair], scale: int | None) -> tuple[Scale, np.dtype[Any]]:
-    """Return the scale (unless given) and the type of most pairs."""
-    counts: Counter[tuple[Scale, str]] = Counter()
-    first_error: DataError | None = None
-    for pair in pairs[:50]:
+def log_partners(folder: str, pairs: Sequence[Pair]) -> None:
+    """Say what was paired with what."""
+    partners = list(dict.fromkeys((pair.moving, pair.fixed) for pair in pairs))
+    for paths in partners[:MAX_NAMED]:
+        logger.info("input %s, target %s", *(path.relative_to(folder) for path in paths))
+    if len(partners) > MAX_NAMED:
+        logger.info("and %d more like these", len(partners) - MAX_NAMED)
+
+
+def _field(pair: Pair, group: str, target: NDArray[Any], first_groups: dict[str | bytes, str]) -> PairField:
+    """Describe a pair, and note its field, which is recognised by its name or by an identical target."""
+    keys: list[str | bytes] = [pair.field, hashlib.sha256(target.tobytes()).digest()]
+    first = next((first_groups[key] for key in keys if key in first_groups), None)
+    first_groups |= dict.fromkeys(keys, first or group)
+    return PairField(group=group, name=pair.name, specimen=pair.specimen, level=pair.level, repeats=first)
+
+
+def typical_pair(listing: PairListing, reading: Reading = AS_STORED, scale: int | None = None) -> PairImages:
+    """Return a pair with the scale and the type of most, preferably one of the given `scale`."""
+    counts: Counter[tuple[int, np.dtype[Any]]] = Counter()
+    examples, errors = {}, []
+    for pair in listing.sample(MEASURED):
         try:
-            moving, fixed = (open_source(str(path)) for path in (pair.moving, pair.fixed))
+            images = PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
+            images.at_scale(scale or images.scale, reading.crop)
         except DataError as error:
-            first_error = first_error or error
-            continue  # reported when the pair is read
-        shapes = moving.shape, fixed.shape
-        fitting = [s for s in SCALES if scale in (None, s) and (pair.wide or _fits(*shapes, s))]
-        counts.update((s, fixed.dtype.name) for s in fitting[-1:] if moving.dtype == fixed.dtype)
-    if not counts and first_error:
-        raise first_error
+            errors.append(error)
+            continue
+        kind = images.scale, images.moving.dtype
+        examples[kind] = images
+        counts[kind] += 1
     if not counts:
-        expected = {1: "that", 2: "half"}.get(scale or 0, "a whole fraction")
-        raise DataError(
-            f"{pairs[0].moving}: its size is not {expected} of {pairs[0].fixed}, or its pixels have another "
-            f"type; {'check `scale`, ' if scale else ''}crop the pairs to the same field, and convert them "
-            "to the same type"
-        )
-    majority_scale, dtype = counts.most_common(1)[0][0]
-    return majority_scale, np.dtype(dtype)
-
-
-def _fits(moving: tuple[int, ...], fixed: tuple[int, ...], scale: int) -> bool:
-    ratios = [b / a for a, b in zip(moving[1:], fixed[1:], strict=True)]
-    return all(abs(ratio - scale) <= SIZE_TOLERANCE * scale for ratio in ratios)
+        raise errors[0]
+    return examples[max(counts, key=lambda kind: (kind[0] == scale, counts[kind]))]
 
 
 def _read_pair(
-    pair: Pair, scale: int, dtype: np.dtype[Any], size: Sequence[float] | None
+    pair: Pair, typical: PairImages, scale: int | None, reading: Reading, size: Sequence[float] | None
 ) -> dict[str, NDArray[Any]]:
     """Read the images (y, x) of a pair; refuse unusable images and those with another `size` (z, y, x)."""
-    images, bars = {}, []
-    for role in ("moving", "fixed"):
-        path = getattr(pair, role)
-        slices = open_source(str(path))
-        if slices.shape[0] != 1:
-            raise DataError(f"{path}: expected a single image, but the file contains {slices.shape[0]}")
-        if role == "fixed" and size is not None:
-            agreed_voxel_size(slices, size, images=True)
-        slices.look_for_data_bar()
-        bars.append(slices.bar / slices.shape[1])
-        images[role] = slices.read(0, 1)[0]
-        if images[role].min() == images[role].max():
-            raise DataError(f"{path}: every pixel is {images[role].flat[0]}; there is no image")
-    if any(bars):  # crop both equally, as nothing is to be learned from a data bar
-        images = {role: image[: floor(len(image) * (1 - max(bars)))] for role, image in images.items()}
-    moving, fixed = images["moving"], images["fixed"]
-    if moving.dtype != fixed.dtype:
+    images = PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
+    if size is not None:
+        agreed_voxel_size(images.sources[1], size, images=True)
+    if images.moving.dtype != typical.moving.dtype:
         raise DataError(
-            f"{pair.moving}: its pixels are {moving.dtype}, but those of {pair.fixed} are {fixed.dtype}; "
-            "convert them to the same type"
+            f"{pair.moving}: its pixels are {images.moving.dtype}, but those of most inputs are "
+            f"{typical.moving.dtype}; convert them to the same type"
         )
-    if moving.dtype != dtype:
-        raise DataError(
-            f"{pair.moving}: its pixels are {moving.dtype}, but those of most pairs are {dtype}; convert "
-            "them to the same type"
-        )
-    if pair.wide and _fits((1, *moving.shape), (1, *fixed.shape), 1):
-        middle = tuple(central_slice(n, n // 2) for n in moving.shape)
-        moving = images["moving"] = moving[middle]
-    if not _fits((1, *moving.shape), (1, *fixed.shape), scale):
-        sizes = [" x ".join(map(str, image.shape)) for image in (moving, fixed)]
-        raise DataError(
-            f"{pair.moving}: it has {sizes[0]} pixels and {pair.fixed} has {sizes[1]}, but it should have "
-            f"{'as many' if scale == 1 else 'half as many a side'}; crop it to the same field"
-        )
-    return images
+    if scale is None and not 1 / COARSER <= images.ratio / typical.ratio <= COARSER:
+        raise images.misfit(typical.scale)
+    return dict(zip(("moving", "fixed"), images.at_scale(scale or typical.scale, reading.crop), strict=True))

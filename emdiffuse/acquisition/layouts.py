@@ -4,8 +4,10 @@
 * A *pattern* names the files below a folder with placeholders: ``{role}`` (which image of the pair, by one
   of `MOVING` or `FIXED`), ``{field}``, and optionally ``{specimen}`` and ``{level}`` (noise or zoom level). A
   placeholder matches anything but a slash.
+* Other names are paired by `pair_names`, if the images show the same fields. The noisier or coarser side is
+  the input, unless the user names the `roles`. Two stacks are paired page by page.
 * In a dwell-time series (``<region>/<stem>_<number>.tif``) all numbers but the highest are noisy images of
-  one field, and the highest is the clean one.
+  one field, and the highest is the clean one. The images must confirm this, since slices are numbered too.
 * If no scan is clean, the names of the noisy scans (`scans`) stand for ``{role}``.
 * If the stems of a region end in magnifications (``Brain__2w``, ``Brain__4w``), the clean image has the
   highest. For denoising, the noisy images have the same magnification; for super-resolution, half of it: they
@@ -22,9 +24,14 @@ from fnmatch import fnmatchcase
 from itertools import pairwise
 from pathlib import Path
 
-from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice
+from emdiffuse.acquisition.pair_names import Roles, files_by_field, possible_roles
+from emdiffuse.config import Dataset
+from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice, parse_source
+from emdiffuse.config.tiles import refuse_tiles_below
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, is_own
+from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 
 MOVING = ("wf", "img", "image", "input", "noisy", "raw", "lr", "low", "moving")
@@ -33,27 +40,41 @@ PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{rol
 MAGNIFIED = re.compile(r"(?P<field>.*?)(?P<magnification>\d+)w")
 NUMBERED = re.compile(r"[\W_]*\d+$")
 SERIES = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
+LONGEST_SERIES = 20
+MOST_TRIED, SAMPLES = 6, 3
+"""Number of possible layouts whose images are compared, and of the pairs that are compared for each."""
+
+
+class NoPairsError(DataError):
+    """Raised if nothing suggests that a folder holds pairs."""
 
 
 @dataclass(frozen=True)
 class Pair:
-    """The two images of a field."""
+    """Two images of a `field`, which other pairs may show at other levels; or a `page` of two stacks."""
 
     name: str
     specimen: str
     level: str
     moving: Path
     fixed: Path
+    field: str
+    page: int | None = None
     wide: bool = False
     """Whether the moving image may show twice the field, with the fixed one in the middle."""
 
 
 @dataclass(frozen=True)
 class PairListing:
-    """Image pairs found in a folder, and images without a partner."""
+    """The pairs of a folder, images without a partner, and the `roles` unless they are known words."""
 
     pairs: tuple[Pair, ...]
     alone: tuple[str, ...]
+    roles: Roles | None = None
+
+    def sample(self, count: int) -> tuple[Pair, ...]:
+        """Return up to `count` pairs, spread evenly."""
+        return self.pairs[:: -(-len(self.pairs) // count)]
 
     def files(self) -> list[str]:
         """Return all files of the pairs."""
@@ -103,13 +124,42 @@ def _images_below(folder: Path) -> Iterator[Path]:
         yield from (image for image in images if not (DERIVED_NAME.search(image.name) and is_own(image)))
 
 
+def pairs_in(folder: Path, roles: Roles | None = None, reading: Reading = AS_STORED) -> PairListing | None:
+    """Return the pairs at a path that may also hold a volume or separate images, and None if it does."""
+    if not roles and (not folder.is_dir() or parse_source(str(folder)).kind != "image"):
+        return None
+    try:
+        return find_pairs(folder, roles=roles, reading=reading)
+    except DataError as error:
+        if roles:
+            raise
+        if not isinstance(error, NoPairsError):
+            if not any(map(is_slice, folder.iterdir())):
+                refuse_tiles_below(str(folder))
+                raise
+            logger.warning("%s; they are not taken for pairs", error)
+    return None
+
+
+def pairs_of(dataset: Dataset) -> PairListing:
+    """Return the pairs that a dataset selects."""
+    pairs = dataset.pairs
+    assert pairs is not None
+    listing = find_pairs(
+        Path(pairs.folder), pairs.pattern, pairs.scale, pairs.scans, pairs.roles, dataset.reading
+    )
+    return listing.select(pairs.selection, pairs.folder)
+
+
 def find_pairs(
     folder: Path,
     pattern: str | None = None,
     scale: int | None = None,
     scans: Sequence[str] | None = None,
+    roles: Roles | None = None,
+    reading: Reading = AS_STORED,
 ) -> PairListing:
-    """Find the image pairs below a folder, sorted by name; without a `pattern`, try the known layouts.
+    """Find the image pairs below a folder, sorted by name.
 
     In series with several magnifications, `scale` selects denoising (1) or super-resolution (2) pairs.
     """
@@ -117,26 +167,128 @@ def find_pairs(
         raise DataError(f"{folder}: there is no such folder of image pairs; check the path")
     files = sorted(path.relative_to(folder).as_posix() for path in _images_below(folder))
     if not files:
-        raise DataError(f"{folder}: there are no images here; check the path")
+        raise NoPairsError(f"{folder}: there are no images here; check the path")
     if scans is not None:
-        return _repeated(folder, files, pattern, scans)
-    if pattern is not None:
-        listing = _by_pattern(folder, files, pattern)
+        listing = _repeated(folder, files, pattern, scans)
+    elif pattern is not None:
+        words = ((roles[0].lower(),), (roles[1].lower(),)) if roles else (MOVING, FIXED)
+        listing = _by_pattern(folder, files, pattern, words)
         if not listing.pairs:
             raise DataError(
                 f"{folder}: no pair of images matches the pattern '{pattern}'; the first file is {files[0]}, "
-                f"and {{role}} is one of {', '.join(MOVING)} or {', '.join(FIXED)}"
+                f"and {{role}} is one of {', '.join(words[0])} or {', '.join(words[1])}"
             )
-        return listing
-    tried = [_by_pattern(folder, files, known) for known in PATTERNS]
-    # the layout that explains most images wins, as names with a role may also end in a number
-    best = max([*tried, _by_series(folder, files, scale)], key=lambda listing: len(listing.files()))
-    if not best.pairs:
-        raise DataError(
-            f"{folder}: these files match no known layout of image pairs (the first is {files[0]}); "
-            "describe it by `pattern`"
+    elif roles:
+        listing = _by_roles(folder, files, roles)
+        if not listing.pairs:
+            raise DataError(
+                f"{folder}: no two names differ only in '{roles[0]}' and '{roles[1]}' (the first is "
+                f"{files[0]}); correct `roles`"
+            )
+    else:
+        listing = _detected(folder, files, scale, reading)
+    return _page_by_page(listing, reading)
+
+
+def _detected(folder: Path, files: list[str], scale: int | None, reading: Reading) -> PairListing:
+    """Return the pairs of a known layout, or else those that the images confirm."""
+    known = max((_by_pattern(folder, files, each) for each in PATTERNS), key=lambda each: len(each.pairs))
+    if known.pairs:
+        flipped = _by_roles(folder, files, ("high", "low"))  # which may describe the speed or the noise
+        reverse = flipped.files() == known.files() and _input_side(flipped, reading) == 1
+        return flipped if reverse else known
+    series = _by_series(folder, files, scale)
+    if series.pairs and all(re.search(r"\dw_\d+$", pair.name) for pair in series.pairs):
+        return series
+    fastest = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
+    short = 0 < len(series.pairs) <= LONGEST_SERIES * len(fastest)
+    if short and _input_side(PairListing(fastest, ()), reading) == 1:
+        return series
+    return _by_content(folder, files, reading)
+
+
+def _by_content(folder: Path, files: list[str], reading: Reading) -> PairListing:
+    """Return the one way of pairing the files in which one side is noisier or coarser."""
+    nested = all("/" in file for file in files)
+    if not nested and _are_slices(files):
+        raise NoPairsError(f"{folder}: these are numbered slices, not image pairs; use them as a `source`")
+    sides: dict[Roles, int | None] = {}
+    tried = set()
+    for roles in possible_roles(files)[: MOST_TRIED**2]:
+        listing = _by_roles(folder, files, roles)
+        partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
+        enough = 3 * len(partners) >= (1 if nested else len(files))
+        if enough and partners not in tried and len(tried) < MOST_TRIED:
+            tried.add(partners)
+            sides[roles] = _input_side(listing, reading)
+    clear = [(a, b) if side == 1 else (b, a) for (a, b), side in sides.items() if side]
+    if len(clear) == 1:
+        return _by_roles(folder, files, clear[0])
+    if possible := clear or [roles for roles, side in sides.items() if side == 0]:
+        names = " and ".join(
+            map(repr, dict.fromkeys(role for roles in clear or possible[:1] for role in roles))
         )
-    return best
+        raise DataError(
+            f"{folder}: {names} show the same fields, but it is unclear which is the input and which the "
+            f"target; name both in this order, as in `roles: {list(possible[0])}`, or rename them to "
+            "noisy and clean"
+        )
+    raise (DataError if nested and len({Path(file).parent for file in files}) > 1 else NoPairsError)(
+        f"{folder}: these files match no known layout of image pairs that show the same field (the first is "
+        f"{files[0]}); give partners the same name in two folders, or describe it by `pattern`"
+    )
+
+
+def _are_slices(files: list[str]) -> bool:
+    """Return whether names differ in nothing but one number."""
+    numbers = zip(*(re.findall(r"\d+", file) for file in files), strict=False)
+    alike = len({re.sub(r"\d+", "0", file) for file in files}) == 1
+    return alike and sum(len(set(column)) > 1 for column in numbers) < 2
+
+
+def _input_side(listing: PairListing, reading: Reading) -> int | None:
+    """Return the most common `pair_pixels.input_side` of some pairs."""
+    from emdiffuse.acquisition.pair_pixels import input_side  # imports OpenCV
+
+    sides = [input_side((pair.moving, pair.fixed), reading) for pair in listing.sample(SAMPLES)]
+    related = [side for side in sides if side is not None]
+    if 2 * len(related) < len(sides):
+        return None
+    return round(sum(related) / len(related))
+
+
+def _by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
+    """Pair the files whose names differ only in two roles."""
+    moving, fixed = files_by_field(files, roles)
+    names = sorted(moving.keys() & fixed.keys())
+    pairs = (Pair(name, "", "", folder / moving[name], folder / fixed[name], name) for name in names)
+    both = moving | fixed
+    return PairListing(
+        tuple(pairs), tuple(sorted(both[name] for name in moving.keys() ^ fixed.keys())), roles
+    )
+
+
+def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
+    """Replace each pair of stacks by the pairs of its pages."""
+    from emdiffuse.acquisition.frames.sources import open_side
+
+    def pages(pair: Pair) -> list[Pair]:
+        try:
+            depth, other = (open_side(path, reading).shape[0] for path in (pair.moving, pair.fixed))
+        except DataError:
+            return [pair]  # reported when it is read
+        if depth == 1 or depth != other:
+            return [pair]
+        chosen = range(depth)[slice(*(reading.crop and reading.crop.z) or (0, depth))]
+        if not (kept := [z for z in chosen if z not in reading.without]):
+            raise DataError(
+                f"{pair.moving}: `crop` and `without` leave none of its {depth} pages; correct them"
+            )
+        return [replace(pair, name=f"{pair.name}/{z}", field=f"{pair.field}/{z}", page=z) for z in kept]
+
+    if all(pages(pair) == [pair] for pair in listing.sample(4 * SAMPLES)):  # spares opening every file
+        return listing
+    return replace(listing, pairs=tuple(page for pair in listing.pairs for page in pages(pair)))
 
 
 def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequence[str]) -> PairListing:
@@ -181,7 +333,12 @@ def _by_pattern(
     moving, fixed = sides
     pairs = [
         Pair(
-            "/".join(part for part in key if part), key[0], key[1], folder / moving[key], folder / fixed[key]
+            "/".join(part for part in key if part),
+            key[0],
+            key[1],
+            folder / moving[key],
+            folder / fixed[key],
+            f"{key[0]}/{key[2]}",
         )
         for key in sorted(moving.keys() & fixed.keys())
     ]
@@ -240,6 +397,7 @@ def _by_series(folder: Path, files: list[str], scale: int | None) -> PairListing
                 f"dwell_time_{number}",
                 folder / file,
                 folder / clean,
+                field,
                 wide=moving is coarse,
             )
             for number, file in sorted(moving.items())

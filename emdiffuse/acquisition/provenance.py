@@ -55,6 +55,8 @@ def pairs_settings(
     keep_going: bool,
     invert: bool,
     scans: Sequence[str] | None,
+    roles: Sequence[str] | None,
+    reading: Reading,
 ) -> dict[str, Any]:
     """Return the settings of converted image pairs."""
     return {
@@ -65,6 +67,8 @@ def pairs_settings(
         "keep_going": keep_going,
         "invert": invert,
         **({"scans": list(scans)} if scans else {}),
+        **({"roles": list(roles)} if roles else {}),
+        **({"reading": reading.model_dump(mode="json")} if reading != Reading() else {}),
     }
 
 
@@ -76,7 +80,16 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
     size = dataset.voxel_size.nanometers if dataset.voxel_size is not None else ()
     if pairs := dataset.pairs:
         scale = 1 if pairs.scans else pairs.scale
-        settings = pairs_settings(pairs.pattern, size, scale, pairs.keep_going, dataset.invert, pairs.scans)
+        settings = pairs_settings(
+            pairs.pattern,
+            size,
+            scale,
+            pairs.keep_going,
+            dataset.invert,
+            pairs.scans,
+            pairs.roles,
+            dataset.reading,
+        )
         settings |= pairs.selection
     else:
         settings = Conversion(

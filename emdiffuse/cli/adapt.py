@@ -9,6 +9,7 @@ from emdiffuse.cli.app import TOOLS, Overwrite, app
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import volume_options
 from emdiffuse.config.sources import source_text
+from emdiffuse.runtime.errors import ConfigError
 
 if TYPE_CHECKING:
     from emdiffuse.enhance.one_file import Enhancement
@@ -32,6 +33,14 @@ def adapt(
         float, typer.Option(min=0.01, help="Training time; a restart resumes with the remaining time.")
     ] = 10,
     seed: Annotated[int, typer.Option(min=0, help="Random seed of the training.")] = 0,
+    roles: Annotated[
+        str | None,
+        typer.Option(
+            metavar="INPUT,TARGET",
+            help="The folders or words that mark the two sides of pairs, such as fast,slow. By default, the "
+            "noisier or coarser images are the inputs.",
+        ),
+    ] = None,
     overwrite: Overwrite = False,
 ) -> None:
     """Fine-tune a model on your own image pairs, or on a volume without ground truth.
@@ -41,5 +50,10 @@ def adapt(
     from emdiffuse.enhance.adapt import adapt as run
     from emdiffuse.runtime.allocator import keep_freed_memory
 
+    first, comma, second = (part.strip(" /") for part in (roles or "").partition(","))
+    if roles is not None and not comma:
+        raise ConfigError(
+            f"--roles: '{roles}' does not name an input and a target; write them like fast,slow"
+        )
     keep_freed_memory()
-    run(volume, out, settings, minutes, seed, overwrite)
+    run(volume, out, settings, minutes, seed, overwrite, (first, second) if roles else None)

@@ -63,6 +63,8 @@ def acquire(
             override,
             pairs.scans,
             pairs.selection,
+            pairs.roles,
+            dataset.reading,
         )
     elif dataset.source is not None:
         source: str | Source = dataset.source

@@ -11,7 +11,7 @@ from pydantic import Field, field_validator, model_validator
 
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import Name
-from emdiffuse.config.reading import Reading
+from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import PathText, Section, added_field
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import Scale
@@ -231,6 +231,11 @@ class Pairs(Section):
         (), description="Use only these pairs: names such as `cell_1/level_2/3`, specimens, or glob patterns."
     )
     without: tuple[str, ...] = added_field((), description="Leave out these pairs, named as in `only`.")
+    roles: tuple[str, str] | None = added_field(
+        None,
+        description="The folder or word that marks the inputs, and that of the targets, such as `[fast, "
+        "slow]`. By default, the noisier or coarser images are the inputs.",
+    )
 
     @property
     def selection(self) -> dict[str, list[str]]:
@@ -243,6 +248,8 @@ class Pairs(Section):
             raise ValueError("`scans` names a scan twice")
         if self.scans and self.scale not in (None, 1):
             raise ValueError("`scans` all have the same resolution; remove `scale`")
+        if self.scans and self.roles:
+            raise ValueError("`scans` already names the images; remove `roles`")
         return self
 
 
@@ -325,8 +332,8 @@ class Dataset(Reading):
             raise ValueError("give exactly one of `source`, `pairs`, `keep_every` and `degrade`")
         if self.derived is None and self.voxel_size is None and not self._may_state_voxel_size:
             raise ValueError("`voxel_size` is missing")
-        if self.source is None and self.reading != Reading():
-            keys = [key for key in Reading.model_fields if getattr(self, key) != getattr(Reading(), key)]
+        keys = [key for key in self.reading.changed if not (self.pairs and key in PAIR_KEYS)]
+        if self.source is None and keys:
             raise ValueError(f"`{keys[0]}` applies only to a `source`; remove it")
         if self.images and self.source is None and self.degrade is None:
             raise ValueError("`images` applies only to a `source`; remove it")

@@ -16,6 +16,8 @@ from emdiffuse.config.slice_positions import SlicePositions, match_positions
 
 Interval = tuple[int, int]
 ALL_CHANNELS = "all"
+PAIR_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without")
+"""The keys that also apply to image pairs."""
 
 
 class ArrayName(str):
@@ -150,6 +152,11 @@ class Reading(Section):
         return match_positions(self.positions, slices, self.crop.z if self.crop else None, name)
 
     @property
+    def changed(self) -> list[str]:
+        """The reading keys that differ from their defaults."""
+        return [key for key, field in Reading.model_fields.items() if getattr(self, key) != field.default]
+
+    @property
     def combines(self) -> bool:
         """Whether frames or detectors are combined; `frames.sources.open_combined` opens such sources."""
         return self.frames or self.channel == ALL_CHANNELS
@@ -158,3 +165,6 @@ class Reading(Section):
     def reading(self) -> Reading:
         """The reading keys alone, without those that a subclass adds."""
         return Reading(**{key: getattr(self, key) for key in Reading.model_fields})
+
+
+AS_STORED = Reading()

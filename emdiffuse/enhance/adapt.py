@@ -24,8 +24,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.layouts import Pair, find_pairs
+from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
+from emdiffuse.acquisition.layouts import PairListing, pairs_in
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import (
     MINIMUM_FACTOR,
@@ -34,9 +34,9 @@ from emdiffuse.config import (
     anisotropy_factor,
 )
 from emdiffuse.config.migrations import migrate, numbered
+from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance import DEFAULT_MODEL
 from emdiffuse.enhance.adapt_settings import distils, settings_for, settings_for_pairs, settings_for_planes
@@ -65,7 +65,6 @@ from emdiffuse.models.specs import (
     PluginSpec,
 )
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.readers import open_source
 from emdiffuse.readers.tissue import masked
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
@@ -74,7 +73,7 @@ from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import is_own_file
 from emdiffuse.runtime.files.work_folders import resumed, work_folder
-from emdiffuse.runtime.mentions import with_user_paths
+from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import open_volume
@@ -94,33 +93,38 @@ def adapt(
     minutes: float = 10,
     seed: int = 0,
     overwrite: bool = False,
+    roles: tuple[str, str] | None = None,
 ) -> None:
     """Fine-tune a model on a folder of image pairs, or on a volume without ground truth.
 
     `minutes` is the wall time of the training, without reading and cutting. An interrupted call resumes.
+    `roles` are the words that mark the inputs and the targets of pairs.
     """
     require("tensorboard", "workflow", "Training")
     resolve_device(settings.device)  # check before the work begins
-    if pairs := _pairs_in(Path(source)):
-        _adapt_to_pairs(Path(source), pairs, out, settings, minutes, seed, overwrite)
+    reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_KEYS})
+    if pairs := pairs_in(Path(source), roles, reading):
+        _warn_of_volume_options(settings, stacks=pairs.pairs[0].page is not None)
+        _adapt_to_pairs(
+            Path(source), pairs, out, replace(settings, reading=reading), minutes, seed, overwrite
+        )
     else:
         _adapt_to_volume(source, out, settings, minutes, seed, overwrite)
     logger.info("%s: use it with `--model %s`", out, out)
 
 
-def _pairs_in(folder: Path) -> list[Pair]:
-    """Return the image pairs in a folder; none if it is something else, such as the slices of a volume."""
-    if not folder.is_dir() or parse_source(str(folder)).kind != "image":
-        return []
-    try:
-        return list(find_pairs(folder).pairs)
-    except DataError:
-        return []
+def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
+    """Warn of each option that does not apply to pairs."""
+    keys = [
+        key for key in settings.reading.changed if key not in PAIR_KEYS or (key == "without" and not stacks)
+    ]
+    others = ("instrument" if settings.instrument else "thickness", "factor", "repair", "tissue_mask")
+    warn_no_effect([*keys, *(key for key in others if getattr(settings, key))], "these are image pairs")
 
 
 def _adapt_to_pairs(
     folder: Path,
-    pairs: list[Pair],
+    pairs: PairListing,
     out: Path,
     requested: Enhancement,
     minutes: float,
@@ -129,18 +133,28 @@ def _adapt_to_pairs(
 ) -> None:
     """Register pairs, and fine-tune the model of their task on them."""
     require_torchvision("Registering image pairs")
-    scan, clean = (open_source(str(path)) for path in (pairs[0].moving, pairs[0].fixed))
-    task = "emdiffuse-r" if round(clean.shape[1] / scan.shape[1]) > 1 else "emdiffuse-n"
+    typical = typical_pair(pairs, requested.reading)
+    _, target = typical.at_scale(typical.scale, requested.reading.crop)
+    task = "emdiffuse-r" if typical.scale > 1 else "emdiffuse-n"
     if not requested.model_named:
         requested = replace(requested, model=model_folder(task))
     settings = resumed_adaptation(requested, out)
-    model = settings_for_pairs(task, settings, min(clean.shape[1:]), minutes, seed)
-    pixel = (settings.voxel_size or clean.voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
+    model = settings_for_pairs(task, settings, min(target.shape), minutes, seed)
+    pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
     with _adapting(out, ResolvedSettings.of(requested, settings), model, settings.device) as job:
         acquired, registered = (job.store.with_name(name) for name in ("input.ome.zarr", "pairs.zarr"))
         with with_user_paths({acquired: folder, registered: folder}):
-            acquire_pairs(str(folder), (pixel,) * 3, acquired, "pairs", override=settings.override)
+            acquire_pairs(
+                str(folder),
+                (pixel,) * 3,
+                acquired,
+                "pairs",
+                keep_going=bool(pairs.alone),
+                override=settings.override,
+                roles=pairs.roles,
+                reading=settings.reading,
+            )
             reports = (job.store.with_name(f"registration.{kind}") for kind in ("json", "png"))
             register(acquired, Alignment(equal_brightness=True), registered, *reports)
             cut_patches([registered], model, job.store)

@@ -153,6 +153,11 @@ def _check(restored: Volume, data: EvaluationData, truth_shape: tuple[int, ...])
     kept = {file.sha256: file.kept_every for file in source.facts.sources if file.kept_every}
     training_sources = restored.restoration.training_sources
     trained = [file for file in training_sources if kept.get(file.sha256, 0) != file.kept_every]
+    # or from other pages of two paired stacks
+    pages = {file.sha256: set(file.pages) for file in truth.facts.sources if file.pages}
+    trained = [
+        f for f in trained if not (f.pages and f.sha256 in pages and pages[f.sha256].isdisjoint(f.pages))
+    ]
     # a model may learn from the noisy images if it never saw the clean ones
     seen_clean = {file.sha256 for file in trained if file.seen_as != "degraded"}
     seen_as_target = {file.sha256 for file in trained if file.seen_as is None}

@@ -14,8 +14,8 @@ Conventions
   itself, after; see `stores.neighbours`.
 * The grid of patches begins where the registration's mask does. Patches with a pixel outside the mask, and
   fields that registration excluded, are discarded.
-* Whole fields are held out for validation; with context, their neighbours are not trained on either. With too
-  few fields the lower end is held out, `MARGIN` pixels away from the training region.
+* Whole fields are held out for validation, with all their noise levels; with context, their neighbours are
+  not trained on either. With too few fields the lower end is held out, `MARGIN` pixels away from the rest.
 """
 
 from __future__ import annotations
@@ -144,8 +144,9 @@ class FieldSource(ABC):
         """Yield regular grids in the fields, or the region, of each split."""
         settings = self.model.patches
         size, fraction, margin = settings.size, settings.validation, 2 * settings.context
-        training_end, validation_start = training_length(self.count, fraction, 1, margin)
-        for field in range(self.count):
+        sites = self.sites()
+        training_end, validation_start = training_length(len(set(sites)), fraction, 1, margin)
+        for field, site in enumerate(sites):
             (top, bottom), (left, right) = self.area(field)
             regions = {TRAINING: (top, bottom)}
             if self.validation_only:
@@ -153,9 +154,9 @@ class FieldSource(ABC):
             elif self.validated and training_end < 1:  # too few fields to hold out whole ones
                 end, begin = training_length(bottom - top, fraction, size, MARGIN)
                 regions = {TRAINING: (top, top + end), VALIDATION: (top + begin, bottom)}
-            elif self.validated and field >= validation_start:
+            elif self.validated and site >= validation_start:
                 regions = {VALIDATION: (top, bottom)}
-            elif self.validated and field >= training_end:
+            elif self.validated and site >= training_end:
                 continue  # a neighbour of validation fields
             for split, (low, high) in regions.items():
                 step = size if split == VALIDATION else max(round(size * (1 - settings.overlap)), 1)
@@ -163,6 +164,10 @@ class FieldSource(ABC):
                 rows = range(ceil_to(low, self.scale), high - size + 1, step)
                 columns = range(ceil_to(left, self.scale), right - size + 1, step)
                 yield Grid(field, split, rows, columns, self.directions(field))
+
+    def sites(self) -> list[int]:
+        """Return a number for each field, from 0, which those that show the same tissue share."""
+        return list(range(self.count))
 
     def directions(self, field: int) -> tuple[int, ...]:
         """Return which images of a field serve as the condition: 0 the moving, 1 the fixed one."""
@@ -216,6 +221,11 @@ class PairSource(FieldSource):
     def directions(self, field: int) -> tuple[int, ...]:
         """Return both directions for repeated scans that were not warped."""
         return (0, 1) if self.facts.scans and not self.pairs.has_mask(self.fields[field]) else (0,)
+
+    def sites(self) -> list[int]:
+        """See `FieldSource`."""
+        numbers: dict[str, int] = {}
+        return [numbers.setdefault(field.repeats or field.group, len(numbers)) for field in self.fields]
 
     def _open(self, field: int, name: str) -> Volume:
         """Open an image of a field: "moving", "fixed" or "mask"."""

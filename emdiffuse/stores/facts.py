@@ -188,7 +188,8 @@ class RestoredFacts(VolumeFacts):
 class PairField(Record):
     """A field of a store of pairs; `excluded` gives the reason if it is not trained on.
 
-    `likeness` is the gain and offset that map the fixed image's intensities to the moving one's.
+    `likeness` is the gain and offset that map the fixed image's intensities to the moving one's. `repeats` is
+    the group of an earlier pair that shows the same tissue.
     """
 
     group: str
@@ -198,6 +199,7 @@ class PairField(Record):
     quality: Diagnostics | None = None
     excluded: str | None = None
     likeness: tuple[float, float] | None = added_field(None)
+    repeats: str | None = added_field(None)
 
 
 class PairsFacts(Facts):

@@ -35,7 +35,8 @@ class SourceFile(Record):
 
     `kept_every` is the slice step of a thinned volume. `seen_as` is set if a model was trained only on the
     noisy pixels of the file or on degraded copies, never on the clean image. A very large file is hashed in
-    pieces of `piece_bytes`, and `sha256` is then that of their checksums.
+    pieces of `piece_bytes`, and `sha256` is then that of their checksums. `pages` are those of a stack that
+    served as image pairs.
     """
 
     path: str
@@ -44,6 +45,7 @@ class SourceFile(Record):
     kept_every: int | None = Field(None, ge=2)
     seen_as: Literal["noisy", "degraded"] | None = None
     piece_bytes: int | None = added_field(None, ge=1)
+    pages: tuple[int, ...] = added_field(())
 
 
 def digest(*values: object) -> str:

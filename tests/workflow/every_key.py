@@ -121,6 +121,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "pairs.keep_going": (PAIRS, True),
     "pairs.only": (TWO_PAIRS, ["1"]),
     "pairs.without": (TWO_PAIRS, ["1"]),
+    "pairs.roles": (PAIRS, ["clean", "noisy"]),
     "pairs.scans": (PAIRS, ["noisy", "clean"]),
     "degrade.dataset": (DEGRADED, "test2"),
     "degrade.every": (DEGRADED, 3),

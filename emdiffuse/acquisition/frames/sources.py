@@ -38,6 +38,11 @@ def open_combined(
     return AveragedFrames(stacks, reading)
 
 
+def open_side(path: Path, reading: Reading) -> Source:
+    """Open a file of an image pair, without the options that select the same part of both files."""
+    return open_combined(path, reading.model_copy(update={"crop": None, "without": ()}), images=True)
+
+
 def _open_channels(data: Any, reading: Reading, repair: bool, images: bool, canvas: bool = False) -> Source:
     def open_channel(channel: int | str | None) -> Source:
         choice = reading.model_copy(update={"channel": channel})

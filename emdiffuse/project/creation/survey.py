@@ -4,7 +4,7 @@ Conventions
 -----------
 * Shapes are (z, y, x), voxel sizes (z, y, x) in nanometers, None if unknown.
 * A folder is tried as image pairs, as numbered slices, and then as a folder of several volumes or images.
-  Pixels are read only to tell numbered slices from unrelated images of the same size.
+  Pixels are read only to tell pairs, numbered slices and unrelated images apart.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from typing import Any, Literal
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.layouts import PATTERNS, Pair, find_pairs
+from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
+from emdiffuse.acquisition.layouts import Pair, pairs_in
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.sources import is_slice, parse_source
@@ -68,6 +69,7 @@ class RawData:
     thickness: float | None = None
     sized: bool = True
     groups: tuple[tuple[str, ...], ...] = ()
+    roles: tuple[str, str] | None = None
     instrument: Instrument | None = None
     alignment: str | None = None
 
@@ -168,21 +170,18 @@ def _inspect_source(path: str, folder: Path) -> RawData:
 
 
 def _inspect_pairs(directory: Path, folder: Path) -> RawData | None:
-    """Look for image pairs by their file names: one noisy or coarse, the other clean."""
-    for pattern in PATTERNS:
-        try:
-            pairs = find_pairs(directory, pattern).pairs
-        except DataError:
-            continue
-        moving, fixed = (open_source(str(path)) for path in (pairs[0].moving, pairs[0].fixed))
-        scale = max(round(fixed.shape[1] / moving.shape[1]), 1)
-        _, y, x = fixed.shape
-        size = fixed.voxel_size or UNKNOWN
-        shape = (len(pairs), y, x)
-        name, source = _name(str(directory)), as_given(str(directory), folder)
-        data = RawData(name, source, "pairs", shape, fixed.dtype.name, size, scale, typed_path=str(directory))
-        return replace(data, groups=_independent_groups(pairs))
-    return None
+    """Look for image pairs: one noisy or coarse, the other clean."""
+    if (listing := pairs_in(directory)) is None:
+        return None
+    typical = typical_pair(listing)
+    log_partners(str(directory), listing.pairs)
+    _, target = typical.at_scale(typical.scale, None)
+    shape, size = (len(listing.pairs), *target.shape), typical.sources[1].voxel_size or UNKNOWN
+    name, source = _name(str(directory)), as_given(str(directory), folder)
+    data = RawData(name, source, "pairs", shape, target.dtype.name, size, typical.scale)
+    return replace(
+        data, typed_path=str(directory), groups=_independent_groups(listing.pairs), roles=listing.roles
+    )
 
 
 def _independent_groups(pairs: Sequence[Pair]) -> tuple[tuple[str, ...], ...]:
@@ -190,9 +189,9 @@ def _independent_groups(pairs: Sequence[Pair]) -> tuple[tuple[str, ...], ...]:
     specimens = dict.fromkeys(pair.specimen for pair in pairs)
     if len(specimens) >= MIN_SPECIMENS:
         return tuple((specimen,) for specimen in specimens)
-    fields: dict[tuple[str, str], list[str]] = {}
+    fields: dict[str, list[str]] = {}
     for pair in pairs:
-        fields.setdefault((pair.specimen, pair.fixed.name), []).append(pair.name)
+        fields.setdefault(pair.field, []).append(pair.name)
     return tuple(map(tuple, fields.values()))
 
 

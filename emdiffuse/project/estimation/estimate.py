@@ -15,10 +15,9 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.layouts import find_pairs
-from emdiffuse.config import Config, Model, Restoration, Tiling, anisotropy_factor
-from emdiffuse.config.datasets import Pairs
+from emdiffuse.acquisition.frames.sources import open_combined, open_side
+from emdiffuse.acquisition.layouts import pairs_of
+from emdiffuse.config import Config, Dataset, Model, Restoration, Tiling, anisotropy_factor
 from emdiffuse.config.paths import converted
 from emdiffuse.config.registry import import_plugins
 from emdiffuse.config.shipped import model_folder
@@ -238,7 +237,7 @@ def _extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
     """Return the size of a dataset, from its files or derived from another dataset."""
     dataset = config.datasets[name]
     if dataset.pairs:
-        return _extent_of_pairs(dataset.pairs, converted(name, folders))
+        return _extent_of_pairs(dataset, converted(name, folders))
     origin = config.datasets[config.origin(name)]
     assert origin.source is not None
     store = None if parse_source(origin.source).exists else converted(config.origin(name), folders)
@@ -259,16 +258,14 @@ def _extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
     return Extent((z, y, x), source, size, thickness)
 
 
-def _extent_of_pairs(pairs: Pairs, store: Path | None) -> Extent:
+def _extent_of_pairs(dataset: Dataset, store: Path | None) -> Extent:
     """Return the number and size of the inputs of pairs, from their store if they are archived."""
-    if store is not None and not Path(pairs.folder).exists():
+    if store is not None and dataset.pairs and not Path(dataset.pairs.folder).exists():
         fields = open_pairs(store).fields
-        count, first = len(fields), store / fields[0].group / "moving"
+        count, image = len(fields), open_source(store / fields[0].group / "moving")
     else:
-        listing = find_pairs(Path(pairs.folder), pairs.pattern, pairs.scale, pairs.scans)
-        selected = listing.select(pairs.selection, pairs.folder).pairs
-        count, first = len(selected), selected[0].moving
-    image = open_source(str(first))
+        selected = pairs_of(dataset).pairs
+        count, image = len(selected), open_side(selected[0].moving, dataset.reading)
     return Extent((count, image.shape[1], image.shape[2]), image, None)
 
 

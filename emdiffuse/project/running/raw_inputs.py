@@ -109,12 +109,11 @@ class RawInput:
         return False
 
     def _list(self) -> tuple[list[Path], str]:
-        from emdiffuse.acquisition.layouts import find_pairs
+        from emdiffuse.acquisition.layouts import pairs_of
 
-        if (pairs := self.dataset.pairs) is None:
+        if self.dataset.pairs is None:
             return source_files(self.location), ""
-        listing = find_pairs(Path(pairs.folder), pairs.pattern, pairs.scale, pairs.scans)
-        listing = listing.select(pairs.selection, pairs.folder)
+        listing = pairs_of(self.dataset)
         return [Path(file) for file in listing.files()], listing.summary()
 
 

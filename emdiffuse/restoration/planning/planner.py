@@ -94,7 +94,7 @@ def make_plan(
     plan = plan.model_copy(update={"folder": out.parent})
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
-        sources = tuple({(file.sha256, file.kept_every, file.seen_as): file for file in files}.values())
+        sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages): f for f in files}.values())
         plan = plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": sources})})
     description = read_description(model)
     _make_stores(plan, volume)

@@ -119,9 +119,9 @@ def test_bad_pairs_are_named_and_the_rest_is_acquired(tmp_path, caplog):
     for sentence in (
         "there is no partner for img/0.tif; skipped",
         f"img/1.tif: it has 31 x 24 pixels and {folder}/gt/1.tif has 20 x 24",
-        f"img/2.tif: it has 10 x 12 pixels and {folder}/gt/2.tif has 20 x 24, but it should have as many",
+        f"img/2.tif: it has 10 x 12 pixels and {folder}/gt/2.tif has 20 x 24",
         "gt/3.tif: every pixel is 0",
-        f"img/4.tif: its pixels are uint16, but those of {folder}/gt/4.tif are uint8",
+        "img/4.tif: its pixels are uint16",
         "gt/5.tif",
     ):
         assert sentence in caplog.text
@@ -133,7 +133,7 @@ def test_folder_without_readable_pairs_reports_the_reason(tmp_path):
     with pytest.raises(DataError, match=r"img/1\.tif: pixels of type complex64 are not supported"):
         acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a")
     write(tmp_path / "raw", ["img/1.tif", "gt/1.tif"])
-    with pytest.raises(DataError, match=r"its size is not half of .*gt/1\.tif, .*; check `scale`, crop"):
+    with pytest.raises(DataError, match=r"gt/1\.tif .*`scale`"):
         acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a", scale=2)
 
 
@@ -199,7 +199,7 @@ def spoil(folder, fault):
     ("fault", "message"),
     [
         ("missing partner", "there is no partner for cell_1/noise_level_1/gt_image1.tif;"),
-        ("other type", "wf_image1.tif: its pixels are uint16, but those of {}/gt_image1.tif are uint8"),
+        ("other type", "wf_image1.tif: its pixels are uint16"),
         ("black", "wf_image1.tif: every pixel is 0"),
         (
             "other size",
