@@ -23,7 +23,9 @@ from benchmarks.support.tables import Table
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import tiles_in
+from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
@@ -69,7 +71,7 @@ def membranes(case: Case, side: int) -> NDArray[np.uint8]:
 def count(case: Case, side: int = 640, card: Card = A100) -> PerTile:
     """Restore a volume twice, and return what the second time asked of the card."""
     model = model_folder(case.model)
-    settings = Enhancement(model, Sampler(**case.sampler)).settings("input")
+    settings = decide(Enhancement(model, Sampler(**case.sampler)), Survey()).restoration("input")
     with tempfile.TemporaryDirectory() as temporary, silenced(), simulated(card, dry=True) as usage:
         volume = write_volume(Path(temporary, "input.ome.zarr"), membranes(case, side), (60, 10, 10))
         loaded = RestorationModel.load(model, "cuda")

@@ -77,6 +77,7 @@ def restore(
     model: Any = DEFAULT_MODEL,
     *,
     instrument: str | None = None,
+    denoiser: Any = None,
     samples: int = 1,
     voxel_size: Any = None,
     factor: Any = None,
@@ -96,8 +97,10 @@ def restore(
         gaps between the slices of a volume), or the folder of another one. By default, stacks are denoised
         with their neighbouring slices. If you name a denoiser, pass `neighbours=True` for that.
     instrument : {"fib-sem", "sbf-sem", "serial-sections"}, optional
-        How a volume was acquired. Its gaps are then filled, or it is denoised if its voxels are cubic, with
-        the right `thickness` and any alignment that it needs. `model`, `thickness` and `align` override this.
+        How a volume was acquired. It is then corrected, aligned, denoised and filled, as far as it needs.
+        `model`, `thickness` and `align` override this.
+    denoiser : str or path, optional
+        The model of the denoising step; the other steps stay as they are.
     samples : int
         Number of diffusion samples. With two or more, their standard deviation is the `uncertainty`.
     voxel_size : sequence of float, optional
@@ -135,7 +138,7 @@ def restore(
     from emdiffuse.runtime.mentions import python_wording
 
     settings |= {"instrument": instrument, "samples": samples, "voxel_size": voxel_size, "factor": factor}
-    restored = Restored.of(source, model, **settings)
+    restored = Restored.of(source, model, denoiser=denoiser, **settings)
     with python_wording():
         restored.log_hint(quick=True)
     return restored
@@ -185,9 +188,14 @@ def check(
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
 
+    if isinstance(source, Restored) and (settings or model is not DEFAULT_MODEL):
+        model = source.settings.model if model is DEFAULT_MODEL and source.settings.model_named else model
+        source = source.scan
     restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
     with python_wording():
-        return check(restored, None if second_scan is None else Restored(second_scan, restored.settings))
+        return check(
+            restored, None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
+        )
 
 
 def register_network(name: str) -> Callable[[Registered], Registered]:

@@ -224,6 +224,7 @@ def _convert(
         missing=tuple(missing),
         positions=positions,
         artefacts=artefacts,
+        corrected=corrected.corrected,
         destriped=destripe,
         evened=conversion.brightness,
         intensity=statistics.intensity(source.name, images=images, missing=missing, invert=conversion.invert),
@@ -256,15 +257,8 @@ def canonical_source(
 
     For parameters and errors see `acquire`.
     """
-    if images and reading.without and not reading.frames:
-        raise ConfigError(
-            f"{slices.name}: this model restores every slice by itself and cannot fill those left out by "
-            "`--without`; remove it, or fill them first with `--model vemdiffuse`"
-        )
-    if images and reading.damage_mask:
-        raise ConfigError(
-            f"{slices.name}: `damage_mask` is for volumes; remove it, or use `--model vemdiffuse`"
-        )
+    if images and (reading.damage_mask or (reading.without and not reading.frames)):
+        raise ConfigError(f"{slices.name}: `without` and `damage_mask` are for volumes; remove them")
     slices = upright(slices)
     if reading.data_bar == "auto":
         slices.look_for_data_bar()

@@ -85,7 +85,7 @@ def stream(
         "copy", copy, len(slabs), label, "block", threads=threads if direct else 1, is_intact=is_intact
     )
     lowest, highest = np.transpose(ends)
-    slices = _measure_slices(array, valid, f"{label}: intensities", journal, threads)
+    slices = measure_slices(array, valid, f"{label}: intensities", journal, threads)
     return Statistics.of(array.dtype, slices, (float(lowest.min()), float(highest.max())))
 
 
@@ -140,7 +140,7 @@ def _copy_slab(
             return list(in_order(pool, emit, range(len(shards)), threads))
 
 
-def _measure_slices(
+def measure_slices(
     array: Array, valid: Valid, label: str, journal: Journal, threads: int
 ) -> list[SliceStatistics]:
     """Measure every slice of an array, one row of shards at a time."""

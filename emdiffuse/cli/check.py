@@ -7,7 +7,7 @@ import typer
 
 from emdiffuse.cli.app import STAGES, START, Device, ModelFolder, Overwrite, Settings, Store, app
 from emdiffuse.cli.groups import with_options
-from emdiffuse.cli.options import TissueMask, enhancement_options
+from emdiffuse.cli.options import Denoiser, TissueMask, enhancement_options
 from emdiffuse.cli.values import as_option
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.mentions import respell
@@ -68,6 +68,7 @@ def check_dataset(
     settings: Settings,
     device: Device = "auto",
     tissue_mask: TissueMask = None,
+    denoiser: Denoiser = None,
 ) -> None:
     """Test a model on a dataset that it restores without ground truth."""
     from emdiffuse.config import Restoration
@@ -76,4 +77,4 @@ def check_dataset(
     from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
-    run(dataset, model, parse(Restoration, settings), out, device, tissue_mask)
+    run(dataset, model, parse(Restoration, settings), out, device, tissue_mask, denoiser)

@@ -21,10 +21,13 @@ if TYPE_CHECKING:
 RESTORING, READING = "Advanced options", "Advanced options for reading the input"
 
 SAMPLER_KEYS = (
-    Key("strength", "0..1", "How strongly images are restored; 0 leaves them unchanged."),
+    Key("strength", "0..1", "How strongly images or slices are denoised; 0 leaves them unchanged."),
     Key("neighbours", help="Denoise each slice together with its neighbours. On, unless --model is given."),
     Key("consistent", help="Make the result average to thick slices. By default only if they are clean."),
-    Key("denoise_first", help="Fill the gaps of a noisy volume from denoised slices. On by default."),
+    Key(
+        "denoise_first",
+        help="With --instrument: denoise all slices, or none. By default their noise decides.",
+    ),
     Key("hide_annotations", help="Leave text, scale bars and padding as they are. On by default."),
     Key("empty", "plain|mark|restore", "`restore` treats empty regions, such as resin, like tissue."),
     Key("samples", "N", "Number of diffusion samples. With 2 or more, an uncertainty map is written."),
@@ -83,6 +86,12 @@ Model = Annotated[
         show_default=False,
     ),
 ]
+Denoiser = Annotated[
+    Path | None,
+    typer.Option(
+        parser=model_named, metavar="MODEL", help="The model of the denoising step; the other steps stay."
+    ),
+]
 StartingModel = Annotated[
     Path,
     typer.Option(
@@ -118,8 +127,9 @@ InstrumentName = Annotated[
     Instrument | None,
     typer.Option(
         metavar="NAME",
-        help=f"How a volume was acquired: {', '.join(Instrument)}. This fills its gaps, or denoises it if "
-        "its voxels are cubic, with the right thickness and any alignment that it needs.",
+        case_sensitive=False,
+        help=f"How a volume was acquired: {', '.join(Instrument)}. It is then corrected, aligned, denoised "
+        "and made isotropic, as far as it needs.",
     ),
 ]
 Thickness = Annotated[
@@ -219,6 +229,7 @@ def enhancement_options(
     context: typer.Context,
     *,
     model: Model = Path("emdiffuse-n"),
+    denoiser: Denoiser = None,
     sampler: Sampler,
     fields: dict[str, Any],
     even: Even = False,
@@ -228,13 +239,9 @@ def enhancement_options(
     precision: NetworkPrecision = Precision.auto,
 ) -> "Enhancement":
     """Return the settings of `enhance`, `watch` and `check`."""
-    from emdiffuse.enhance.ignored import warn_of_ignored
-
     tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
     fields |= {"tiling": tiling, "precision": str(precision), "model_named": was_given(context, "model")}
-    settings = _enhancement(context, model, sampler, even, frames, align=align, **fields)
-    warn_of_ignored(settings)
-    return settings
+    return _enhancement(context, model, sampler, even, frames, align=align, denoiser=denoiser, **fields)
 
 
 @with_options(sampler=sampler_options, fields=input_options)
@@ -242,16 +249,15 @@ def viewing_options(
     context: typer.Context,
     *,
     model: ViewedModel = None,
+    denoiser: Denoiser = None,
     sampler: Sampler,
     fields: dict[str, Any],
-    even: Even = True,
+    even: Even = False,
     align: Align = False,
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
-    from emdiffuse.enhance.ignored import fills_gaps, warn_of_ignored
-
-    if model is None and not fields["instrument"]:
+    if not (model or denoiser or fields["instrument"]):
         restoring = [
             *(key.name for key in SAMPLER_KEYS),
             "even",
@@ -261,13 +267,8 @@ def viewing_options(
             "device",
         ]
         warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
-    if not was_given(context, "even"):  # with an instrument, the view shows what `enhance` writes
-        thin = not fields["instrument"] and fields["thickness"] != 1
-        even = model is not None and fills_gaps(model) and thin
-    fields |= {"align": align, "model_named": model is not None}
-    settings = _enhancement(context, model or Path(), sampler, even, frames, **fields)
-    warn_of_ignored(settings)
-    return settings
+    fields |= {"align": align, "model_named": model is not None, "denoiser": denoiser}
+    return _enhancement(context, model or denoiser or Path(), sampler, even, frames, **fields)
 
 
 @with_options(fields=input_options)

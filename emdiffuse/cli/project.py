@@ -66,6 +66,10 @@ def init(
             help="A model to use: its folder, or the name of a shipped one.",
         ),
     ] = None,
+    denoiser: Annotated[
+        str | None,
+        typer.Option(metavar="MODEL", parser=source_text, help="The model of the denoising step."),
+    ] = None,
     train: Annotated[
         bool,
         typer.Option("--train", help="Train a model on the data, even if a shipped one could restore them."),
@@ -87,6 +91,7 @@ def init(
         sizes=tuple(parse_voxel_size(text, "--voxel-size") for text in voxel_size or ()),
         images=images,
         model=_named_model(model, folder),
+        denoiser=_named_model(denoiser, folder),
         train=train,
         sheet=sheet,
         cluster=Cluster(partition, gpu_partition, account),
@@ -193,4 +198,4 @@ def _named_model(model: str | None, folder: Path) -> GivenModel | None:
     if model is None:
         return None
     location = model if model in SHIPPED else as_given(model, folder)
-    return GivenModel(location, read_description(model_folder(model)).task)
+    return GivenModel(location, read_description(model_folder(model)).task, model_folder(model))

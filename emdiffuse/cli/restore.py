@@ -71,6 +71,9 @@ def enhance(
         ),
     ] = None,
     overwrite: Overwrite = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only list the steps and their reasons.")
+    ] = False,
 ) -> None:
     """Denoise or enlarge images, or fill in the missing slices of a volume."""
     from emdiffuse.enhance.many_files import assign_paths, enhance_several
@@ -83,15 +86,17 @@ def enhance(
         raise ConfigError("--format: also name the output")
     paths = [source, *([output] if output else []), *(more or [])]
     if job := assign_paths(paths, out, settings.reading):
-        run(job.source, job.output, settings, uncertainty, overwrite=overwrite, format=format)
-        if split_methods(history_in(job.output))[1]:
+        run(
+            job.source, job.output, settings, uncertainty, overwrite=overwrite, format=format, dry_run=dry_run
+        )
+        if not dry_run and split_methods(history_in(job.output))[1]:
             logger.info(
                 "for a methods section, run: %s", shell_command(["emdiffuse", "provenance", str(job.output)])
             )
     elif uncertainty or format:
         raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
     elif out:
-        enhance_several(paths, out, settings, overwrite)
+        enhance_several(paths, out, settings, overwrite, dry_run)
 
 
 @app.command(rich_help_panel=TOOLS)

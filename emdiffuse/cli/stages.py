@@ -23,7 +23,7 @@ from emdiffuse.cli.app import (
     folder,
     text_or_file,
 )
-from emdiffuse.cli.options import TissueMask
+from emdiffuse.cli.options import Denoiser, TissueMask
 from emdiffuse.cli.values import parse_batch, parse_share, warn_obsolete
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.sources import source_text
@@ -112,6 +112,7 @@ def plan(
         Path | None, typer.Option(help="Output of `calibrate`: also write intervals.")
     ] = None,
     tissue_mask: TissueMask = None,
+    denoiser: Denoiser = None,
     workers: Annotated[int, typer.Option(min=1, hidden=True)] = 1,  # of earlier versions; no effect
 ) -> None:
     """Plan the restoration of a volume: tiles, settings and their hash."""
@@ -120,7 +121,7 @@ def plan(
     from emdiffuse.restoration.planning.planner import make_plan
 
     restoration = parse(Restoration, settings, "restoration")
-    make_plan(dataset, model, restoration, out, calibration, tissue_mask=tissue_mask)
+    make_plan(dataset, model, restoration, out, calibration, tissue_mask=tissue_mask, denoiser=denoiser)
 
 
 @app.command(rich_help_panel=STAGES)

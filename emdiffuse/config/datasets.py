@@ -318,12 +318,17 @@ class Dataset(Reading):
     @model_validator(mode="before")
     @classmethod
     def _instrument_defaults(cls, values: Any) -> Any:
-        if not isinstance(values, dict) or values.get("instrument") not in list(Instrument):
+        if not isinstance(values, dict) or str(values.get("instrument")).lower() not in list(Instrument):
             return values
         instrument, alignment = Instrument(values["instrument"]), values.get("alignment", {})
         if isinstance(alignment, dict):
             alignment = {"method": instrument.alignment, **alignment}
-        return {"slice_thickness": instrument.thickness, **values, "alignment": alignment}
+        return {
+            "slice_thickness": instrument.thickness,
+            **values,
+            "instrument": instrument.value,
+            "alignment": alignment,
+        }
 
     @model_validator(mode="after")
     def _one_origin(self) -> Dataset:

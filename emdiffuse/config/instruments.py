@@ -21,6 +21,10 @@ class Instrument(StrEnum):
     sbf_sem = "sbf-sem"
     serial_sections = "serial-sections"
 
+    @classmethod
+    def _missing_(cls, value: object) -> Instrument | None:
+        return next((each for each in cls if each == str(value).lower()), None)
+
     @property
     def thickness(self) -> float:
         """Fraction of the slice spacing that a slice averages over."""
@@ -40,11 +44,6 @@ class Instrument(StrEnum):
 def has_gaps(factor: float) -> bool:
     """Return whether slices that are `factor` pixels apart call for a model that fills gaps."""
     return factor > ISOTROPIC
-
-
-def model_for(factor: float) -> str:
-    """Return the shipped model for a volume whose slices are `factor` pixels apart."""
-    return "vemdiffuse" if has_gaps(factor) else "emdiffuse-n"
 
 
 def likely_instrument(spacing: float | None, thick: bool = False, displaced: bool = False) -> Instrument:

@@ -114,7 +114,7 @@ class Reading(Section):
         "auto",
         description="Inverted, repeated, magnified or partly empty slices of a volume. `correct` inverts "
         "them back or leaves them out; `keep` does not look for them; `auto` corrects stacks of up to 512 "
-        "slices and 268 million voxels, and only reports them in larger ones.",
+        "slices and 268 million voxels, and only reports them in larger ones. `--instrument` sets `correct`.",
     )
     damage_mask: PathText | None = added_field(
         None,

@@ -64,6 +64,8 @@ def require_restoration_fits(config: Entries, index: int) -> None:
     _check_restorable(config, key, item)
     if item.real_slices is not None:
         _check_real_slices(config, f"{key}.real_slices", item, item.real_slices)
+    if item.denoiser is not None:
+        _check_denoiser(config, f"{key}.denoiser", item, item.denoiser)
     truth = config.truth(item)
     if truth is not None:
         _require_known(f"{key}.truth", truth, config.datasets)
@@ -102,10 +104,9 @@ def _check_restorable(config: Entries, key: str, item: Restoration) -> None:
     if dataset.pairs or config.holds_images(item.dataset):
         raise ValueError(f"{key}.dataset: {task} restores a volume, not the images of '{item.dataset}'")
     size = config.voxel_size(item.dataset)
-    if size is not None:
-        # the slices of an isotropic volume may be repaired, too
-        repair = config.datasets[config.origin(item.dataset)].repairs_slices
-        anisotropy_factor(size, f"{key}.dataset", isotropic=repair)
+    origin = config.datasets[config.origin(item.dataset)]
+    if size is not None and not origin.positions:
+        anisotropy_factor(size, f"{key}.dataset", isotropic=origin.repairs_slices or bool(origin.without))
 
 
 def _check_noisy_training(config: Entries, name: str) -> None:
@@ -165,7 +166,7 @@ def _check_held_out(config: Entries, key: str, item: Restoration, truth: str) ->
     """
     keep = config.datasets[item.dataset].keep_every
     allowed = item.dataset if keep and keep.dataset == truth else None
-    models = config.lineage(item.model) + (config.lineage(item.real_slices) if item.real_slices else [])
+    models = [model for used in item.models for model in config.lineage(used)]
     training_data = [
         (name, config.learns_from_noisy(model)) for model in models for name in config.models[model].datasets
     ]
@@ -185,7 +186,7 @@ def _check_held_out(config: Entries, key: str, item: Restoration, truth: str) ->
     for name in (item.dataset, truth):
         source = _location(config, config.origin(name))
         if config.origin(name) in trained or source in (seen_sources if name == truth else sources):
-            model = " or ".join(f"'{used}'" for used in (item.model, item.real_slices) if used)
+            model = " or ".join(f"'{used}'" for used in item.models)
             raise ValueError(
                 f"{key}: model {model} was trained on '{config.origin(name)}' and cannot be evaluated on it"
             )
@@ -197,8 +198,8 @@ def _location(config: Entries, dataset: str) -> str | None:
     return source and os.path.realpath(os.path.expandvars(source_text(source)))
 
 
-def _check_real_slices(config: Entries, key: str, item: Restoration, model: str) -> None:
-    """Refuse real slices that are not restored, or not on the grid of the dataset."""
+def _check_denoiser(config: Entries, key: str, item: Restoration, model: str) -> None:
+    """Refuse a model that cannot denoise the slices before their gaps are filled."""
     _require_known(key, model, config.models)
     if not TASKS[config.models[item.model].task].volumetric:
         raise ValueError(
@@ -206,6 +207,10 @@ def _check_real_slices(config: Entries, key: str, item: Restoration, model: str)
         )
     if config.models[model].task != "emdiffuse-n":
         raise ValueError(f"{key}: '{model}' is not an emdiffuse-n model; name a denoiser")
+
+
+def _check_real_slices(config: Entries, key: str, item: Restoration, model: str) -> None:
+    _check_denoiser(config, key, item, model)
     if not any((other.dataset, other.model) == (item.dataset, model) for other in config.restorations):
         raise ValueError(f"{key}: '{item.dataset}' is not restored by '{model}'; add that to `restorations`")
 
@@ -223,5 +228,5 @@ def _check_calibration(config: Entries, key: str, item: Restoration) -> None:
         raise ValueError(f"{key}: '{other.dataset}' is the dataset being restored; calibrate on other data")
     if other.sampler.model_copy(update={"seed": item.sampler.seed}) != item.sampler:
         raise ValueError(f"{key}: '{other.dataset}' is restored with a different `sampler`; use the same")
-    if other.real_slices is not None:
-        raise ValueError(f"{key}: '{other.dataset}' is restored with `real_slices`; remove it there")
+    if len(other.models) > 1:
+        raise ValueError(f"{key}: '{other.dataset}' has `real_slices` or a `denoiser`; remove it there")

@@ -97,9 +97,9 @@ class Sampler(Section):
     )
     denoise_first: bool | None = added_field(
         None,
-        description="If the slices of a volume are noisy, fill its gaps from denoised slices. The result "
-        "keeps the measured slices, unless `even` is set. On by default on the command line and in Python, "
-        "and in configurations for models that were trained on disturbed slices, such as `vemdiffuse`.",
+        description="With an instrument or a `denoiser`, true denoises all slices, false none, and by "
+        "default their noise decides. Otherwise only the network sees noisy slices denoised; a configuration "
+        "must ask for that, unless the model was trained on disturbed slices, as `vemdiffuse` was.",
     )
     smooth_uncertainty: bool | None = added_field(
         None,
@@ -190,6 +190,12 @@ class Restoration(Section):
 
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(description="The model that restores it.")
+    denoiser: Name | None = added_field(
+        None,
+        description="A denoising model of the configuration, for the step before gaps are filled. Noisy "
+        "slices are denoised in the result too; `sampler.denoise_first`, `neighbours` and `strength` apply "
+        "to this step. Unlike `real_slices`, it stores no volume of its own.",
+    )
     real_slices: Name | None = Field(
         None,
         description="A denoising model of the configuration. The gaps are then filled between its denoised "
@@ -216,10 +222,17 @@ class Restoration(Section):
         "as a fraction of the robust intensity range.",
     )
 
+    @property
+    def models(self) -> list[str]:
+        """The names of all models that take part."""
+        return [name for name in (self.model, self.denoiser, self.real_slices) if name]
+
     @model_validator(mode="after")
-    def _one_truth(self) -> Restoration:
+    def _no_duplicates(self) -> Restoration:
         if self.second_scan is not None and self.second_scan == self.dataset:
             raise ValueError("`second_scan` is the dataset itself; name its repeated scan")
+        if self.denoiser and self.real_slices:
+            raise ValueError("`denoiser` and `real_slices` both denoise the slices; remove one of the two")
         if self.second_scan is not None and self.truth is not None:
             raise ValueError("`second_scan` stands in for a `truth`; remove one of the two")
         return self
@@ -235,8 +248,7 @@ class Restoration(Section):
                 )
         if self.calibration is not None and self.sampler.even:
             raise ValueError("`calibration` cannot cover the slices that `sampler.even` replaces; remove one")
-        if self.calibration is not None and self.real_slices is not None:
-            raise ValueError(
-                "`calibration` cannot cover slices that `real_slices` restores; remove one of the two"
-            )
+        for key in ("real_slices", "denoiser"):
+            if self.calibration is not None and getattr(self, key):
+                raise ValueError(f"`calibration` cannot cover the slices that `{key}` restores; remove one")
         return self

@@ -53,6 +53,24 @@ def model_folder(name: Path | str) -> Path:
     return best if (best / "model.json").is_file() and not (path / "model.json").exists() else path
 
 
+def name_of(model: Path) -> str:
+    """Return the name of a model: that of its folder, or of its experiment."""
+    folder = model.resolve()
+    return (folder.parent if folder.name == "best" else folder).name
+
+
+def as_typed(model: Path) -> str:
+    """Return the name or the path for which `model_folder` gives this folder."""
+    if not model.is_relative_to(SHIPPED_FOLDER):
+        return str(model.resolve())
+    return versions(model.name)[0] if ".." in model.parts else model.name
+
+
+def is_pinned(model: Path) -> bool:
+    """Return whether a folder is that of a shipped model which was named with its version."""
+    return model.is_relative_to(SHIPPED_FOLDER) and not versions(model)
+
+
 def keeping_version(path: Path | str) -> Path:
     """Return a path as `local_path` does, but keep the ``..`` that pins the version of a shipped model."""
     return Path(path) if Path(path).is_relative_to(SHIPPED_FOLDER) else local_path(path)

@@ -40,6 +40,7 @@ class SliceGrid:
       count as good.
     * thickness: fraction of the distance to the next slice that a real slice integrates over, 0 to 1.
     * offsets: for uneven spacing, the distance of each real slice from the first, in output voxels.
+    * restores_real: whether the tiles of a gap also hold the thin real slices, so that they can be denoised.
     """
 
     slices: int
@@ -47,6 +48,7 @@ class SliceGrid:
     missing: tuple[int, ...] = ()
     thickness: Fraction = Fraction(0)
     offsets: tuple[float, ...] = ()
+    restores_real: bool = False
 
     @cached_property
     def window(self) -> Fraction:
@@ -111,14 +113,21 @@ class SliceGrid:
         """Return the first output slice of a gap; the one after the last gap is the end of the last."""
         if self.thick and gap == 0:
             return 0
-        if self.thick and gap == self.gaps:
+        if (self.thick or self.restores_real) and gap == self.gaps:
             return self.length
         return ceil(self.centre(self.good[gap]))
 
     def generated(self, gap: int) -> range:
         """Return the output slices of a gap that are not real."""
         begin = self.first(gap) if self.thick else floor(self.centre(self.good[gap])) + 1
-        return range(begin, min(self.first(gap + 1), self.length))
+        end = self.first(gap + 1) if self.thick else ceil(self.centre(self.good[gap + 1]))
+        return range(begin, min(end, self.length))
+
+    def restored(self, gap: int) -> range:
+        """Return the output slices that the tiles of a gap hold."""
+        if not self.restores_real:
+            return self.generated(gap)
+        return range(self.first(gap), min(self.first(gap + 1), self.length))
 
     def width(self, gap: int) -> Fraction:
         """Return the distance between the slices around a gap, in output voxels."""
@@ -214,6 +223,8 @@ class ImageStack:
     def generated(self, gap: int) -> range:
         """Return the slice itself, which is its own gap."""
         return range(gap, gap + 1)
+
+    restored = generated
 
     def gap_of(self, z: int) -> int:
         """Return the gap of a slice: itself."""

@@ -194,7 +194,7 @@ class BlockGrid:
 
     def idle(self, block: Block) -> bool:
         """Return whether a block has nothing to restore because its gaps contain no slice."""
-        return not any(self.z.generated(gap) for gap in block.gaps)
+        return not any(self.z.restored(gap) for gap in block.gaps)
 
     def overlapping(self, box: Box) -> Iterator[Block]:
         """Yield the blocks whose support overlaps a box, in the order of their numbers."""
@@ -224,7 +224,7 @@ class Tile(NamedTuple):
 
 def tiles_of(grid: BlockGrid, block: Block) -> list[Tile]:
     """Return the tiles of a block that have slices to restore, in the order in which they are summed."""
-    gaps = [gap for gap in block.gaps if grid.z.generated(gap)]
+    gaps = [gap for gap in block.gaps if grid.z.restored(gap)]
     return list(itertools.starmap(Tile, itertools.product(gaps, block.rows, block.columns)))
 
 
@@ -235,10 +235,11 @@ def tiles_in(grid: BlockGrid, box: Box) -> list[Tile]:
     """
     zs = box[0]
     candidates = _overlapping(grid.z.gaps, lambda n: (grid.z.first(n), grid.z.first(n + 1)), zs)
-    slices = {gap: grid.z.generated(gap) for gap in candidates}
+    slices = {gap: grid.z.restored(gap) for gap in candidates}
     gaps = [gap for gap, own in slices.items() if max(own.start, zs.start) < min(own.stop, zs.stop)]
+    depths = {gap: len(grid.z.generated(gap)) for gap in gaps}
     tiles = itertools.product(grid.y.overlapping(box[1]), grid.x.overlapping(box[2]), gaps)
-    return sorted((Tile(gap, row, column) for row, column, gap in tiles), key=lambda t: len(slices[t.gap]))
+    return sorted((Tile(gap, row, column) for row, column, gap in tiles), key=lambda t: depths[t.gap])
 
 
 def in_batches(grid: BlockGrid, tiles: Iterable[Tile], size: int) -> Iterator[list[Tile]]:
@@ -250,7 +251,7 @@ def in_batches(grid: BlockGrid, tiles: Iterable[Tile], size: int) -> Iterator[li
 
 def support(grid: BlockGrid, tile: Tile) -> Box:
     """Return the box (z, y, x) of the voxels that a tile contributes to."""
-    zs = grid.z.generated(tile.gap)
+    zs = grid.z.restored(tile.gap)
     y, x = (slice(*axis.support(n, n + 1)) for axis, n in ((grid.y, tile.row), (grid.x, tile.column)))
     return (slice(zs.start, zs.stop), y, x)
 

@@ -1,4 +1,4 @@
-"""Restoration without a workflow: of one file, or of a watched folder."""
+"""Restoration without a workflow: of one file, or of a watched folder. Start at `decision`."""
 
 
 class DefaultModel(str):

@@ -21,6 +21,7 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +29,6 @@ from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
 from emdiffuse.acquisition.layouts import PairListing, pairs_in
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import (
-    MINIMUM_FACTOR,
     Alignment,
     Model,
     anisotropy_factor,
@@ -38,12 +38,11 @@ from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance import DEFAULT_MODEL
 from emdiffuse.enhance.adapt_settings import distils, settings_for, settings_for_pairs, settings_for_planes
+from emdiffuse.enhance.decision import DENOISER
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
-from emdiffuse.enhance.ignored import warn_of_ignored
-from emdiffuse.enhance.inputs import OpenedInput, source_of, with_model
+from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement, plain_name
 from emdiffuse.models.card import CARD_FILE
@@ -165,15 +164,14 @@ def _adapt_to_volume(
     source: Path | str, out: Path, settings: Enhancement, minutes: float, seed: int, overwrite: bool
 ) -> None:
     """Fine-tune a model on a volume alone."""
-    requested = with_model(source, settings) if settings.instrument else _with_default_model(source, settings)
+    requested = _with_default_model(source, settings)
     settings = resumed_adaptation(requested, out)
     record = ResolvedSettings.of(requested, settings)
     description = read_description(settings.model)
     _require_adaptable(settings.model, description)
-    warn_of_ignored(settings)
-    if not TASKS[description.task].volumetric:
-        settings = replace(settings, thickness=0.0)
     data = OpenedInput(source, settings)
+    for option, reason in data.decision.unused:
+        warn_no_effect([option], reason)
     log_hint(data, displaced=data.is_displaced())
     _require_free(out, data.inputs, overwrite)
     if distils(description) and data.source.shape[0] < FEWEST_SLICES:
@@ -237,16 +235,22 @@ def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
 
 
 def _with_default_model(source: Path | str, settings: Enhancement) -> Enhancement:
-    """Choose the denoiser if the user named no model, and the volume has no known gaps to fill."""
-    if settings.model_named or settings.factor or settings.reading.positions:
-        return settings
-    z, _, x = (
-        settings.voxel_size or source_of(source, settings, images=False).voxel_size or (None, None, None)
+    """Choose the network that restores most of a volume, unless the user has named one."""
+    data = OpenedInput(source, settings if settings.model_named else replace(settings, model=Path()))
+    model, factor = (
+        read_description(data.decision.model),
+        Fraction(data.survey.factor).limit_denominator(1000),
     )
-    if z and x and round(z / x) >= MINIMUM_FACTOR:
-        return settings
-    logger.info("%s: no gaps between its slices are known, so the denoiser is adapted; see `--model`", source)
-    return replace(settings, model=model_folder(DEFAULT_MODEL))
+    if model.fills_gaps and not model.only_interpolates(factor, settings.sampler):
+        return replace(settings, model=data.decision.model)
+    if not settings.model_named:
+        logger.info(
+            "%s: no gap needs a network, so the denoiser is adapted; use it with `--denoiser`", source
+        )
+        return replace(settings, model=DENOISER)
+    if model.fills_gaps:
+        logger.warning("%s: its gaps are only interpolated, so this model will not restore it", source)
+    return settings
 
 
 def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:

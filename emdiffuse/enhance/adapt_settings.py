@@ -34,7 +34,6 @@ from emdiffuse.models.specs import (
 )
 from emdiffuse.patches.gaps import left_out_factor
 from emdiffuse.patches.origins import training_length
-from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.training.recipes import disturbances_of, recipe, this_cpu
 
@@ -114,7 +113,7 @@ def settings_for(
 
 def distils(description: Description) -> bool:
     """Return whether a model is adapted by `distillation`."""
-    return denoises_images(description) and description.learned_from != "hidden pixels"
+    return description.denoises_images and description.learned_from != "hidden pixels"
 
 
 def _fine_tuning(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> dict[str, Any]:

@@ -18,7 +18,11 @@ from numpy.typing import NDArray
 from emdiffuse.config import LARGEST_FACTOR, Sampler
 from emdiffuse.config.datasets import anisotropy_factor
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, model_folder, shipped_model_for, versions
+from emdiffuse.config.shipped import (
+    model_folder,
+    name_of,
+    shipped_model_for,
+)
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
@@ -35,9 +39,9 @@ from emdiffuse.evaluation.checks.side_view import side_view
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
-from emdiffuse.models.importing import is_copy
+from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.planning.planner import denoises_images, is_nearly_cubic
+from emdiffuse.restoration.planning.planner import is_nearly_cubic
 from emdiffuse.restoration.planning.probes import SMALLEST, Window, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -67,10 +71,7 @@ def check(restored: Restored, second: Restored | None = None) -> GapCheck | Nois
     volume = replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
     restored.log_hint(partial(command_line, "check", [restored.given]))
     again = None if second is None else _measured(second)
-    sampler = restored.settings.sampler.model_copy(
-        update={"neighbours": bool(restored.volume.plan.sampler.neighbours)}
-    )
-    result = check_volume(volume, replace(restored.settings, sampler=sampler), Path(volume.path).name, again)
+    result = check_volume(volume, restored.decision.spelled_out(), Path(volume.path).name, again)
     if isinstance(result, GapCheck):
         result = replace(result, displaced=restored.is_displaced)
     return result if restored.voxel_size else replace(result, pixel_size=None)
@@ -97,7 +98,8 @@ def check_volume(
     settings = replace(settings, tissue_mask=None, align=False)
     if task.volumetric and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
-    if task.volumetric and _has_gaps(volume) and is_nearly_cubic(volume, description, settings.sampler):
+    fillable = task.volumetric and (_has_gaps(volume) or settings.denoiser)
+    if fillable and is_nearly_cubic(volume, description, settings.sampler, settings.denoiser):
         return check_interpolation(volume, settings, name)
     if task.volumetric:
         return check_gaps(volume, settings, name)
@@ -121,9 +123,9 @@ def check_interpolation(volume: Volume, settings: Enhancement, name: str) -> Noi
             f"{name}: there is no network to test, because slices that are less than two pixels apart are "
             "only interpolated; omit `denoise_first: false` to test their denoising"
         )
-    denoiser = model_folder(read_description(settings.model).denoiser)
-    denoising = replace(settings, model=denoiser, sampler=Sampler(neighbours=False), thickness=0.0)
-    result = check_noise(volume, replace(denoising, instrument=None), name)
+    denoiser = settings.denoiser or model_folder(read_description(settings.model).denoiser)
+    sampler = Sampler(neighbours=bool(settings.sampler.neighbours), strength=settings.sampler.strength)
+    result = check_noise(volume, replace(settings, model=denoiser, denoiser=None, sampler=sampler), name)
     return replace(result, interpolator=_shipped_name(settings) or settings.model_name)
 
 
@@ -139,16 +141,14 @@ def _nothing_to_test(volume: Volume, name: str, slices: str) -> str:
 
 def _shipped_name(settings: Enhancement) -> str | None:
     """Return the name of a shipped model, also for a project's copy of it; None for any other model."""
-    if settings.model.is_relative_to(SHIPPED_FOLDER):
-        return settings.model_name
-    name = read_description(settings.model).name
-    candidates = [name, *versions(name)] if name in SHIPPED else []
-    return next((version for version in candidates if is_copy(settings.model, model_folder(version))), None)
+    version = shipped_version(settings.model)
+    return version and name_of(model_folder(version))
 
 
 def _with_shipped_model(settings: Enhancement, task: str, **switches: bool) -> Enhancement:
     """Return the settings with which the user would restore the same data without training."""
-    sampler = Sampler.model_validate(switches)
+    kept = {"hide_annotations", *(("denoise_first", "neighbours", "strength") if settings.denoiser else ())}
+    sampler = Sampler.model_validate(settings.sampler.model_dump(include=kept) | switches)
     return replace(settings, model=model_folder(shipped_model_for(task)), sampler=sampler)
 
 
@@ -228,7 +228,7 @@ def _read(window: Window, volume: Volume) -> Image:
 def _gains(volume: Volume, settings: Enhancement, windows: list[Window]) -> dict[str, float] | None:
     """Compare ways to denoise a stack, if its slices are close enough; see `compare_denoisers`."""
     count = volume.array.shape[0]
-    if count < 3 or not denoises_images(read_description(settings.model)):
+    if count < 3 or not read_description(settings.model).denoises_images:
         return None
     stacks = []
     for window in windows:
@@ -293,7 +293,7 @@ def restored_slices(images: NDArray[Any], settings: Enhancement, zs: slice, inve
 
     With `invert`, the network sees the contrast inverted.
     """
-    restored = Restored(negative(images) if invert else images, settings)[zs]
+    restored = Restored(negative(images) if invert else images, settings, quiet=True)[zs]
     return negative(restored) if invert else np.asarray(restored)
 
 

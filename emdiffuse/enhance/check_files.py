@@ -10,11 +10,11 @@ from emdiffuse.config import Restoration
 from emdiffuse.config.migrations import numbered
 from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.enhance.many_files import for_each_file, source_path, without_results
-from emdiffuse.enhance.results import stamp_picture
+from emdiffuse.enhance.many_files import for_each_file, without_results
+from emdiffuse.enhance.results import source_path, stamp_picture
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.provenance import check_link
-from emdiffuse.models.description import model_link, read_description
+from emdiffuse.models.description import model_link
 from emdiffuse.readers import READABLE
 from emdiffuse.readers.tissue import masked
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -67,7 +67,9 @@ def check_files(
     def check_one(file: str) -> None:
         picture, json = outputs[file]
         source = tuple(files) if len(files) > 1 and not several else file
-        result = check(Restored(source, settings), Restored(second_scan, settings) if second_scan else None)
+        result = check(
+            Restored(source, settings), Restored(second_scan, settings, quiet=True) if second_scan else None
+        )
         result.save(picture)
         stamp_picture(picture, stamp(file, picture))
         if json is not None:
@@ -106,6 +108,7 @@ def check_dataset(
     out: Path,
     device: str = "auto",
     tissue_mask: str | None = None,
+    denoiser: Path | None = None,
 ) -> None:
     """Write the result of a check as JSON, and its picture beside it.
 
@@ -116,15 +119,18 @@ def check_dataset(
     require_free(picture, [dataset, model], overwrite=None)
     volume = masked(open_volume(dataset), tissue_mask)
     names = {"dataset": restoration.dataset, "model": restoration.model}
-    link = check_link(restoration, masked_link(volume.made, volume.tissue_link), model_link(model))
+    models = map(model_link, filter(None, (model, denoiser)))
+    link = check_link(restoration, masked_link(volume.made, volume.tissue_link), *models)
     if restore_from_copy(out, link, **names):
         logger.info("%s: already checked on the same data; nothing to do", out)
         return
-    # in a configuration, these are off unless they are stated, or the model corrects slices
-    defaults = {"neighbours": False, "denoise_first": read_description(model).corrects_slices}
-    switches = {key: on for key, on in defaults.items() if getattr(restoration.sampler, key) is None}
     settings = Enhancement(
-        model, restoration.sampler.model_copy(update=switches), device=device, tiling=restoration.tiling
+        model,
+        restoration.sampler,
+        device=device,
+        tiling=restoration.tiling,
+        default_switches=(),
+        denoiser=denoiser,
     )
     try:
         result = check_volume(volume, settings, restoration.dataset)

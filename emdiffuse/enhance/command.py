@@ -11,7 +11,8 @@ import numpy as np
 from emdiffuse.config import Tiling
 from emdiffuse.config.reading import ArrayName, Crop, Raw
 from emdiffuse.config.settings import Section
-from emdiffuse.config.shipped import SHIPPED_FOLDER
+from emdiffuse.config.shipped import as_typed
+from emdiffuse.enhance.results import beside
 from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.runtime.system import shell_command
 
@@ -36,8 +37,6 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
 
     There is none for an array, or for settings that the command line lacks.
     """
-    from emdiffuse.enhance.many_files import beside  # which needs this module for its hints
-
     if not isinstance(source, str | Path):
         return None
     output = beside(str(source))
@@ -61,9 +60,9 @@ def _changes(settings: Enhancement) -> dict[str, Any]:
     """Return the settings that can change a voxel and differ from the defaults of `enhance`."""
     default = defaults_of(settings.instrument)
     changes: dict[str, Any] = {"instrument": settings.instrument} if settings.instrument else {}
-    if settings.model_named:
-        folder = settings.model.resolve()
-        changes["model"] = folder.name if folder.parent == SHIPPED_FOLDER.resolve() else folder
+    for key, model in (("model", settings.model_named and settings.model), ("denoiser", settings.denoiser)):
+        if model:
+            changes[key] = as_typed(model)
     for key in WITH_OPTION:
         if getattr(settings, key) != getattr(default, key):
             changes[key] = getattr(settings, key)

@@ -1,13 +1,12 @@
-"""Open the user's file or array for a model, and settle its voxel size.
+"""Open the user's file or array and survey it, and carry out the steps that precede the networks.
 
 Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be known, from the file or the user.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
 from fractions import Fraction
-from math import inf
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -16,19 +15,19 @@ from emdiffuse.acquisition.checksums import checksums
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.sizes import agreed_voxel_size
-from emdiffuse.config import Restoration, anisotropy_factor
-from emdiffuse.config.instruments import IF_NEEDED, model_for
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config import anisotropy_factor
+from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.boxes import central_box
-from emdiffuse.enhance.ignored import warn_of_ignored
+from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement, plain_name
+from emdiffuse.enhance.survey import survey
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import SIDE
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
@@ -39,77 +38,84 @@ from emdiffuse.writers.stamps import Stamp, require_replaceable, stamp
 
 
 class OpenedInput:
-    """A path, URL or array (`given`), opened for the model of an `Enhancement`.
+    """A path, URL or array (`given`), with its `survey` and the `decision` for the user's `settings`.
 
-    * settings: those given, with the model that the voxel size calls for if they have none.
-    * source: the slices, aligned if requested. Data with few counts are read as float32, unless the output
-      can hold only `integers`.
-    * was_aligned: whether that moved any slice.
+    * raw: the slices as stored. Data with few counts are read as float32, unless the output can hold only
+      `integers`.
     * size, known: voxel size, and whether spacing and pixel size are known; if not, only their ratio is.
-    * images: whether the slices are independent images.
     * inputs: paths that outputs must not replace.
     """
 
     def __init__(self, given: Any, settings: Enhancement, lazy: bool = False, integers: bool = False) -> None:
-        settings = with_model(given, settings)
-        self.given, self.settings, description = given, settings, read_description(settings.model)
-        self.fills_gaps = volumetric = TASKS[description.task].volumetric
-        self.images = not (volumetric or description.context)  # a volume denoiser needs neighbours
-        self.source = source = source_of(given, settings, self.images)
+        named = read_description(settings.model) if settings.model != Path() else None
+        volumetric = named.fills_gaps if named else bool(settings.instrument or settings.reading.positions)
+        self.given, self.settings = given, settings
+        self.raw = raw = source_of(given, settings, images=bool(named and not (volumetric or named.context)))
         if not integers:
-            avoid_rounding(source)
-        if volumetric and source.shape[0] == 1:
+            avoid_rounding(raw)
+        needs_spacing = volumetric and raw.shape[0] > 1 and bool(named or not raw.frames)
+        self.size, self.known = _voxel_size(raw, settings, needs_spacing)
+        factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
+        self.survey = survey(raw, factor, settings)
+        self.decision = decision = decide(settings, self.survey)
+        self.name = plain_name(Path(raw.name).stem, "image" if decision.images else "volume")
+        paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
+        self.inputs = [*paths, *raw.files, *(step.model for step in decision.steps if step.model)]
+        self._require_suitable(lazy)
+        if decision.step("fill") and raw.files and not lazy:
+            _warn_of_labels(raw)
+        if decision.steps[-1].name == "denoise" and any(map(is_result, paths)):
+            warn_once("%s: this is already a result of emdiffuse; denoising it again loses detail", raw.name)
+
+    def _require_suitable(self, lazy: bool) -> None:
+        """Refuse an input or a mask that a step would fail on, before any work is done."""
+        raw, decision, reading = self.raw, self.decision, self.settings.reading
+        if decision.step("fill") and raw.shape[0] == 1:
             raise DataError(
-                f"{source.name}: one image has no gaps between slices to fill; choose another model, such as "
+                f"{raw.name}: one image has no gaps between slices to fill; choose another model, such as "
                 "emdiffuse-n"
             )
-        if description.context:
-            require_several(source.shape[0], source.name)
-        self.size, self.known = _voxel_size(source, settings, volumetric)
-        if volumetric and not settings.reading.positions:  # refuse it before the slices are aligned
+        if decision.step("fill") and not reading.positions:
             pixel = min(self.size[1:])
-            anisotropy_factor((self.size[0], pixel, pixel), source.name, isotropic=True)
-        if volumetric and source.files and not lazy:
-            _warn_of_labels(source)
-        if settings.align and (volumetric or (settings.instrument and self.is_stack)):
-            self.source = _aligned(source, self.spacing, settings)
-        self.was_aligned = self.source.placement != source.placement
-        self.name = plain_name(Path(source.name).stem, "image" if self.images else "volume")
-        paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
-        self.inputs = [*paths, *source.files, settings.model]
-        if settings.tissue_mask:
-            mask = open_tissue_mask(settings.tissue_mask)
-            self.inputs += mask.files
-            if not settings.reading.square_pixels:  # so that an unsuitable mask is refused before any work
-                locate_tissue(mask, sized_placement(self.source, self.size, self.images, settings.reading))
-        if description.task == "emdiffuse-n" and any(map(is_result, paths)):
-            warn_once(
-                "%s: this is already a result of emdiffuse; denoising it again loses detail", source.name
+            anisotropy_factor(
+                (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not lazy
             )
+        if read_description(decision.model).context:
+            require_several(raw.shape[0], raw.name)
+        if self.settings.tissue_mask:
+            mask = open_tissue_mask(self.settings.tissue_mask)
+            self.inputs += mask.files
+            if not (reading.square_pixels or decision.alignment):
+                locate_tissue(mask, sized_placement(raw, self.size, decision.images, reading))
 
-    @property
-    def is_stack(self) -> bool:
-        """Whether there are several slices; the frames of a movie are no stack, and stay distinct."""
-        return self.source.shape[0] > 1 and not self.source.frames
+    @cached_property
+    def source(self) -> Source:
+        """The slices, aligned if that is a step; acquisition corrects those that are not."""
+        source, reading, method = self.raw, self.decision.reading, self.decision.alignment
+        if reading.auto_correct:
+            source.odd_slices = reading.odd_slices
+        if method is None:
+            return source
+        from emdiffuse.acquisition.screening import screened  # both load OpenCV
+        from emdiffuse.registration.align_stack import aligned
 
-    @property
-    def spacing(self) -> float:
-        """Distance between the slices, in pixels."""
-        return self.size[0] / self.size[2]
+        if self.settings.follows_instrument and not self.decision.images:  # in the order of the workflow
+            source = upright(source)
+            if reading.data_bar == "auto":
+                source.look_for_data_bar()
+            source = screened(source, aligning=method != IF_NEEDED)
+        stack, alignment = aligned(source, self.size[0] / self.size[2], method)
+        announce("%s: %s", source.name, alignment.sentence)
+        return stack
 
     def is_displaced(self) -> bool:
         """Check, in seconds, whether gaps are filled between misaligned slices without the user's consent."""
-        if not self.fills_gaps or self.settings.align or self.settings.instrument:
+        if not self.decision.step("fill") or self.settings.align or self.settings.instrument:
             return False
         from emdiffuse.registration.stacks.quick_check import check_stack
 
         # remote or lazily computed pixels are too expensive to check
-        return bool(self.source.files) and check_stack(self.source, self.spacing).needs_alignment
-
-    @property
-    def restoration(self) -> Restoration:
-        """Settings of the restoration."""
-        return self.settings.settings(self.name, self.is_stack)
+        return bool(self.raw.files) and check_stack(self.raw, self.survey.factor).needs_alignment
 
     def stamp_for(self, output: Path) -> Stamp:
         """Return the stamp by which an output names this input."""
@@ -120,8 +126,8 @@ class OpenedInput:
         require_replaceable(
             output,
             self.stamp_for(output),
-            read_description(self.settings.model).task,
-            lambda: (file.sha256 for file in checksums(self.source, self.name)),
+            read_description(self.decision.model).task,
+            lambda: (file.sha256 for file in checksums(self.raw, self.name)),
         )
 
     def acquire(self, volume: Path) -> None:
@@ -132,26 +138,12 @@ class OpenedInput:
             self.size,
             volume,
             self.name,
-            images=self.images,
+            images=self.decision.images,
             repair=self.settings.repair,
-            reading=self.settings.reading,
+            reading=self.decision.reading,
             override=True,  # `size` already includes the file's
             thickness=self.settings.thickness,
         )
-
-
-def with_model(given: Any, settings: Enhancement) -> Enhancement:
-    """Return settings that have a model: their own, or the one that the voxel size of the data calls for."""
-    if settings.model != Path():
-        return settings
-    source, factor = source_of(given, settings, images=False), 1.0
-    if source.shape[0] > 1 and not source.frames:
-        (z, y, x), _ = _voxel_size(source, settings, volumetric=True)
-        factor = z / min(y, x)
-    model = model_for(inf if settings.reading.positions or source.missing else factor)
-    settings = replace(settings, model=model_folder(model))
-    warn_of_ignored(settings)
-    return settings
 
 
 def _warn_of_labels(source: Source) -> None:
@@ -200,15 +192,6 @@ def _voxel_size(
         source, stated, settings.override, not volumetric, not settings.reading.square_pixels
     )
     return (z if stated else spacing or z, y, x), (bool(stated or spacing), measured)
-
-
-def _aligned(source: Source, spacing: float, settings: Enhancement) -> Source:
-    """Return a volume with its slices aligned, and say how they were moved."""
-    from emdiffuse.registration.align_stack import aligned
-
-    stack, alignment = aligned(source, spacing, IF_NEEDED if settings.align == IF_NEEDED else "elastic")
-    announce("%s: %s", source.name, alignment.sentence)
-    return stack
 
 
 def source_of(given: Any, settings: Enhancement, images: bool) -> Source:

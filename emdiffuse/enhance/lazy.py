@@ -32,12 +32,13 @@ from emdiffuse.config.sources import source_text
 from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
 from emdiffuse.enhance.command import enhance_command
-from emdiffuse.enhance.hints import Command, log_hint
-from emdiffuse.enhance.ignored import warn_of_ignored
-from emdiffuse.enhance.inputs import OpenedInput, source_of, with_model
+from emdiffuse.enhance.decision import decide
+from emdiffuse.enhance.hints import Command, log_hint, log_steps
+from emdiffuse.enhance.inputs import OpenedInput, source_of
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.enhance.steps import Decision
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
@@ -104,8 +105,12 @@ class Scan(LazyArray):
 class Restored(LazyArray):
     """A restoration that is computed lazily, region by region; see `emdiffuse.restore`."""
 
-    def __init__(self, given: Any, settings: Enhancement, output: str = "restored") -> None:
-        self.given, self.settings, self.output = given, with_model(given, settings), output
+    def __init__(
+        self, given: Any, settings: Enhancement, output: str = "restored", quiet: bool = False
+    ) -> None:
+        self.given, self.settings, self.output = given, settings, output
+        if not quiet:
+            log_steps(self._data)
         plan, header = self.volume.plan, self.volume.source.header
         self.dtype = np.dtype(np.float32) if output == "uncertainty" else header.array.dtype
         self.shape = plan.shape[1:] if _is_flat(self._data.source) else plan.shape
@@ -121,9 +126,12 @@ class Restored(LazyArray):
             settings = replace(
                 settings, model=model_folder(model), model_named=not isinstance(model, DefaultModel)
             )
-            settings = with_settings(settings, overrides)
-            warn_of_ignored(settings)
-            return cls(given, settings)
+            return cls(given, with_settings(settings, overrides))
+
+    @property
+    def decision(self) -> Decision:
+        """The steps that restore the input, and their reasons."""
+        return self._data.decision
 
     def log_hint(self, command: Command | None = None, quick: bool = False) -> None:
         """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment."""
@@ -140,7 +148,7 @@ class Restored(LazyArray):
             return self
         viewed, data = copy(self), copy(self._data)  # without opening or aligning the data again
         viewed.settings = data.settings = replace(self.settings, tiling=Tiling())
-        viewed._data = data
+        data.decision, viewed._data = decide(data.settings, data.survey), data
         with filtered(lambda record: False):  # planning would repeat its warnings
             _ = viewed.volume
         return viewed
@@ -157,24 +165,32 @@ class Restored(LazyArray):
     @cached_property
     def volume(self) -> RestoredVolume:
         """The restoration; that of a file is shared by all copies in this process."""
-        settings, data = self.settings, self._data
+        settings, data, decision = self.settings, self._data, self.decision
         token = repr((identity_of(data.source).hash, settings, _mask_identity(settings)))
         stored = isinstance(self.given, str | Path)  # the values of an array may change
         if stored and (shared := _SHARED.get(token)) is not None:
             return shared
-        source, size = canonical_source(data.source, data.size, data.images, settings.reading, override=True)
+        source, size = canonical_source(
+            data.source, data.size, decision.images, settings.reading, override=True
+        )
         positions = settings.reading.slice_positions(source.shape[0], source.name)
         volume = SourceVolume(
-            source, size, identity_of(source), data.images, thickness=settings.thickness, positions=positions
+            source,
+            size,
+            identity_of(source),
+            decision.images,
+            thickness=settings.thickness,
+            positions=positions,
         )
         restored = RestoredVolume(
             volume,
-            settings.model,
-            data.restoration,
+            decision.model,
+            decision.restoration(data.name),
             settings.device,
             settings.memory,
             precision=settings.precision,
             tissue_mask=settings.tissue_mask,
+            denoiser=decision.denoiser,
         )
         if stored:
             _SHARED[token] = restored

@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
-from emdiffuse.enhance.ignored import fills_gaps
 from emdiffuse.enhance.one_file import enhance
-from emdiffuse.enhance.results import is_result
+from emdiffuse.enhance.results import beside, has_output_suffix, is_result, output_name
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.models.description import read_description
 from emdiffuse.readers import READABLE, open_source
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.disks import as_user_error
@@ -24,9 +24,6 @@ from emdiffuse.runtime.files.own_files import is_own, without_own_files
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import fail, logger
 from emdiffuse.runtime.system import expand_wildcards
-from emdiffuse.writers import ENDINGS
-
-LOSSY = (".jpg", ".jpeg")
 
 
 class Job(NamedTuple):
@@ -43,7 +40,7 @@ def assign_paths(paths: Sequence[str], out: Path | None, reading: Reading) -> Jo
         paths, output = paths[:-1], local_path(paths[-1])
     elif out is None:
         output = beside(first)
-    elif _has_output_suffix(out) and (is_marked(out) or not out.is_dir()):
+    elif has_output_suffix(out) and (is_marked(out) or not out.is_dir()):
         output = out
     elif reading.frames and _is_single_image(first, reading):
         output = out / output_name(first)
@@ -73,36 +70,8 @@ def _is_single_image(source: str, reading: Reading) -> bool:
     return open_source(source, reading=as_stored, images=True).shape[0] == 1
 
 
-def _has_output_suffix(path: Path) -> bool:
-    return any(path.suffix.lower() in endings for endings in ENDINGS.values())
-
-
-def output_name(source: str, tag: str = "") -> str:
-    """Return the output's file name for a source, with `tag` before the extension."""
-    name = source_path(source).name
-    if name.lower().endswith(".ome.zarr"):
-        return f"{name[:-9]}{tag}.ome.zarr"
-    path = Path(name)
-    writable = _has_output_suffix(path)
-    ending = path.suffix if writable else ".png" if path.suffix.lower() in LOSSY else ".tif"
-    stem = path.stem if path.suffix.lower() in READABLE or writable else name
-    return f"{stem}{tag}{ending}"
-
-
-def beside(source: str) -> Path:
-    """Return the default output: next to the source, or in the working directory for a URL."""
-    folder = Path() if parse_source(source).remote else source_path(source).parent
-    return folder / output_name(source, "_restored")
-
-
-def source_path(source: str) -> Path:
-    """Return the path of a source; of a URL, only the name has a meaning."""
-    name = parse_source(source)
-    return Path(name.path) if name.remote else local_path(name.path)
-
-
 def enhance_several(
-    sources: Sequence[str], out: Path, settings: Enhancement, overwrite: bool = False
+    sources: Sequence[str], out: Path, settings: Enhancement, overwrite: bool = False, dry_run: bool = False
 ) -> None:
     """Restore files, or the images of folders, into a folder; one that fails does not stop the others."""
     files = [file for source in expand_wildcards(sources) for file in _expand_folder(source, settings)]
@@ -112,11 +81,12 @@ def enhance_several(
         if other := outputs.get(output):
             raise ConfigError(f"{file}: {output} would also be the result of {other}; rename one of them")
         outputs[output] = file
-    out.mkdir(parents=True, exist_ok=True)
-    model = settings.load_model() if settings.model.name else None  # or each file gets its own
+    if not dry_run:
+        out.mkdir(parents=True, exist_ok=True)
+    model = settings.load_model() if settings.model.name and not dry_run else None  # or each gets its own
 
     def restore(file: str) -> None:
-        enhance(file, out / output_name(file), settings, model=model, overwrite=overwrite)
+        enhance(file, out / output_name(file), settings, model=model, overwrite=overwrite, dry_run=dry_run)
 
     for_each_file(list(outputs.values()), restore, "restored")
 
@@ -158,7 +128,7 @@ def _expand_folder(source: str, settings: Enhancement) -> Iterator[str]:
         yield source
         return
     if (
-        settings.instrument or settings.reading.frames or fills_gaps(settings.model)
+        settings.instrument or settings.reading.frames or read_description(settings.model).fills_gaps
     ):  # the folder is one stack
         yield source
         return

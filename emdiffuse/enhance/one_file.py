@@ -2,8 +2,7 @@
 
 Conventions
 -----------
-* The voxels are those of the workflow with the same model, sampler and tiling, because the code is the same;
-  only the alignment check is skipped.
+* The voxels are those of a project with the same decision, because the stages are the same.
 * The stages work in a folder beside the output (`runtime.files.work_folders`), from which the same call
   resumes after an interruption. The output appears complete, or not at all.
 """
@@ -12,25 +11,23 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.command import command_line
-from emdiffuse.enhance.hints import log_hint, shortcomings
+from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
-from emdiffuse.enhance.methods import methods_paragraph
 from emdiffuse.enhance.results import stamp_store
-from emdiffuse.enhance.resuming import resumed_restoration
+from emdiffuse.enhance.resuming import SETTINGS, ResolvedSettings, resumed_request
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.restoration.corrections.empty import has_empty_regions
+from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.restoration.output.stitch import describe_origin, pyramid, stitch
 from emdiffuse.restoration.planning.plan import (
     WORK_PREFIX,
     Plan,
-    open_input,
     restored_origin,
     restored_voxel_size,
 )
@@ -77,6 +74,7 @@ def enhance(
     computed: RestoredVolume | None = None,
     format: VolumeFormat | None = None,
     named: bool = True,
+    dry_run: bool = False,
 ) -> None:
     """Restore a file, a folder of slices or an array, and write the result.
 
@@ -84,44 +82,42 @@ def enhance(
     standard deviation goes to `uncertainty`, by default beside the output. `model` saves loading it again,
     and `computed` is the same restoration on demand, whose tiles are reused. An existing file is replaced
     only with `overwrite`, unless it is an earlier result of the same input and task. `named` is accepted
-    for earlier programs, and has no effect.
+    for earlier programs, and has no effect. A `dry_run` only lists the steps.
     """
     start = time.monotonic()
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
     outputs = _outputs(output, format, uncertainty and local_path(uncertainty), how)
-    for path, kind in outputs.values():  # opening the input may already align it
-        require_library(path, kind)
-    data = OpenedInput(source, how, integers=outputs["restored"][1] is VolumeFormat.png)
+    opened = partial(OpenedInput, source, integers=outputs["restored"][1] is VolumeFormat.png)
+    asked = opened(how)
+    earlier = resumed_request(asked, output)
+    data = opened(earlier) if earlier else asked
     for path, kind in outputs.values():  # fail before the computation
+        require_library(path, kind)
         require_writable(path, data.inputs, overwrite, kind)
         if not overwrite:
             data.require_earlier_result(path)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
     paths, more = [source, _beside_isotropic(output)], ("--format", format) if format else ()
+    if computed is None:
+        log_steps(data)
     if (displaced := data.is_displaced()) or computed is None:  # `restore` has given the other hints
         log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), displaced)
-    requested = data.settings.model
+    if dry_run:
+        return
     with resumed(output, "restoring", _has_results) as work:
-        names: dict[Path, Path | str] = {work / "input.ome.zarr": data.source.name, work: output}
-        with with_user_paths(names, quiet=True):
+        write_json(work / SETTINGS, ResolvedSettings.of_decision(how, data.decision).as_json())
+        with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _plan(data, work, outputs, overwrite)
-            if plan.model != requested:
-                model = computed = None
-            model = model or (computed.model if computed else data.settings.load_model())
-        for sentence in explain(plan, data, model):
-            logger.info("%s: %s", data.source.name, sentence)
-        with with_user_paths(names, quiet=True):
-            _compute(plan, model, computed)
-            methods = methods_paragraph(plan, data.settings)
+            _compute(plan, how, model, None if earlier else computed)
+            methods = methods_paragraph(plan)
             _write(plan, data, outputs, methods_entry(methods), overwrite)
     if outputs["restored"][1] is VolumeFormat.mrc:  # whose header is too small for it
         logger.info("for a methods section: %s", methods)
     slices, height, width = plan.shape
     size = f"{height} x {width} pixels" if slices == 1 else f"{slices} x {height} x {width} voxels"
     elapsed = duration(time.monotonic() - start)
-    done = f"{'aligned and ' if data.was_aligned else ''}restored by {data.settings.model_name}"
-    logger.info("%s, %s, %s in %s", outcomes["restored"], size, done, elapsed)
+    logger.info("%s, %s, restored in %s", outcomes["restored"], size, elapsed)
     if "uncertainty" in outcomes:
         logger.info("%s, the uncertainty", outcomes["uncertainty"])
 
@@ -158,11 +154,9 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
     """Convert the data into the work folder, and plan their restoration, or the rest of it."""
     volume, path = work / "input.ome.zarr", work / "plan.json"
     data.acquire(volume)
-    output, format = outputs["restored"]
-    data.settings = resumed_restoration(data.settings, work, output, data.name, data.is_stack)
-    temporary = format is not VolumeFormat.ome_zarr
-    model, mask = data.settings.model, data.settings.tissue_mask
-    plan = make_plan(volume, model, data.restoration, path, temporary=temporary, tissue_mask=mask)
+    decision, temporary = data.decision, outputs["restored"][1] is not VolumeFormat.ome_zarr
+    settings, mask = decision.restoration(data.name), data.settings.tissue_mask
+    plan = make_plan(volume, decision.model, settings, path, None, temporary, mask, decision.denoiser)
     if "uncertainty" in outputs and "uncertainty" not in plan.quantities:
         raise ConfigError(
             "--steps: samples of a single evaluation do not differ; omit it, or set it to 2 or more with "
@@ -173,10 +167,14 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
     return plan
 
 
-def _compute(plan: Plan, model: RestorationModel, computed: RestoredVolume | None) -> None:
+def _compute(
+    plan: Plan, request: Enhancement, model: RestorationModel | None, computed: RestoredVolume | None
+) -> None:
     """Write what is missing of level 0 of a plan."""
     from emdiffuse.restoration.running.worker import restore
 
+    if model is None or plan.model != request.model:
+        model = computed.model if computed else replace(request, model=plan.model).load_model()
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)
@@ -224,7 +222,7 @@ def _forget_unit(image: Path) -> None:
 
 def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     """Return the restored volume with all that its source states; unknown sizes are omitted."""
-    source, reading, (spacing_known, pixel_known) = data.source, data.settings.reading, data.known
+    source, reading, (spacing_known, pixel_known) = data.raw, data.settings.reading, data.known
     z, y, x = restored_voxel_size(plan)
     facts, crop = facts_of(source, reading), reading.crop
     numbers = [z if plan.images else plan.grid.z.real(z) for z in range(plan.shape[0])]  # in the source
@@ -271,45 +269,3 @@ def history_of_result(plan: Plan, quantity: str, input_stamp: Stamp) -> str:
         f"settings: {plan.hash}",
     )
     return "; ".join(parts)
-
-
-PROBES = 3
-"""Number of windows in which the slices of a stack are compared."""
-
-
-def explain(plan: Plan, data: OpenedInput, model: RestorationModel) -> Iterator[str]:
-    """Yield a sentence for each choice that changes the result."""
-    if plan.sampler.neighbours and _neighbours_agree(plan, model):
-        yield (
-            "neighbouring slices show the same tissue, so it is denoised as a volume; `--no-neighbours` "
-            "denoises each slice alone"
-        )
-    elif plan.sampler.neighbours:
-        yield (
-            "neighbouring slices differ by much more than their noise, so each is denoised alone, except "
-            "where they agree; `--no-neighbours` never combines them"
-        )
-    if not plan.images and plan.sampler.empty == "plain" and has_empty_regions(plan, open_input(plan)):
-        yield "empty regions, such as resin, are only interpolated; `--empty restore` switches this off"
-    if plan.corrects_slices and plan.sampler.consistent is None:
-        yield "the noise, flicker and small warps of its slices are removed; `--consistent` keeps them"
-    if plan.cubic:
-        yield "its slices are less than two pixels apart, so cubic interpolation replaces the network"
-    if plan.skipped:
-        where = "lie outside the tissue mask or are blank" if plan.tissue else "are blank"
-        yield f"about {100 * plan.skipped:.3g} % of its tiles {where}, and are skipped"
-    if plan.denoiser:
-        yield "its slices are noisy, so gaps are filled from denoised ones; `--no-denoise-first` skips this"
-    keeps_noise = not plan.grid.z.thick or (plan.denoiser and plan.sampler.consistent)
-    if not plan.images and not plan.sampler.even and keeps_noise and not shortcomings(data):
-        yield "the measured slices keep their noise, which shows as rows of dots along z; `--even` removes it"
-
-
-def _neighbours_agree(plan: Plan, model: RestorationModel) -> bool:
-    """Return whether neighbouring slices contribute to most of a few windows."""
-    from emdiffuse.restoration.corrections.denoising import fuse  # loads PyTorch
-    from emdiffuse.restoration.planning.probes import probe_stacks
-
-    stacks = probe_stacks(open_input(plan), PROBES)
-    shares = [fuse(model, stack).share for stack in stacks]
-    return 2 * sum(map(bool, shares)) > len(stacks)

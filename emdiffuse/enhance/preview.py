@@ -20,7 +20,7 @@ INCHES, DPI = 3.2, 100
 def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> bytes:
     """Return a PNG of the middle region: the nearest measured slice, and the result."""
     gap = plan.grid.z.gaps // 2
-    generated = plan.grid.z.generated(gap)  # between two measured slices
+    generated = plan.grid.z.restored(gap)  # between two measured slices
     z = (generated.start + generated.stop) // 2
     y, x = (_central_tile(axis.starts, axis.tile, axis.length) for axis in (plan.grid.y, plan.grid.x))
     result = restored[y, x] if restored.ndim == 2 else restored[z, y, x]

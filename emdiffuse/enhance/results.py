@@ -1,4 +1,4 @@
-"""Stamp and recognise emdiffuse's results, so that none is restored again by accident."""
+"""Name, stamp and recognise emdiffuse's results, so that none is restored again by accident."""
 
 from __future__ import annotations
 
@@ -6,12 +6,47 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.compat.unrecorded import RESTORED_PHRASE
+from emdiffuse.config.sources import parse_source
+from emdiffuse.readers import READABLE
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import replaced_file, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.provenance import read_record
+from emdiffuse.writers import ENDINGS
 from emdiffuse.writers.stamps import Stamp, history_in
+
+LOSSY = (".jpg", ".jpeg")
+
+
+def has_output_suffix(path: Path) -> bool:
+    """Return whether a path has the extension of a format that is written."""
+    return any(path.suffix.lower() in endings for endings in ENDINGS.values())
+
+
+def output_name(source: str, tag: str = "") -> str:
+    """Return the output's file name for a source, with `tag` before the extension."""
+    name = source_path(source).name
+    if name.lower().endswith(".ome.zarr"):
+        return f"{name[:-9]}{tag}.ome.zarr"
+    path = Path(name)
+    writable = has_output_suffix(path)
+    ending = path.suffix if writable else ".png" if path.suffix.lower() in LOSSY else ".tif"
+    stem = path.stem if path.suffix.lower() in READABLE or writable else name
+    return f"{stem}{tag}{ending}"
+
+
+def beside(source: str) -> Path:
+    """Return the default output: next to the source, or in the working directory for a URL."""
+    folder = Path() if parse_source(source).remote else source_path(source).parent
+    return folder / output_name(source, "_restored")
+
+
+def source_path(source: str) -> Path:
+    """Return the path of a source; of a URL, only the name has a meaning."""
+    name = parse_source(source)
+    return Path(name.path) if name.remote else local_path(name.path)
 
 
 def stamp_picture(picture: Path, input_stamp: Stamp) -> None:

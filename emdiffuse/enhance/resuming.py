@@ -15,18 +15,22 @@ from pydantic import JsonValue
 from emdiffuse.compat.model_versions import continued_model
 from emdiffuse.compat.unrecorded import Defaults, earlier_defaults, watch_hash
 from emdiffuse.config import Tiling
-from emdiffuse.config.settings import Record, Section, parse_record
+from emdiffuse.config.settings import Record, Section, added_field, parse_record
+from emdiffuse.enhance.decision import decide
+from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.steps import Decision
 from emdiffuse.models.description import model_link
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.planner import prepare
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.mentions import filtered
 from emdiffuse.stores.volume import open_volume
 
 NOT_REQUESTED = ("model", "default_switches", "device", "precision", "memory")
 """Fields of `Enhancement` that are recorded otherwise, or change voxels only by rounding."""
+SETTINGS = "settings.json"
 OTHER_MODEL, OTHER_FOLDER = "add `--model {}`", "choose another folder"
 """How to get the newest version of a model."""
 
@@ -39,6 +43,7 @@ class ResolvedSettings(Record):
     default_switches: tuple[str, ...]
     tiling: Tiling
     odd_slices: str
+    denoiser: str | None = added_field(None)
 
     @classmethod
     def of(cls, requested: Enhancement, resolved: Enhancement) -> ResolvedSettings:
@@ -50,6 +55,13 @@ class ResolvedSettings(Record):
             tiling=resolved.tiling,
             odd_slices=resolved.reading.odd_slices,
         )
+
+    @classmethod
+    def of_decision(cls, requested: Enhancement, decision: Decision) -> ResolvedSettings:
+        """Return the record of a request, and of the models that were chosen for it."""
+        denoiser = decision.denoiser and model_link(decision.denoiser).hash
+        record = cls.of(requested, replace(decision.request, model=decision.model))
+        return record.model_copy(update={"denoiser": denoiser})
 
     def continued(self, settings: Enhancement, work: Path, instruction: str) -> Enhancement | None:
         """Return the settings with which the work continues; None if others are requested now."""
@@ -80,36 +92,40 @@ def model_with_hash(model: Path, recorded: str, work: Path, instruction: str = O
     return continued_model(model, lambda version: model_link(version).hash == recorded, work, instruction)
 
 
-def resumed_restoration(
-    settings: Enhancement, work: Path, output: Path, dataset: str, stack: bool
-) -> Enhancement:
-    """Return the settings for the work folder of an output, and record them there.
+def resumed_request(data: OpenedInput, output: Path) -> Enhancement | None:
+    """Return the request that finishes the interrupted work on an output, if it has other defaults."""
+    work, denoiser = work_folder(output, "restoring"), data.decision.denoiser
+    request = replace(data.settings, model=data.decision.model)
+    with suppress(StoreError, OSError):  # a missing or damaged file means new work
+        if not (file := work / SETTINGS).exists():
+            return _request_of_plan(request, data, read_plan(work / "plan.json"), output)
+        record = parse_record(ResolvedSettings, file.read_bytes(), file, StoreError)
+        if record == ResolvedSettings.of_decision(data.settings, data.decision):
+            return None
+        earlier = record.continued(request, output, OTHER_MODEL)
+        if earlier and denoiser and record.denoiser:
+            return replace(
+                earlier, denoiser=model_with_hash(denoiser, record.denoiser, output, "add `--denoiser {}`")
+            )
+        return earlier
+    return None
 
-    `dataset` and `stack` are the arguments of `Enhancement.settings`.
-    """
-    file, resolved = work / "settings.json", None
-    with suppress(StoreError):  # a missing or damaged file means new work
-        if file.exists():
-            record = parse_record(ResolvedSettings, file.read_bytes(), file, StoreError)
-            resolved = record.continued(settings, output, OTHER_MODEL)
-        else:
-            resolved = _settings_of_plan(settings, read_plan(work / "plan.json"), output, dataset, stack)
-    write_json(file, ResolvedSettings.of(settings, resolved or settings).as_json())
-    return resolved or settings
 
-
-def _settings_of_plan(
-    settings: Enhancement, plan: Plan, output: Path, dataset: str, stack: bool
-) -> Enhancement:
-    """Return the settings with which an earlier version made a plan."""
-    model = model_with_hash(settings.model, plan.restored_by.inputs[1].hash, output)
-    settings, volume = replace(settings, model=model), open_volume(plan.folder / "input.ome.zarr")
-    for defaults in earlier_defaults(settings.tiling):
-        earlier = replace(settings, default_switches=defaults.switches, tiling=defaults.tiling)
+def _request_of_plan(request: Enhancement, data: OpenedInput, plan: Plan, output: Path) -> Enhancement:
+    """Return the request for which an earlier version made a plan."""
+    model = model_with_hash(request.model, plan.restored_by.inputs[1].hash, output)
+    request, volume = replace(request, model=model), open_volume(plan.folder / "input.ome.zarr")
+    for defaults in earlier_defaults(request.tiling):
+        earlier = decide(
+            replace(request, default_switches=defaults.switches, tiling=defaults.tiling), data.survey
+        )
         with filtered(lambda record: False):  # planning repeats its warnings
-            if prepare(volume, model, earlier.settings(dataset, stack)).hash == plan.hash:
-                return earlier
-    return settings
+            if (
+                prepare(volume, model, earlier.restoration(data.name), None, earlier.denoiser).hash
+                == plan.hash
+            ):
+                return earlier.request
+    return request
 
 
 def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhancement | None:

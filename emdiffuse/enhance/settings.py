@@ -1,4 +1,4 @@
-"""The settings of a restoration, shared by the command line, Python and the viewers."""
+"""The request: what the user asks for on the command line, in Python or in a viewer."""
 
 from __future__ import annotations
 
@@ -14,30 +14,30 @@ from fractions import Fraction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-from emdiffuse.config import Restoration, Sampler, Tiling
+from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import LONGEST_NAME
 from emdiffuse.config.reading import ArrayName, Reading
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import SHIPPED_FOLDER, keeping_version
+from emdiffuse.config.shipped import keeping_version, model_folder, name_of
 from emdiffuse.config.sources import source_text
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.voxel_sizes import parse_voxel_size
-from emdiffuse.models.description import read_description
 from emdiffuse.readers.labels import as_setting
-from emdiffuse.restoration.planning.planner import denoises_images
 from emdiffuse.runtime.errors import ConfigError
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
+
+CHAIN = "chain"
+"""The default by which an instrument corrects and denoises every volume, whatever its size and its gaps."""
 
 
 @dataclass(frozen=True)
 class Enhancement:
     """How a file is restored.
 
-    * model: folder of the model; `Path()` for none, or if the voxel size is to decide (`inputs.with_model`).
+    * model: folder of the model; `Path()` for none, or if the voxel size is to decide (`decision`).
     * sampler: how the network is run.
     * factor: anisotropy factor, slice spacing over pixel size.
     * voxel_size: voxel size (z, y, x) in nanometers; None to take it from the file.
@@ -53,8 +53,10 @@ class Enhancement:
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
     * tissue_mask: path of a mask outside which nothing is restored, or an `ArrayName`.
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
-    * default_switches: switches of the sampler that are on where they apply, unless the user sets them.
+    * default_switches: switches of the sampler that are on where they apply, unless the user sets them,
+      and `CHAIN`. Resumed work has those that it began with.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
+    * denoiser: folder of the model of the denoising step.
     """
 
     model: Path
@@ -77,13 +79,17 @@ class Enhancement:
         "neighbours",
         "denoise_first",
         "smooth_uncertainty",
+        CHAIN,
     )
     tissue_mask: str | None = None
     instrument: Instrument | None = None
+    denoiser: Path | None = None
 
     def __post_init__(self) -> None:
         if self.model != Path():  # which stands for no model
             object.__setattr__(self, "model", keeping_version(self.model))
+        if self.denoiser:
+            object.__setattr__(self, "denoiser", model_folder(self.denoiser))
 
     @property
     def restores(self) -> bool:
@@ -93,8 +99,7 @@ class Enhancement:
     @property
     def model_name(self) -> str:
         """Name of the model: that of its folder, or of its experiment."""
-        folder = self.model.resolve()
-        return (folder.parent if folder.name == "best" else folder).name
+        return name_of(self.model)
 
     def load_model(self) -> RestorationModel:
         """Load the model on its device, and with it PyTorch."""
@@ -103,26 +108,20 @@ class Enhancement:
 
         return RestorationModel.load(self.model, resolve_device(self.device), self.precision)
 
-    def settings(self, dataset: str, stack: bool = False) -> Restoration:
-        """Return the settings of the restoration of a dataset, as in a configuration.
+    @property
+    def follows_instrument(self) -> bool:
+        """Whether there is an instrument, and `CHAIN` is in force."""
+        return bool(self.instrument) and CHAIN in self.default_switches
 
-        Which of the `default_switches` apply depends on whether the data are a `stack` of slices.
-        """
-        description = read_description(self.model)
-        for_volumes = not self.model_named or description.neighbours
-        applies = {
-            "hide_annotations": True,
-            "neighbours": stack and for_volumes and denoises_images(description),
-            "denoise_first": TASKS[description.task].volumetric,
-            # the outputs of user-trained models must stay as they were
-            "smooth_uncertainty": self.sampler.samples > 1 and self.model.is_relative_to(SHIPPED_FOLDER),
-        }
-        switches = {
-            key: True for key in self.default_switches if applies[key] and getattr(self.sampler, key) is None
-        }
-        sampler = self.sampler.model_copy(update=switches)
-        model = plain_name(self.model_name, "model")
-        return Restoration(dataset=dataset, model=model, sampler=sampler, tiling=self.tiling)
+    @property
+    def adjusts_denoising(self) -> bool:
+        """Whether an option is given that needs a denoising step."""
+        return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
+
+    def switch(self, key: str, applies: bool = True) -> bool | None:
+        """Return a switch of the sampler: as the user set it, or on if it is a default that `applies`."""
+        given: bool | None = getattr(self.sampler, key)
+        return True if given is None and applies and key in self.default_switches else given
 
 
 def plain_name(text: str, otherwise: str) -> str:
@@ -142,6 +141,12 @@ def _numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:
     raise ConfigError(f"`{name}` is {value!r}, but needs {expected}")
 
 
+def _thickness(value: Any) -> Any:
+    if not 0 <= (thickness := _numbers("thickness", value)[0]) <= 1:
+        raise ConfigError(f"`thickness` is {value!r}, but must be a fraction of the slice spacing, 0 to 1")
+    return value if isinstance(value, int) else thickness  # resumed work has recorded it as it was given
+
+
 def _precision(value: Any) -> str:
     if value not in list(Precision):
         raise ConfigError(f"`precision` is {value!r}, but must be one of {', '.join(Precision)}")
@@ -149,7 +154,7 @@ def _precision(value: Any) -> str:
 
 
 def _instrument(value: Any) -> Instrument:
-    if value not in list(Instrument):
+    if str(value).lower() not in list(Instrument):
         raise ConfigError(f"`instrument` is {value!r}, but must be one of {', '.join(Instrument)}")
     return Instrument(value)
 
@@ -179,7 +184,8 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "instrument": _instrument,
     "tissue_mask": _mask,
     "tile": lambda value: parse(Tiling, {"tile": value}, "settings"),
-    **dict.fromkeys(("thickness", "override", "repair", "device", "align"), lambda value: value),
+    "thickness": _thickness,
+    **dict.fromkeys(("denoiser", "override", "repair", "device", "align"), lambda value: value),
 }
 """Keywords beside the keys of `Reading` and `Sampler`, and how they become attributes of `Enhancement`."""
 

@@ -29,10 +29,10 @@ def evaluation_link(names: dict[str, Any], reliable: float | None, restored: Lin
     return made_by("evaluate", names["dataset"] or "", {**names, "reliable": reliable}, restored, baselines)
 
 
-def check_link(settings: Restoration, source: Link, model: Link) -> Link:
+def check_link(settings: Restoration, source: Link, *models: Link | None) -> Link:
     """Return the provenance of a check without ground truth."""
     sampler = settings.sampler.model_dump(mode="json")
-    return made_by("check", settings.dataset, {"sampler": sampler}, source, model)
+    return made_by("check", settings.dataset, {"sampler": sampler}, source, *filter(None, models))
 
 
 def report_hash(config: Config, results: Path) -> str:

@@ -25,6 +25,9 @@ because more of their power is tissue."""
 SHARED, LEAST_NOISE = 0.2, 0.3
 """Fraction of the tissue's fine detail that adjacent slices share, and fraction of a band that always counts
 as noise, because an interpolated or resampled slice shares its noise too."""
+GRAINY, GRAIN_WEIGHT = 3.0, 1.5
+"""Ratio of the middle band's amplitude to the finest band's at which it counts in full, and its largest
+weight. Clean tissue has a ratio of 1 to 2.3, and the coarse grain of a real block face 7."""
 TINY = 1e-30
 
 
@@ -74,12 +77,13 @@ def _parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:
             yield from np.array_split(strip, max(strip.shape[1] // PART, 1), axis=1)
 
 
-def slice_noise_ratio(stack: NDArray[Any]) -> float | None:
+def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = False) -> float | None:
     """Return the noise of the first slice of a stack (n, y, x) relative to its contrast; None if it is blank.
 
     The other slices are its neighbours. In each band, noise is the power that is left without the tissue,
     which is estimated from what the slices share. The band with the most noise counts, so that noise with a
-    wide grain is found too. Padding is left out.
+    wide grain is found too. With `coarse_grain`, so is noise that hardly reaches the finest band.
+    Padding is left out.
     """
     from scipy.fft import dctn
 
@@ -90,11 +94,14 @@ def slice_noise_ratio(stack: NDArray[Any]) -> float | None:
     own, *neighbours = dctn(blocks, axes=(2, 3), norm="ortho")
     pairs = [(own[both], other[both]) for other, both in zip(neighbours, usable[1:] & usable[0], strict=True)]
     noise = []
-    for band, weight in BANDS.items():
+    for band in BANDS:
         power = _power(own[usable[0]], band)
         shared = min((_covariance(*pair, band) for pair in pairs if len(pair[0])), default=0)
-        noise.append(weight**2 * np.clip(power - shared / SHARED, LEAST_NOISE * power, power))
-    return float(np.sqrt(max(noise) / variance))
+        noise.append(np.clip(power - shared / SHARED, LEAST_NOISE * power, power))
+    weights = np.array(list(BANDS.values()))
+    if coarse_grain:
+        weights[1] = np.clip(np.sqrt(noise[1] / (noise[0] + TINY)) / GRAINY, weights[1], GRAIN_WEIGHT)
+    return float(np.sqrt(max(weights**2 * noise) / variance))
 
 
 def _blocks(images: NDArray[Any]) -> NDArray[Any]:

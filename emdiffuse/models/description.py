@@ -22,7 +22,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, JsonValue, model_validator
 
-from emdiffuse.config import MAXIMUM_FACTOR, Sampler
+from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.shipped import SHIPPED, model_file
 from emdiffuse.config.tasks import TASKS
@@ -133,7 +133,7 @@ class Description(Record):
 
     @model_validator(mode="after")
     def _network_of_the_task(self) -> Description:
-        if not self.network.fits(TASKS[self.task].volumetric):
+        if not self.network.fits(self.fills_gaps):
             raise ValueError(f"`network` does not match the images of {self.task}")
         if self.zoom and self.task != "emdiffuse-r":
             raise ValueError("`zoom` is for emdiffuse-r")
@@ -144,7 +144,7 @@ class Description(Record):
                 "`network.blind_spot` is required for, and only for, networks that learned from hidden pixels"
             )
         trained = not isinstance(self.network, LinearSpec)
-        if trained and self.native and TASKS[self.task].volumetric and not self.factors:
+        if trained and self.native and self.fills_gaps and not self.factors:
             raise ValueError(
                 "`factors` is missing: give the anisotropy factors that the model was trained for"
             )
@@ -159,6 +159,22 @@ class Description(Record):
     def native(self) -> bool:
         """Whether the network gives the posterior mean in one evaluation."""
         return isinstance(self.network, NativeSpec | PluginSpec)
+
+    @property
+    def fills_gaps(self) -> bool:
+        """Whether the model computes the slices between the measured ones."""
+        return TASKS[self.task].volumetric
+
+    @property
+    def denoises_images(self) -> bool:
+        """Whether the model gives the posterior mean of a single noisy image."""
+        return self.task == "emdiffuse-n" and self.native and not self.context
+
+    def only_interpolates(self, factor: Fraction, sampler: Sampler) -> bool:
+        """Return whether slices are closer than the model knows, and no texture is wanted."""
+        return factor < MINIMUM_FACTOR and not (
+            self.trained_for(factor) or sampler.texture or sampler.sharpen
+        )
 
     @property
     def mean_only(self) -> bool:
@@ -184,11 +200,6 @@ class Description(Record):
                 f"sampler: {self.name or 'this model'} {reason}, so it gives the mean "
                 "and draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
             )
-        if sampler.strength != 1 and TASKS[self.task].volumetric:
-            raise ConfigError(
-                f"sampler.strength: {self.name or 'this model'} generates slices between the measured "
-                "ones, where there is no scan to blend with; remove this key"
-            )
         if sampler.sharpen and not self.native:
             raise ConfigError(
                 f"sampler.sharpen: {self.name or 'this model'} is a published network, which does not give "
@@ -206,9 +217,7 @@ class Description(Record):
         if not self.native and sampler.samples == 1:  # one sample is its own mean
             resolved["texture"] = 0.0
         if sampler.empty is None:
-            smooth = self.native and not (
-                TASKS[self.task].volumetric or resolved["texture"] or sampler.sharpen
-            )
+            smooth = self.native and not (self.fills_gaps or resolved["texture"] or sampler.sharpen)
             resolved["empty"] = "mark" if smooth else "plain"
         return sampler.model_copy(update=resolved)
 
@@ -267,7 +276,7 @@ class Description(Record):
             text += f", plus {sampler.texture:g} of the texture of a sample of {cost}"
         if sampler.sharpen:
             text += f", sharpened from noise of level {sampler.sharpen:g} in {cost}"
-        if sampler.strength != 1:
+        if sampler.strength != 1 and not self.fills_gaps:
             text += f", {sampler.strength:g} of the way from the scan"
         if self.learned_from:
             text += "; learned from noisy images alone, so there are no samples"

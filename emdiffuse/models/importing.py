@@ -15,7 +15,7 @@ import numpy as np
 from safetensors import safe_open
 
 from emdiffuse.compat.model_versions import continued_model, version_used
-from emdiffuse.config.shipped import model_file
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_file, versions
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.backups import keep_model, kept_model, restore_backup
 from emdiffuse.models.card import CARD_FILE, write_card
@@ -86,6 +86,13 @@ def import_link(name: str, task: str, checkpoint: Link) -> Link:
 def imported_version(source: Path | str, out: Path) -> str | None:
     """Return the version of a shipped model that a folder, or the kept copy of this folder, holds."""
     return version_used(source, partial(_holds, out))
+
+
+def shipped_version(folder: Path) -> str | None:
+    """Return the name and version of a shipped model, or of a copy of it; None for any other model."""
+    if folder.is_relative_to(SHIPPED_FOLDER):
+        return (versions(folder.name) or [folder.name])[0]
+    return imported_version(read_description(folder).name or "", folder)
 
 
 def _holds(out: Path, source: Path) -> bool:

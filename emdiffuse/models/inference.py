@@ -115,7 +115,7 @@ class RestorationModel:
             if sampler.texture:
                 restored = torch.lerp(restored, first, sampler.texture)
         assert restored is not None
-        if sampler.strength != 1:
+        if sampler.strength != 1 and not self.description.fills_gaps:
             scan = batch.condition[:, batch.condition.shape[1] // 2, None]
             restored, deviation = torch.lerp(scan, restored, sampler.strength), deviation * sampler.strength
         self._require_finite(restored + deviation if samples else restored)

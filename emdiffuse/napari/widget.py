@@ -20,11 +20,13 @@ from qtpy.QtCore import Qt, Signal
 from superqt.utils import ensure_main_thread
 
 from emdiffuse.config import LARGEST_FACTOR
-from emdiffuse.config.instruments import Instrument, model_for
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.enhance.decision import default_model
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement, defaults_of
+from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.napari.inputs import calibrate, is_calibrated, restore_layer, spacing_of
 from emdiffuse.napari.layers import add_restored, live_of
@@ -134,8 +136,9 @@ class RestoreWidget(qt.QWidget):
 
     def choose(self, settings: Enhancement) -> None:
         """Set the model and the options to those of a restoration."""
-        self._preselected = None
-        self.add_model(settings.model)
+        if settings.model_named:
+            self._preselected = None
+            self.add_model(settings.model)
         self.options.choose(settings)
 
     def _on_model_activated(self, index: int) -> None:
@@ -196,7 +199,7 @@ class RestoreWidget(qt.QWidget):
             return
         stack = layer.ndim > 2 and layer.data.shape[-3] > 1
         spacing = self.options.spacing(spacing_of(layer)) if stack else 1
-        self._preselected = str(model_folder(model_for(spacing)))
+        self._preselected = str(default_model(Survey(stack, spacing)))
         self.models.setCurrentIndex(self.models.findData(self._preselected))
 
     @property
@@ -409,10 +412,9 @@ class Options(qt.QFormLayout):
         self._show_rows()
 
     def _show_rows(self) -> None:
-        self.setRowVisible(self.strength, not self._fills_gaps)
-        for row in (self.thickness, self.even, self.repair):
+        for row in (self.thickness, self.even):
             self.setRowVisible(row, self._fills_gaps)
-        for row in (self.factor, self.align):
+        for row in (self.factor, self.align, self.repair):
             self.setRowVisible(row, self._is_volume)
 
     def choose(self, settings: Enhancement) -> None:
@@ -434,10 +436,10 @@ class Options(qt.QFormLayout):
         """Return the other settings as keywords of `emdiffuse.restore`."""
         gaps, defaults = self._fills_gaps, defaults_of(self.instrument)
         return self.choices.currentData() | {
-            "strength": 1.0 if gaps else self.strength.value(),
+            "strength": self.strength.value(),
             "instrument": self.instrument,
             "thickness": self.thickness.value() if gaps else defaults.thickness,
             "align": self._is_volume and self.align.isChecked() and (defaults.align or True),
             "even": gaps and self.even.isChecked(),
-            "repair": gaps and self.repair.isChecked(),
+            "repair": self._is_volume and self.repair.isChecked(),
         }

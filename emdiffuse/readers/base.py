@@ -76,6 +76,7 @@ class Source(ABC):
     * display_range: values that viewers show as black and white, as stated by the file.
     * channel, channel_count: name of the selected channel, and number of channels in the file.
     * evenly_spaced: False if the user lists the positions of the slices.
+    * corrected: how many slices were "inverted" back or "repaired", and whether damage was "marked".
     * auto_correct, odd_slices, particles: see `Reading`.
     * damage, repair: the user's mask of damaged regions, and whether those that are detected are filled in.
     * frames, interval: whether the slices are the frames of a movie, and the seconds between two of them.
@@ -111,6 +112,7 @@ class Source(ABC):
         self.interval: float | None = None
         self.upright = True
         self.channel_count = 1
+        self.corrected: dict[str, int] = {}
         self.auto_correct, self.odd_slices, self.particles, self.repair = True, "auto", "keep", False
         self.damage: Source | None = None
         self.evenly_spaced = True
@@ -168,7 +170,11 @@ class Source(ABC):
         self.declared_labels = source.declared_labels
         self.separate, self.flat, self.labels = source.separate, source.flat, source.labels
         self.frames, self.interval = source.frames, source.interval
-        self.odd_slices, self.particles = source.odd_slices, source.particles
+        self.odd_slices, self.particles, self.corrected = (
+            source.odd_slices,
+            source.particles,
+            source.corrected,
+        )
         self.auto_correct, self.damage, self.repair = source.auto_correct, source.damage, source.repair
         self.placement, self.recorded = source.placement, None
 

@@ -59,7 +59,13 @@ class Corrected(SourceView):
 
     def __init__(self, source: Source, corrections: Corrections) -> None:
         self.wrap(source)
-        self.corrections = corrections
+        self.corrections, marked = corrections, int(source.damage is not None)
+        counts = {
+            "inverted": len(corrections.inverted),
+            "repaired": len(corrections.repaired),
+            "marked": marked,
+        }
+        self.corrected = source.corrected | {kind: count for kind, count in counts.items() if count}
         self.odd_slices, self.damage = "keep", None  # later stages must not screen it again
         self.missing = tuple(sorted({*source.missing, *corrections.missing}))
         if corrections.settings():

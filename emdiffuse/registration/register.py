@@ -76,7 +76,7 @@ def move_slices(
             f"alignment.method: '{alignment.method}' moves no slices; set it to elastic, or less"
         )
     job = AlignmentJob(store, alignment, _work_folder(out))
-    if (out / "zarr.json").exists() and read_link(out).hash == job.provenance.hash:
+    if (out / "zarr.json").exists() and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif alignment.method == "warp" and not is_widely_spaced(store):
         from emdiffuse.registration.stacks.flow_alignment import help_to_align

@@ -70,6 +70,7 @@ class VolumeFacts(Facts):
     * overlap: the same for the region in which a registered ground truth covers all of its input images.
     * derived_from, factor, degraded: the parent of a derived dataset, and how it was derived.
     * alignment, slices_moved: the result of the alignment check, and the corrections applied.
+    * corrected: see `Source`.
     * destriped, evened: whether stripes were removed, and the brightness of the slices equalised.
     * placement: where its voxels lie in the raw data; unknown if an earlier version converted these.
     """
@@ -89,6 +90,7 @@ class VolumeFacts(Facts):
     slices_moved: Diagnostics | None = None
     artefacts: tuple[Artefact, ...] = ()
     destriped: bool = False
+    corrected: dict[str, int] = added_field({})
     evened: bool = added_field(False)
     positions: tuple[float, ...] = added_field(())
     display: Display = added_field(Display())
@@ -167,6 +169,15 @@ class RealSlices(Record):
     hash: str
 
 
+class Denoising(Record):
+    """The step before gaps were filled: so many `slices` were denoised, and `replaced` in the result."""
+
+    model: str
+    weights: str
+    slices: int
+    replaced: int
+
+
 class RestoredFacts(VolumeFacts):
     """Facts of a restored volume or image, and of the other images in its store."""
 
@@ -181,6 +192,7 @@ class RestoredFacts(VolumeFacts):
     training_sources: tuple[SourceFile, ...] = ()
     zoom: Literal[3, 4] | None = added_field(None)
     real_slices: RealSlices | None = None
+    denoising: Denoising | None = added_field(None)
     reliability: Reliability | None = None
     empty: EmptyFacts | None = None
 

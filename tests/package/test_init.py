@@ -104,7 +104,7 @@ def test_init_uses_a_shipped_model_without_training_data(names, size, weights, r
     assert all(item.sampler.samples == 1 for item in config.restorations)
     sampler = config.restorations[0].sampler
     assert bool(sampler.neighbours) == (restored == ["cubes"])
-    assert sampler.even == bool(sampler.denoise_first) == (weights == "vemdiffuse")
+    assert not sampler.even and bool(sampler.denoise_first) == (weights == "vemdiffuse")
 
 
 @pytest.mark.parametrize(

@@ -213,6 +213,7 @@ CALIBRATED: Values = {**SAMPLED, "calibration": {"dataset": "held", "alpha": 0.5
 RESTORATIONS: dict[str, tuple[Values, Any]] = {
     "dataset": (RESTORATION, "thin2"),
     "model": (RESTORATION, "another"),
+    "denoiser": (RESTORATION, "denoiser"),
     "real_slices": (RESTORATION, "denoiser"),
     "sampler.seed": (SAMPLED, 1),
     "sampler.strength": ({**RESTORATION, "model": "denoiser2"}, 0.5),

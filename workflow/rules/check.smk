@@ -6,6 +6,7 @@ rule check:
         source=source_volume,
         model=DESCRIPTION,
         weights=WEIGHTS,
+        denoiser=denoiser_files,
         after=previous_job("check"),
     output:
         CHECK,
@@ -25,6 +26,7 @@ rule check:
     params:
         settings=restoration_settings,
         mask=check_mask_option,
+        denoiser=denoiser_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} check-dataset {input.source:q} {input.model:q} {output:q}"
-        " --settings {params.settings:q} {params.mask:q}"
+        " --settings {params.settings:q} {params.mask:q} {params.denoiser:q}"

@@ -58,6 +58,10 @@ def source_volume(wildcards):
     return RESTORED.format(dataset=wildcards.dataset, model=model)
 
 
+def denoiser_files(wildcards):
+    return expand([DESCRIPTION, WEIGHTS], model=restoration(wildcards).denoiser or [])
+
+
 def truth_volume(wildcards):
     return registered(CONFIG.truth_store(restoration(wildcards)))
 
@@ -125,7 +129,7 @@ def truths(wildcards):
 
 def training_histories(wildcards):
     """Return the training history of every model that this run trains and uses."""
-    names = dict.fromkeys(item.model for item in CONFIG.restorations)
+    names = dict.fromkeys(name for item in CONFIG.restorations for name in item.models)
     return [HISTORY.format(model=name) for name in names if name in TRAINED]
 
 

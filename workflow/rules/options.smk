@@ -118,6 +118,10 @@ def check_mask_option(wildcards):
     return mask_option(CONFIG.tissue_mask(wildcards.dataset))
 
 
+def denoiser_option(wildcards, input):
+    return [f"--denoiser={file}" for file in input.get("denoiser", [])[:1]]
+
+
 def calibration_option(wildcards, input):
     return (
         f"--calibration {shlex.quote(input.calibration)}" if input.calibration else ""

@@ -5,6 +5,7 @@ rule plan:
     input:
         model=DESCRIPTION,
         weights=WEIGHTS,
+        denoiser=denoiser_files,
         source=source_volume,
         calibration=calibration_file,
         after=previous_job("plan"),
@@ -27,9 +28,10 @@ rule plan:
         settings=restoration_settings,
         calibration=calibration_option,
         mask=plan_mask_option,
+        denoiser=denoiser_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} plan {input.source:q} {input.model:q} {output:q}"
-        " --settings {params.settings:q} {params.calibration} {params.mask:q}"
+        " --settings {params.settings:q} {params.calibration} {params.mask:q} {params.denoiser:q}"
 
 
 rule restore:
@@ -38,6 +40,7 @@ rule restore:
         source=source_volume,
         model=DESCRIPTION,
         weights=WEIGHTS,
+        denoiser=denoiser_files,
         after=previous_job("restore"),
     output:
         RESTORE_DONE,

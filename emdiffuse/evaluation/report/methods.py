@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import Config, Model, Restoration
+from emdiffuse.config import Config, Model
 from emdiffuse.config.shipped import SHIPPED
-from emdiffuse.evaluation.procedure import introduction, options, preparation, procedure, shipped_model
+from emdiffuse.evaluation.procedure import cited, introduction, procedure, shipped_model
 from emdiffuse.evaluation.report.checks import gains_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains
@@ -71,24 +71,18 @@ def _subject(names: list[str]) -> str:
     return f"The datasets {', '.join(names[:-1])} and {names[-1]} were"
 
 
-def describe(model: Model, item: Restoration, view: View) -> str:
+def describe(model: Model, view: View) -> str:
     """Describe how a dataset was restored, in words that continue "The dataset was"."""
-    facts = view.facts
-    sentences = [
-        procedure(model.task, _model(model, facts), facts),
-        *preparation(view.volumes["input"].facts),
-        *options(facts.sampler or item.sampler, view.grid, facts.estimator, view.denoiser, item.real_slices),
-    ]
-    return " ".join(sentences)
+    return procedure(_model(model, view.facts), view.facts, view.volumes["input"].facts, view.grid)
 
 
 def _model(model: Model, facts: RestoredFacts) -> str:
     if model.weights == "linear" or str(model.weights).partition("@")[0] in SHIPPED:
         return shipped_model(str(model.weights), facts)
     if model.weights is not None:
-        return f"the model {Path(model.weights).name}"
+        return cited(f"the model {Path(model.weights).name}", facts.weights)
     training = f"fine-tuned from {model.training.init_from}" if model.training.init_from else "trained"
-    return f"a model {training} on {' and '.join(model.datasets)}"
+    return cited(f"a model {training} on {' and '.join(model.datasets)}", facts.weights)
 
 
 def _validation(result: dict[str, Any]) -> list[str]:

@@ -15,7 +15,8 @@ from __future__ import annotations
 import base64
 import math
 from bisect import bisect_left
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -36,6 +37,9 @@ from emdiffuse.evaluation.truth_alignment import view_of
 from emdiffuse.imaging import figures
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.restoration.planning.grids import slice_grid
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.planning.planner import denoising_of
+from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -56,7 +60,7 @@ class View:
     """The volumes of a restoration, and the region that is shown.
 
     `box` is the region (z, y, x). The three planes meet at `middle`, whose z lies mid-gap. `contrast` holds
-    the intensities shown as black and white. `denoiser` is the model that `sampler.denoise_first` used, and
+    the intensities shown as black and white.
     `smoothing` the filter that the evaluation tuned.
     """
 
@@ -65,7 +69,6 @@ class View:
     box: tuple[range, range, range]
     middle: tuple[int, int, int]
     contrast: tuple[float, float]
-    denoiser: str | None = None
     smoothing: Smoothing | None = None
 
     @property
@@ -133,7 +136,10 @@ def open_view(config: Config, item: Restoration, truth: str | None, results: Pat
     source = layout.registered(results, config.input_store(item))
     if item.real_slices:
         source = layout.restored(results, item.dataset, item.real_slices)
-    volumes = {"input": open_volume(source), "restored": open_volume(restored)}
+    volumes = {
+        "input": open_volume(source),
+        "restored": _with_denoising(open_volume(restored), restored.with_name("plan.json")),
+    }
     evaluation = (read_json(layout.evaluation(results, item.dataset, item.model)) if truth else None) or {}
     if truth:
         shifts = evaluation.get("truth_shifts", [])
@@ -153,7 +159,7 @@ def open_view(config: Config, item: Restoration, truth: str | None, results: Pat
     sides = central_slice(shape[0], side), *tissue_field(volumes["restored"].array, side)
     box = [range(part.start, part.stop) for part in sides]
     filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
-    generated = grid.generated(filled[len(filled) // 2])
+    generated = grid.generated(filled[len(filled) // 2]) if filled else range(grid.length)
     middle = (generated[len(generated) // 2], *((r.start + r.stop) // 2 for r in box[1:]))
     reference = volumes["truth" if truth else "input"].array
     scale = 1 if truth else shape[1] // volumes["input"].array.shape[1]
@@ -167,9 +173,16 @@ def open_view(config: Config, item: Restoration, truth: str | None, results: Pat
         (box[0], box[1], box[2]),
         (middle[0], middle[1], middle[2]),
         (low, high if high > low else low + 1),
-        (read_json(layout.plan(results, item.dataset, item.model)) or {}).get("denoiser"),
         Smoothing(**evaluation["smoothing"]) if "smoothing" in evaluation else None,
     )
+
+
+def _with_denoising(restored: Volume, plan: Path) -> Volume:
+    """Return a result with the denoising that earlier versions recorded only in its plan."""
+    with suppress(EmdiffuseError):
+        step = restored.restoration.denoising or denoising_of(read_plan(plan))
+        return replace(restored, facts=restored.facts.model_copy(update={"denoising": step}))
+    return restored
 
 
 def panels(

@@ -72,7 +72,7 @@ def gather(
         step = math.ceil(len(items) * THUMBNAIL_BYTES / (budget // 2))
         for index, (item, entry) in enumerate(zip(items, entries, strict=True)):
             view = open_view(config, item, config.truth(item), results, THUMBNAIL_SIDE)
-            entry |= {"facts": view.facts, "methods": describe(config.models[item.model], item, view)}
+            entry |= {"facts": view.facts, "methods": describe(config.models[item.model], view)}
             if index % step == 0:
                 entry["overview"]["thumbnails"] = side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
@@ -140,7 +140,7 @@ def _details(
         "verdict": verdict(evaluation) if evaluation else None,
         "check": check_section,
         "facts": view.facts,
-        "methods": describe(config.models[item.model], item, view),
+        "methods": describe(config.models[item.model], view),
         "surpassing": surpassing(evaluation) if evaluation else "",
         "table": short_table(evaluation) if evaluation else None,
         "measures": long_table(evaluation) if evaluation else None,
@@ -190,9 +190,10 @@ def _sentences(config: Config, item: Restoration, truth: str | None, view: View)
             return [*sentences, TESTED if config.is_checked(item) else WITHOUT_TRUTH]
         clean = "the clean images of these pairs" if truth == item.dataset else truth
         return [*sentences, f"The images are compared with {clean}{_unseen(item, model)}."]
+    means = f"the model {name} (task {model.task}), {model_origin(model)}"
     first = (
         f"{item.dataset} ({view.grid.slices} slices {depth:.4g} nm apart) was restored to {view.grid.length} "
-        f"slices {lateral:.4g} nm apart by the model {name} (task {model.task}), {model_origin(model)}."
+        f"slices {lateral:.4g} nm apart by {means if view.facts.weights else 'cubic interpolation'}."
     )
     sentences = [first]
     sentences += _artefacts(view.volumes["input"].facts)
@@ -201,8 +202,8 @@ def _sentences(config: Config, item: Restoration, truth: str | None, view: View)
             f"Its real slices were first restored by the model {before.model} ({before.estimator}); "
             "the gaps were filled, and interpolated, between the restored slices."
         )
-    if view.denoiser:
-        sentences.append(f"The slices are noisy, so the network saw them denoised by {view.denoiser}.")
+    if step := view.facts.denoising:
+        sentences.append(f"The model {step.model} first denoised {step.slices} of its slices.")
     sentences += _along_z(item, view)
     if truth is None:
         return [*sentences, TESTED if config.is_checked(item) else WITHOUT_TRUTH]
@@ -215,7 +216,11 @@ def _sentences(config: Config, item: Restoration, truth: str | None, view: View)
 
 def _along_z(item: Restoration, view: View) -> list[str]:
     """Return a sentence on the texture of the real slices, if they are in the restored volume."""
-    if item.real_slices or view.grid.real(0) is None:
+    if (
+        item.real_slices
+        or (view.facts.denoising and view.facts.denoising.replaced)
+        or view.grid.real(0) is None
+    ):
         return []
     if item.sampler.even:
         return ["Real slices have the texture of the generated ones (sampler.even)."]

@@ -21,6 +21,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
+from emdiffuse.project.creation.entries import entry_for
 from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for, with_recipe
 from emdiffuse.project.creation.survey import Kind, RawData, survey, with_unique_names
 from emdiffuse.project.creation.write import (
@@ -69,6 +70,7 @@ class InitOptions:
     thickness: float | None = None
     instrument: Instrument | None = None
     command: tuple[str, ...] = ()
+    denoiser: GivenModel | None = None
 
 
 def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
@@ -92,9 +94,15 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
             logger.warning(
                 "%s: left out, as this model cannot use it; run init again for it", data.typed_path
             )
+    entries = [entry_for(data, proposal, options.denoiser) for data in proposal.restored]
+    for entry in entries[:MAX_CHECKED]:
+        logger.info("%s: the steps are\n  %s", entry.data.typed_path, "\n  ".join(entry.lines))
+    if options.denoiser and not any("denoiser" in entry.restoration.models for entry in entries):
+        warn_no_effect(["denoiser"], "no step denoises")
+    proposal = replace(proposal, restored=tuple(entry.data for entry in entries))
     sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > MAX_INLINE_DATASETS)
     files = {
-        "config.yaml": config_text(proposal, sheet),
+        "config.yaml": config_text(proposal, entries, options.denoiser, sheet),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
         "profiles/local/profile.yaml": local_profile(machine.cores(), gpus, len(datasets)),
         "profiles/slurm/profile.yaml": slurm_profile(_complete_cluster(options.cluster, ask)),
@@ -125,7 +133,7 @@ def _require_extras(cluster: Cluster) -> None:
 
 def _with_alignment(data: RawData, check: bool) -> RawData:
     """Return a volume with the alignment that keeps the workflow from stopping at displaced slices."""
-    if not check or data.stretched or parse_source(data.typed_path).remote:
+    if data.instrument or not check or data.stretched or parse_source(data.typed_path).remote:
         return data if data.instrument else replace(data, alignment=IF_NEEDED)
     from emdiffuse.registration.stacks.quick_check import check_stack  # loads SciPy
 
@@ -133,7 +141,6 @@ def _with_alignment(data: RawData, check: bool) -> RawData:
     source.look_for_data_bar()
     if not check_stack(source, data.ratio).needs_alignment:
         return data
-    logger.info("%s: the slices are not aligned, so the workflow will align them", data.typed_path)
     return replace(data, alignment="elastic")
 
 

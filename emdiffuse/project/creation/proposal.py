@@ -17,12 +17,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil
+from pathlib import Path
 from typing import Any
 
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
-from emdiffuse.config.instruments import model_for
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.enhance.decision import default_model
+from emdiffuse.enhance.survey import Survey
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
@@ -37,10 +39,11 @@ HELD_OUT_FRACTION, MAX_HELD_OUT = 1 / 8, 5
 
 @dataclass(frozen=True)
 class GivenModel:
-    """An existing model: its `weights` as the configuration names them, and its task."""
+    """An existing model: its `weights` in the configuration, its task, and its folder if it was named."""
 
     weights: str
     task: str
+    folder: Path | None = None
 
 
 @dataclass(frozen=True)
@@ -82,15 +85,6 @@ class Proposal:
     def model_name(self) -> str:
         """Name of the model in the configuration, and in the paths of the results, which scripts rely on."""
         return self.model.name if isinstance(self.model, ModelToTrain) else "restorer"
-
-    @property
-    def uses_neighbours(self) -> bool:
-        """Whether a volume is restored by the shipped denoiser, or by one that is trained on pairs."""
-        if isinstance(self.model, GivenModel):
-            denoiser = self.model.weights.partition("@")[0] == "emdiffuse-n"
-        else:
-            denoiser = self.model.task == "emdiffuse-n" and not self.model.noisy
-        return denoiser and any(data.kind == "volume" for data in self.restored)
 
 
 def held_out(data: RawData) -> list[str]:
@@ -171,7 +165,7 @@ def shipped_for(datasets: Sequence[RawData]) -> GivenModel | None:
     has_examples = isotropic and len(volumes) > 1 and not only_denoised
     if has_examples or any(data.kind == "pairs" for data in datasets):
         return None
-    name = model_for(volumes[0].ratio if volumes else 1)
+    name = default_model(Survey(True, volumes[0].ratio) if volumes else Survey()).name
     return GivenModel(name, SHIPPED[name])
 
 

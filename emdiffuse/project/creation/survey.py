@@ -72,6 +72,7 @@ class RawData:
     roles: tuple[str, str] | None = None
     instrument: Instrument | None = None
     alignment: str | None = None
+    odd_slices: str = "auto"
 
     @property
     def ratio(self) -> float:

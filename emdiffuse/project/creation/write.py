@@ -9,7 +9,7 @@ from __future__ import annotations
 import builtins
 import csv
 import io
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import jinja2
@@ -17,6 +17,7 @@ import yaml
 
 from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.project.creation.entries import Entry
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, held_out
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_MINUTES
@@ -58,7 +59,7 @@ def _render(template: str, **values: object) -> str:
         keep_trailing_newline=True,
         undefined=jinja2.StrictUndefined,
     )
-    environment.filters["number"] = lambda value: f"{value:g}"
+    environment.filters["number"] = lambda value: f"{value:.15g}"
     environment.filters["name"] = _yaml_name
     environment.filters["quoted"] = _yaml_string
     environment.filters["flow"] = _yaml_line
@@ -67,12 +68,19 @@ def _render(template: str, **values: object) -> str:
     return environment.get_template(template).render(values)
 
 
-def config_text(proposal: Proposal, sheet: bool) -> str:
+def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel | None, sheet: bool) -> str:
     """Return ``config.yaml``."""
     listed = () if sheet else proposal.restored
     training = [data for data in proposal.training if data not in listed]
     model = proposal.model
-    restored = ["*"] if sheet else [data.name for data in proposal.restored]
+    alike = {entry.restoration.model_copy(update={"dataset": "*"}) for entry in entries}
+    if sheet and len(alike) == 1:
+        entries = [replace(entries[0], restoration=alike.pop())]
+    others = {
+        "denoiser": denoiser or GivenModel("emdiffuse-n", "emdiffuse-n"),
+        "gaps": GivenModel("vemdiffuse", "vemdiffuse-i"),
+    }
+    needed = {name for entry in entries for name in entry.restoration.models} - {proposal.model_name}
     shown = [data.name for data in (*proposal.restored, *proposal.thinned, *proposal.tested)]
     shipped = shipped_model_for(model.task)
     return _render(
@@ -93,10 +101,9 @@ def config_text(proposal: Proposal, sheet: bool) -> str:
         model=model,
         model_name=proposal.model_name,
         title=TASKS[model.task].title,
-        names=[*restored, *(f"{data.name}_thin" for data in proposal.thinned)],
+        entries=entries,
+        others={name: others[name] for name in sorted(needed)},
         pretrained=isinstance(model, GivenModel),
-        thin=bool(proposal.thinned) or any(data.slice_thickness < 1 for data in proposal.restored),
-        neighbours=proposal.uses_neighbours,
         noisy=isinstance(model, ModelToTrain) and model.noisy,
         title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
     )
@@ -149,11 +156,12 @@ def _sheet_row(data: RawData) -> dict[str, str]:
     return {
         "name": f"'{data.name}" if data.name.startswith(FORMULA) else data.name,
         "source": f"./{data.source}" if data.source.startswith((*FORMULA, " ", "'")) else data.source,
-        **{axis: f"{side:g}" for axis, side in zip("zyx", data.size, strict=True)},
+        **{axis: f"{side:.15g}" for axis, side in zip("zyx", data.size, strict=True)},
         "images": "true" if data.kind == "images" else "",
         "square_pixels": "true" if data.stretched else "",
         "instrument": data.instrument or "",
         "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
+        "odd_slices": "" if data.odd_slices == "auto" else data.odd_slices,
         "alignment": data.alignment or "",
     }
 

@@ -285,7 +285,9 @@ def _restoration(
                 "`voxel_size`"
             )
         factor = anisotropy_factor(extent.size, item.dataset, isotropic=True)
-        z = SliceGrid(slices, factor, (), Fraction(extent.thickness).limit_denominator(1000))
+        z = SliceGrid(
+            slices, factor, (), Fraction(extent.thickness).limit_denominator(1000), (), bool(item.denoiser)
+        )
     grid = BlockGrid(z, *tile_axes(tiling, sides), tiling.block)
     mask, computed = config.restoration_mask(item), 1.0
     if not config.datasets[item.dataset].holds_pairs and (mask or len(config.datasets) <= FEW_DATASETS):

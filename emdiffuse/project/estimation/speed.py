@@ -23,6 +23,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config.reading import Reading
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.boxes import central_slice, shape_of
@@ -147,10 +148,11 @@ def _restoration_speed(cost: RestorationCost, target: torch.device) -> Speed:
         folder = cost.folder or Path(temporary)
         if cost.folder is None:
             save_model(folder, build_network(cost.description.network), cost.description)
+        denoiser = model_folder("emdiffuse-n") if item.denoiser else None  # a fine-tuned one is as fast
         volume = lazy.measured_around(0, len(values) - 1)
-        plan = with_noise(prepare(volume, folder, item), volume)
+        plan = with_noise(prepare(volume, folder, item, denoiser=denoiser), volume)
         assembly = _assembly_seconds(plan, volume)
-        gaps = [gap for gap in range(plan.grid.z.gaps) if plan.grid.z.generated(gap)]
+        gaps = [gap for gap in range(plan.grid.z.gaps) if plan.grid.z.restored(gap)]
         engine, tiles = Engine(lambda: RestorationModel.load(folder, str(target))), cycle(gaps)
         with closing(engine.compute(plan, volume, (Tile(z, 0, 0) for z in tiles), stopwatch.count)) as parts:
             for _ in parts:

@@ -182,12 +182,16 @@ class Staleness:
         description = self._description(model)
         denoised = bool(item.sampler.denoise_first and plan.denoiser)
         final = {
-            "sampler": complete_sampler(item.sampler, description, denoised, plan.grid.z.thick),
+            "sampler": complete_sampler(item, description, denoised, plan.grid.z.thick),
             "tiling": fit_tiling(item.tiling, plan.shape[1:], description.network),
         }
         tissue = self._tissue(self.config.restoration_mask(item), dataset)
         expected = restoration_link(
-            item.model_copy(update=final), self._source(item), self._model_link(model), tissue
+            item.model_copy(update=final),
+            self._source(item),
+            self._model_link(model),
+            tissue,
+            self._denoiser(item),
         )
         if reason := difference(plan.restored_by, expected):
             return reason
@@ -240,7 +244,9 @@ class Staleness:
     def check(self, dataset: str, model: str) -> str | None:
         """Judge the check of a restoration without ground truth."""
         item, recorded = self._restorations[dataset, model], layout.check(self.results, dataset, model)
-        expected = check_link(item, self._masked(self._source(item), dataset), self._model_link(model))
+        expected = check_link(
+            item, self._masked(self._source(item), dataset), self._model_link(model), self._denoiser(item)
+        )
         return difference(read_link(recorded), expected)
 
     def report(self) -> str | None:
@@ -298,6 +304,9 @@ class Staleness:
         if _is_finished(store := layout.registered(self.results, dataset)):
             return placed if is_placed(mask, open_volume(store).placement) else covering
         return placed if placed.hash in self._remembered else covering
+
+    def _denoiser(self, item: Restoration) -> Link | None:
+        return self._model_link(item.denoiser) if item.denoiser else None
 
     def _source(self, item: Restoration) -> Link:
         if item.real_slices:

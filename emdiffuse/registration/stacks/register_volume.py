@@ -15,6 +15,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.acquisition.ranges import SliceStatistics
+from emdiffuse.acquisition.repair import fill_untrusted
+from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.acquisition.streaming import measure_slices
 from emdiffuse.config import Alignment
 from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import SourceView
@@ -45,7 +49,6 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     stack = Aligned(job.source, alignment.transforms)
     result = job.volume
     if job.path.exists():
-        job.write()
         result = job.finished(alignment)
     report = report_of(result, measure(result), job.tolerance)
     report["conclusion"] += f" {alignment.sentence}"
@@ -53,7 +56,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     transforms_file = quality.with_name(f"{quality.name.split('.quality')[0]}.transforms.json")
     alignment.transforms.write(transforms_file, conclusion=alignment.sentence)
     draw_paths(job.source, stack, alignment.sentence, figure)
-    link_registered(result, report, out, None if result is job.volume else job.provenance)
+    link_registered(result, report, out, None if result is job.volume else job.result)
 
 
 def write_shards(array: Array, compute: Callable[[Box], NDArray[Any]], journal: Journal) -> None:
@@ -79,6 +82,8 @@ class _Cached(SourceView):
     def __init__(self, volume: Volume) -> None:
         self.wrap(open_source(str(volume.path)))
         self.odd_slices = "keep"  # acquisition has screened them
+        self.missing, self.bar = volume.facts.missing, self.shape[1] - volume.valid[0].stop
+        self.evenly_spaced = not volume.facts.positions
         self._cached = Array(volume.array.path, CACHE_BYTES)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
@@ -99,6 +104,8 @@ class AlignmentJob:
         inputs = [self.volume.made, *([raw_file(self.transforms_file)] if self.transforms_file else [])]
         name = self.volume.facts.dataset or volume.name.split(".")[0]
         self.provenance = made_by("register", name, settings, *inputs)
+        # earlier versions kept the intensity ranges of the unaligned slices
+        self.result = made_by("register", name, settings | {"ranges": "aligned"}, *inputs)
 
     def _journal(self, share: Share | None) -> Journal:
         folder = join_work_folder(self.work_folder) / digest(__version__, self.provenance.hash)
@@ -135,25 +142,30 @@ class AlignmentJob:
         alignment.save(self._cache, self.provenance.hash)
         return alignment
 
-    def write(self, share: Share | None = None) -> None:
-        """Write the missing shards, together with any other process that does so."""
+    def write(self, share: Share | None = None) -> list[SliceStatistics]:
+        """Write the missing shards and measure the slices, together with any other process that does so."""
         stack = Aligned(self.source, self.alignment(search=False).transforms)
-        if self.path.exists():
-            array = Array(self.path)
-            if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
-                raise ReplacedError(self.path)
-            write_shards(
-                array, lambda box: stack.read(box[0].start, box[0].stop, *box[1:]), self._journal(share)
-            )
+        if not self.path.exists():
+            return []
+        array, journal = Array(self.path), self._journal(share)
+        if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
+            raise ReplacedError(self.path)
+        write_shards(array, lambda box: stack.read(box[0].start, box[0].stop, *box[1:]), journal)
+        return measure_slices(array, self.volume.valid, "measure aligned slices", journal, thread_count(4))
 
     def finished(self, alignment: StackAlignment) -> Volume:
-        """Write the metadata of the completed volume, and open it."""
+        """Complete the volume as `acquire` would from aligned slices, and open it."""
+        slices, missing = self.write(), Aligned(self.source, alignment.transforms).missing
+        ends = min(each.lowest for each in slices), max(each.highest for each in slices)
+        statistics, name = Statistics.of(self.source.dtype, slices, ends), str(self.volume.path)
+        intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
+        fill_untrusted(Array(self.path), missing, self._journal(None))
         depth = range(len(alignment.transforms.order))
         largest = max(float(np.hypot(*alignment.transforms.displacement(z)).max()) for z in depth)
         moved = {"largest": largest, "slices": sum(map(alignment.transforms.moves, depth))}
         step = Step(shape=self.source.shape, alignment=alignment.transforms.packed())
         update = {"slices_moved": moved, "placement": self.volume.facts.placement_after(step)}
-        facts = self.volume.facts.model_copy(update=update)
+        facts = self.volume.facts.model_copy(update=update | {"intensity": intensity, "missing": missing})
         write_image(
             self.work_folder, self.volume.path.name, self.volume.voxel_size, facts, self.volume.translation
         )

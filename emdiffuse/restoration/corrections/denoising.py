@@ -15,11 +15,13 @@ from torch import Tensor
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
+from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel, WhiteNoise, ensemble_mean
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.threads import Memo
 
 _MODELS: Memo[RestorationModel] = Memo(1)
@@ -46,6 +48,8 @@ def fuse(model: RestorationModel, stack: Floats) -> Fusion[Floats]:
 def fuse_tensors(model: RestorationModel, stack: Tensor, ensemble: int = 1) -> Fusion[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others, as the model specifies."""
     alone, revision = partial(denoise, model, ensemble=ensemble), model.description.revision
+    if len(stack) == 1:
+        return Fusion(alone(stack[0]), stack[0], 0.0)
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
         return fuse_by_student(stack, alone, student, revision)
@@ -68,10 +72,17 @@ def restore_with_neighbours(
     return restored + (1 - sampler.strength) * (stack[0] - restored), sampler.strength * deviation
 
 
-def denoise_first(name: str, like: RestorationModel, image: Tensor) -> Tensor:
-    """Return a slice denoised by a shipped model, on the device and in the precision of another."""
-    load = partial(RestorationModel.load, model_folder(name), str(like.device))
-    return denoise(replace(_MODELS.get((name, like.device), load), precision=like.precision), image)
+def load_denoiser(plan: Plan, like: RestorationModel) -> RestorationModel:
+    """Return the denoiser of a plan, on the device and in the precision of another model."""
+    key = (plan.denoiser_link.hash if plan.denoiser_link else plan.denoiser, like.device)
+
+    def load() -> RestorationModel:
+        model = RestorationModel.load(model_folder(str(plan.denoiser)), str(like.device))
+        if shipped_version(model.directory):  # the student imitates only this one
+            return model
+        return replace(model, description=model.description.model_copy(update={"student": False}))
+
+    return replace(_MODELS.get(key, load), precision=like.precision)
 
 
 def _run(

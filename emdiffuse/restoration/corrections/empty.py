@@ -22,10 +22,9 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, expand, shape_of
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
@@ -45,9 +44,6 @@ STRUCTURED = 2.0
 """Multiple of the threshold at which the transition ends."""
 HALO = BLOCK * (RADIUS + 3)
 """Input pixels needed around a box: the window, plus blocks for differences and interpolation."""
-PROBED = 1024
-"""Side of the fields in which empty regions are looked for ahead of a restoration, in pixels."""
-
 Blocks = NDArray[np.float64]
 Image = NDArray[np.float32]
 
@@ -128,12 +124,3 @@ class EmptyRegions:
 
     def _pixels(self, z: int) -> NDArray[Any]:
         return self.volume.array[(slice(z, z + 1), *self._area)]
-
-
-def has_empty_regions(plan: Plan, volume: Volume) -> bool:
-    """Return whether a hundredth of one of a few gaps is empty, in and around the tissue."""
-    for z, *window in spread_windows(volume, range(plan.slices - 1), PROBED // 2, 3):
-        regions = EmptyRegions(plan, volume, expand(tuple(window), PROBED // 4, plan.shape[1:]))
-        if any(np.mean(regions.weights((n, n + 1)) == 0) > 0.01 for n in {0, z, plan.slices - 2}):
-            return True
-    return False

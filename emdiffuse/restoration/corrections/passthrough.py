@@ -1,6 +1,6 @@
 """Pixels that pass from the input to the result unchanged.
 
-* Real slices.
+* Real slices, unless they are denoised.
 * *Fill*: NaN, and runs of equal values (`imaging.fill`) outside the intensity range of their slice. Between
   two slices it must be the same in both. With ``empty: mark``, open canvas of any value counts too.
 * In denoised images, particles far brighter or darker than the tissue (gold, precipitates).
@@ -16,9 +16,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.imaging.fill import OPEN, fill, open_canvas
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan, is_denoising
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import particles, to_unit
 from emdiffuse.stores.volume import Volume
@@ -30,10 +29,10 @@ Mask = NDArray[np.bool_]
 class Passthrough:
     """The pass-through pixels of the input slices within `sides`, a box (y, x) in output pixels."""
 
-    def __init__(self, plan: Plan, volume: Volume, sides: Box) -> None:
+    def __init__(self, plan: Plan, volume: Volume, sides: Box, denoised: bool = False) -> None:
         self.volume, self.scale = volume, plan.scale
         self.any_canvas = plan.sampler.empty == "mark"
-        self.particles = isinstance(plan.grid.z, ImageStack) and plan.scale == 1
+        self.particles = denoised or is_denoising(plan)
         # input pixels that the box covers, and the surroundings that decide whether they are fill
         self.sides = [slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in sides]
         self.inside = tuple(

@@ -17,8 +17,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.boxes import central_box
@@ -36,6 +38,8 @@ DENOISE_THICK, DENOISE_THIN = 0.13, 0.17
 
 It is never denoised in part: the network would take it for clean, and keep the noise that is left.
 """
+REPLACE = 0.3
+"""Noise from which a denoising step replaces a measured slice, even in a volume that counts as clean."""
 DENOISE_CUBIC = (0.1, 0.28)
 """Range of noise over which slices that are only interpolated (`Plan.cubic`) are denoised more and more."""
 STEPS = 8
@@ -71,19 +75,23 @@ class SliceTrust:
         self._noise: Memo[float] = Memo(MEASURED)
 
     def plan_for(self, slices: range) -> Plan:
-        """Return the plan with the decisions about some slices; the others are treated like the nearest."""
-        plan = self.plan
-        if not judges_slices(self.description):
+        """Return the plan with the verdicts on some slices; the others are treated like the nearest."""
+        plan, sampler, is_step = self.plan, self.plan.sampler, self.plan.denoiser_link is not None
+        if not (is_step or judges_slices(self.description)):
             return plan
         noise = np.pad([self.noise(z) for z in slices], (slices.start, plan.slices - slices.stop), "edge")
         noisy = noise > (DENOISE_THICK if plan.grid.z.thick else DENOISE_THIN)
-        denoised = [_ramp(each, DENOISE_CUBIC) for each in noise] if plan.cubic else noisy.tolist()
-        decisions: dict[str, object] = {}
-        if plan.grid.z.thick and plan.sampler.consistent is None and not plan.cubic:
-            decisions["trust"] = _per_slice([1 - _ramp(each, DISTRUST) for each in noise])
-        if any(denoised) and plan.sampler.denoise_first is not False:
-            decisions |= {"denoiser": self.description.denoiser, "denoised": _per_slice(denoised)}
-        return plan.model_copy(update=decisions)
+        replaced = is_step & ((noise > REPLACE) | bool(sampler.denoise_first))
+        denoised = np.maximum(replaced, [_ramp(n, DENOISE_CUBIC) for n in noise] if plan.cubic else noisy)
+        denoised = denoised * float(sampler.denoise_first is not False)
+        verdicts: dict[str, object] = {}
+        if plan.trust is not None and sampler.consistent is None:
+            trust = np.minimum([1 - _ramp(each, DISTRUST) for each in noise], 1 - replaced * denoised)
+            verdicts["trust"] = _per_slice(1 - sampler.strength * (1 - trust))
+        if is_step or denoised.any():
+            verdicts["denoiser"] = plan.denoiser or self.description.denoiser
+            verdicts |= {"denoised": _per_slice(denoised), "replaced": _per_slice(replaced)}
+        return plan.model_copy(update=verdicts)
 
     def noise(self, z: int) -> float:
         """Return the noise of a slice, or in a long stack that of one nearby; 0 if it is blank."""
@@ -110,10 +118,11 @@ class SliceTrust:
         neighbours = [n for n in zs if n != z and n not in volume.facts.missing]  # the missing are copies
         order = [n - zs.start for n in (z, *neighbours)]
         stacks = (volume.array[slice(zs.start, zs.stop), each.y, each.x][order] for each in windows)
-        return [ratio for ratio in map(slice_noise_ratio, stacks) if ratio is not None]
+        ratios = (slice_noise_ratio(stack, self.plan.denoiser_link is not None) for stack in stacks)
+        return [ratio for ratio in ratios if ratio is not None]
 
 
-def _per_slice(values: Sequence[float]) -> PerSlice:
+def _per_slice(values: NDArray[Any]) -> PerSlice:
     return float(values[0]) if len(set(values)) == 1 else tuple(map(float, values))
 
 

@@ -170,9 +170,9 @@ class _Assembly:
 
     def copy_unchanged(self, values: Tensor, zs: slice) -> Tensor:
         """Copy real slices and the other pass-through pixels from the input."""
-        self._copy_real_slices(values, zs, self.volume)
         for slices, gap in self._gaps(zs):
             _copy_where(values[gap], *self.passthrough.at(slices))
+        self._copy_real_slices(values, zs, self.volume)
         return values
 
     def _finish_evened(self, values: Tensor, zs: slice) -> None:
@@ -236,15 +236,21 @@ class _Assembly:
         return ((after - before) * _like(before, fractions)[:, None, None]).add_(before)
 
     def _gaps(self, zs: slice) -> Iterator[tuple[Sequence[int], slice]]:
-        """Yield the real slices that bound each gap, and its generated slices, counted from `zs.start`."""
-        generated = (z for z in _indices(zs) if self.grid.real(z) is None)
+        """Yield the real slices that bound each gap, and its computed slices, counted from `zs.start`."""
+        generated = (
+            z for z in _indices(zs) if (real := self.grid.real(z)) is None or self.plan.replaces(real)
+        )
         for slices, group in groupby(generated, self.grid.beside):
             members = list(group)
             yield slices, slice(members[0] - zs.start, members[-1] + 1 - zs.start)
 
     def _copy_real_slices(self, values: Tensor, zs: slice, source: Volume) -> None:
         for z, image in zip(_indices(zs), values, strict=True):
-            if (real := self.grid.real(z)) is not None:
+            if (real := self.grid.real(z)) is None:
+                continue
+            if self.plan.replaces(real):
+                _copy_where(image, *Passthrough(self.plan, source, self.sides, denoised=True).at([real]))
+            else:
                 image.copy_(_like(values, self._slice(source, real)))
 
     def _slice(self, source: Volume, z: int) -> NDArray[Any]:

@@ -199,9 +199,13 @@ def describe_origin(plan: Plan) -> str:
     """Return a sentence, for readers in other programs, that the volume was computed, not measured."""
     facts = plan.facts
     aligned = ", after its slices were aligned" if facts.slices_aligned else ""
+    model = f"the model '{facts.model}' ({facts.task}, {facts.estimator}, weights SHA-256 {facts.weights})"
+    model = model if facts.weights else f"'cubic interpolation' ({facts.task}, no network)"
+    step = facts.denoising
+    denoiser = f" and the denoiser '{step.model}' (weights SHA-256 {step.weights})" if step else ""
     return (
-        f"restored from the dataset '{facts.dataset}' by emdiffuse {facts.version} with the model "
-        f"'{facts.model}' ({facts.task}, {facts.estimator}, weights SHA-256 {facts.weights}){aligned}; "
+        f"restored from the dataset '{facts.dataset}' by emdiffuse {facts.version} with "
+        f"{model}{denoiser}{aligned}; "
         "computed, not measured"
     )
 
@@ -252,7 +256,7 @@ class Summaries:
             summary = self.of_part(index)
             empty += float(summary.get("empty", 0))
             counts[box[0]] += summary.get("histograms", 0)
-        generated = [z for gap in range(grid.gaps) for z in grid.generated(gap)]
+        generated = [z for gap in range(grid.gaps) for z in grid.generated(gap) or grid.restored(gap)]
         facts: dict[str, EmptyFacts | Reliability] = {}
         if self.marks_empty:
             share = empty / max(len(generated) * self.layer.shape[1] * self.layer.shape[2], 1)

@@ -45,7 +45,7 @@ def tile_bytes(grid: BlockGrid, description: Description) -> int:
 
 
 def _tile_depth(grid: BlockGrid) -> int:
-    return max(len(grid.z.generated(gap)) for gap in range(min(grid.z.gaps, SAMPLED_GAPS)))
+    return max(len(grid.z.restored(gap)) for gap in range(min(grid.z.gaps, SAMPLED_GAPS)))
 
 
 def held_voxels(grid: BlockGrid) -> int:

@@ -15,18 +15,20 @@ from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.volume import Volume
 
+CLOSEST = 0.5
+"""Smallest mean distance between stated slice positions, in pixels."""
 GAP_LIMITS = (0.01, 10 * LARGEST_FACTOR)
 """Distances between stated slice positions, in pixels, outside which they are taken for a mistake."""
 
 
 def slice_grid(volume: Volume) -> SliceGrid:
-    """Return the slice grid of a volume, which may be isotropic only if slices are missing or uneven."""
+    """Return the slice grid of a volume."""
     missing = volume.facts.missing
     thickness = Fraction(volume.facts.thickness).limit_denominator(1000)
     if volume.facts.positions:
         factor, offsets = _stated_spacing(volume)
     else:
-        factor, offsets = anisotropy_factor(volume.voxel_size, str(volume.path), isotropic=bool(missing)), ()
+        factor, offsets = anisotropy_factor(volume.voxel_size, str(volume.path), isotropic=True), ()
     return SliceGrid(volume.array.shape[0], factor, missing, thickness, offsets)
 
 
@@ -35,10 +37,10 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
     positions, pixel = np.array(volume.facts.positions), volume.voxel_size[1]
     offsets = np.abs(positions - positions[0]) / pixel
     gaps = np.diff(offsets)
-    if not 1 <= round(gaps.mean(), 6) <= LARGEST_FACTOR:
+    if not CLOSEST <= round(gaps.mean(), 6) <= LARGEST_FACTOR:
         raise ConfigError(
-            f"{volume.path}: the positions are {gaps.mean() * pixel:g} nm apart on average, but must be 1 to "
-            f"{LARGEST_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
+            f"{volume.path}: the positions are {gaps.mean() * pixel:g} nm apart on average, but must be "
+            f"{CLOSEST} to {LARGEST_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
         )
     for z, gap in enumerate(gaps):
         if not GAP_LIMITS[0] <= gap <= GAP_LIMITS[1]:

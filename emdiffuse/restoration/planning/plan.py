@@ -29,7 +29,7 @@ from typing import Annotated, Any, Literal, cast
 import numpy as np
 from pydantic import Field
 
-from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
@@ -74,7 +74,8 @@ class Plan(Record):
     * memory_mb: memory that a worker of each stage needs.
     * evened: whether the brightness of the slices around a gap is matched. Commit efc07a6 did not, and
       what it began is finished in the same way.
-    * denoiser: shipped model that denoises the slices around a gap before the network sees them.
+    * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
+    * replaced: 1 for the slices that are denoised in the result too, which needs a `denoiser_link`.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * cubic: whether gaps of less than two pixels get cubic interpolation, which beats the network there.
@@ -102,6 +103,7 @@ class Plan(Record):
     evened: bool = added_field(True)
     denoiser: str | None = added_field(None)
     denoised: PerSlice = added_field(1.0)
+    replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
     cubic: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
@@ -126,7 +128,12 @@ class Plan(Record):
     @property
     def tissue(self) -> Link | None:
         """Provenance of the tissue mask, if there is one."""
-        return next(iter(self.restored_by.inputs[2:]), None)
+        return next((link for link in self.restored_by.inputs[2:] if link.stage != "model"), None)
+
+    @property
+    def denoiser_link(self) -> Link | None:
+        """Provenance of the denoiser, if denoising is a step of its own and not part of the model."""
+        return next((link for link in self.restored_by.inputs[2:] if link.stage == "model"), None)
 
     @property
     def tissue_file(self) -> Path:
@@ -169,7 +176,15 @@ class Plan(Record):
 
     def denoised_share(self, z: int) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
-        return _of_slice(self.denoised, z) if self.denoiser else 0.0
+        return self.sampler.strength * _of_slice(self.denoised, z) if self.denoiser else 0.0
+
+    def replaces(self, z: int) -> bool:
+        """Return whether the result shows a slice denoised."""
+        return bool(_of_slice(self.replaced, z) and self.denoised_share(z))
+
+    def interpolates(self, gap: int) -> bool:
+        """Return whether a gap is filled by cubic interpolation instead of the network."""
+        return self.cubic and self.grid.z.width(gap) < MINIMUM_FACTOR
 
     @property
     def intensity(self) -> Intensity:
@@ -220,8 +235,8 @@ class Plan(Record):
     @property
     def grid(self) -> BlockGrid:
         """The tiles and blocks."""
-        gaps = None if self.images else (self.factor, self.missing, self.thickness, self.offsets)
-        return _grid(self.slices, gaps, self.tiling, self.shape)
+        gaps = (self.factor, self.missing, self.thickness, self.offsets, self.denoiser_link is not None)
+        return _grid(self.slices, None if self.images else gaps, self.tiling, self.shape)
 
     def require_current(self) -> None:
         """Raise `ReplacedError` if the restored volume no longer belongs to this plan."""

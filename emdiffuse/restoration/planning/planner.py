@@ -16,8 +16,8 @@ from math import ceil, prod
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler
-from emdiffuse.config.shipped import model_file
+from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
+from emdiffuse.config.shipped import model_file, model_folder, name_of
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
@@ -31,6 +31,7 @@ from emdiffuse.models.description import (
     weights_hash,
 )
 from emdiffuse.models.finite_weights import require_finite_weights
+from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.corrections.flicker import with_steady_ranges
 from emdiffuse.restoration.corrections.trust import SliceTrust, denoising, judges_slices, volume_trust
@@ -57,11 +58,12 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.outputs import prepare_output_folder, require_apart, require_free
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
 from emdiffuse.stores.array import SHARD
 from emdiffuse.stores.context import require_neighbours
-from emdiffuse.stores.facts import RealSlices, RestoredFacts, require_made
+from emdiffuse.stores.facts import Denoising, RealSlices, RestoredFacts, require_made
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import Volume, open_volume
@@ -79,29 +81,31 @@ def make_plan(
     calibration: Path | None = None,
     temporary: bool = False,
     tissue_mask: Any = None,
+    denoiser: Path | None = None,
 ) -> Plan:
     """Plan the restoration of a volume, and create its empty stores.
 
     `dataset` is the registered volume, or its restoration by the model that `real_slices` names. The stores
     are created beside the plan `out`, unless they exist with the same hash. Unless they are `temporary`, they
     list the model's training files, which may be thousands, so that evaluations can exclude them. For the
-    `tissue_mask` see `Volume.masked`.
+    `tissue_mask` see `Volume.masked`. `denoiser` is the folder of the model that the settings name.
     """
-    inputs = [path for path in (dataset, model, calibration) if path is not None]
+    inputs = [path for path in (dataset, model, calibration, denoiser) if path is not None]
     require_free(out, inputs, overwrite=None)
     volume = masked(open_volume(dataset), tissue_mask)
-    plan = with_noise(prepare(volume, model, settings, calibration), volume)
+    if read_description(model).fills_gaps and not (volume.facts.missing or volume.facts.positions):
+        anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
+    plan = with_noise(prepare(volume, model, settings, calibration, denoiser), volume)
     plan = plan.model_copy(update={"folder": out.parent})
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
+        files += training_sources(denoiser) if denoiser and plan.facts.denoising else ()
         sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages): f for f in files}.values())
         plan = plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": sources})})
     description = read_description(model)
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)
-    if plan.denoiser:
-        logger.info("%s: its slices are noisy, so gaps are filled from denoised ones", dataset)
-    else:
+    if not plan.facts.denoising:
         warn_if_noisy(volume, description, range(plan.slices))
     logger.info(
         "%s voxels; shards: %d; tiles of %d x %d pixels; network evaluations per tile: %d",
@@ -112,7 +116,13 @@ def make_plan(
     return plan
 
 
-def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Path | None = None) -> Plan:
+def prepare(
+    volume: Volume,
+    model: Path,
+    settings: Restoration,
+    calibration: Path | None = None,
+    denoiser: Path | None = None,
+) -> Plan:
     """Return the plan of a restoration, without a folder; see `make_plan`."""
     dataset, description = volume.path, read_description(model)
     task = TASKS[description.task]
@@ -125,7 +135,7 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
                 f"{dataset}: a single slice has no gap to fill; at least two slices are needed", dataset
             )
         grid = slice_grid(volume)
-        cubic = is_nearly_cubic(volume, description, settings.sampler)
+        cubic = is_nearly_cubic(volume, description, settings.sampler, denoiser)
         _check_gaps(grid, dataset, model, description, cubic)
     size = volume.voxel_size[2] / description.scale
     warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN_PIXEL else None
@@ -138,9 +148,11 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
     )
     shape = (grid.length, height * description.scale, width * description.scale)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
-    sampler, denoised = resolve_sampler(settings.sampler, volume, model, grid)
+    sampler, denoised = resolve_sampler(settings, volume, model, grid)
     settings = settings.model_copy(update={"tiling": tiling, "sampler": sampler})
-    facts, link = _facts(volume, model, description, settings, grid, calibration, cubic)
+    others = volume.tissue_link, _denoiser_link(settings, denoiser)
+    link = restoration_link(settings, volume.made, model_link(model), *others)
+    facts = _facts(volume, model, link, settings, grid, calibration, cubic)
     plan = Plan(
         input=dataset,
         model=model,
@@ -149,13 +161,13 @@ def prepare(volume: Volume, model: Path, settings: Restoration, calibration: Pat
         context=description.context,
         slices=slices,
         thickness=grid.thickness if isinstance(grid, SliceGrid) else Fraction(0),
-        missing=volume.facts.missing if task.volumetric else (),
+        missing=volume.facts.missing,
         shape=shape,
         tiling=tiling,
         reliable=settings.reliable,
         restored_by=link,
         facts=facts,
-        denoiser=description.denoiser if denoised else None,
+        denoiser=str(denoiser) if denoiser else description.denoiser if denoised else None,
         denoised=denoised or 1.0,
         trust=None if cubic else volume_trust(volume, description, sampler, grid.thick),
         cubic=cubic,
@@ -176,13 +188,36 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
 
 
 def with_noise(plan: Plan, volume: Volume) -> Plan:
-    """Return a plan that has judged the noise of all slices of a volume."""
-    return with_facts(SliceTrust(plan, lambda z: volume).plan_for(range(plan.slices)), volume)
+    """Return a plan that has judged the noise of all slices of a volume, and records what follows."""
+    plan = with_facts(SliceTrust(plan, lambda z: volume).plan_for(range(plan.slices)), volume)
+    return plan.model_copy(update={"facts": plan.facts.model_copy(update={"denoising": denoising_of(plan)})})
+
+
+def denoising_of(plan: Plan) -> Denoising | None:
+    """Return what a plan denoises before it fills gaps."""
+    denoised = list(filter(plan.denoised_share, set(range(plan.slices)) - set(plan.missing)))
+    if not denoised:
+        return None
+    folder, replaced = model_folder(str(plan.denoiser)), sum(map(plan.replaces, denoised))
+    version = shipped_version(folder)
+    name, weights = version or name_of(folder), weights_hash(model_folder(version) if version else folder)
+    return Denoising(model=name, weights=weights, slices=len(denoised), replaced=replaced)
+
+
+def _denoiser_link(settings: Restoration, folder: Path | None) -> Link | None:
+    if bool(settings.denoiser) != bool(folder):
+        raise ConfigError("the key `denoiser` and the folder `--denoiser` belong together; give both")
+    if folder and not read_description(folder).denoises_images:
+        raise ConfigError(
+            f"denoiser: {name_of(folder)} does not denoise a slice in one pass, as emdiffuse-n does; name "
+            "another, or restore the slices with it beforehand"
+        )
+    return model_link(folder) if folder else None
 
 
 def with_facts(plan: Plan, volume: Volume) -> Plan:
     """Return a plan with the missing slices and intensity ranges of a volume, or of its measured part."""
-    plan = plan.model_copy(update={"missing": () if plan.images else volume.facts.missing})
+    plan = plan.model_copy(update={"missing": volume.facts.missing})
     intensity = output_intensity(with_steady_ranges(plan, volume).intensity, plan.grid.z)
     return plan.model_copy(update={"facts": plan.facts.model_copy(update={"intensity": intensity})})
 
@@ -190,32 +225,31 @@ def with_facts(plan: Plan, volume: Volume) -> Plan:
 def _facts(
     volume: Volume,
     model: Path,
-    description: Description,
+    link: Link,
     settings: Restoration,
     grid: SliceGrid | ImageStack,
     calibration: Path | None,
     cubic: bool,
-) -> tuple[RestoredFacts, Link]:
-    """Return the facts of the restored volume, and the provenance of its tiles."""
-    sampler = settings.sampler
-    neighbours = ", with neighbouring slices where they agree" if sampler.neighbours else ""
-    weights = weights_hash(model)
-    provenance = link = restoration_link(settings, volume.made, model_link(model), volume.tissue_link)
-    calibrated = None
+) -> RestoredFacts:
+    """Return the facts of the restored volume, whose tiles have the provenance `link`."""
+    sampler, description = settings.sampler, read_description(model)
+    combined = sampler.neighbours and not description.fills_gaps
+    neighbours = ", with neighbouring slices where they agree" if combined else ""
+    weights, provenance, calibrated = weights_hash(model), link, None
     if calibration is not None:
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
         provenance = intervals_link(link, require_made(intervals, calibration))
         calibrated = intervals.model_copy(update={"made": None})  # already part of `made`
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
-    facts = RestoredFacts(
+    return RestoredFacts(
         dataset=settings.dataset,
         made=provenance,
         kind=volume.facts.kind,
         display=volume.facts.display,
-        thickness=0.0 if TASKS[description.task].volumetric else volume.facts.thickness,
+        thickness=0.0 if description.fills_gaps else volume.facts.thickness,
         sources=volume.facts.sources,
-        missing=() if TASKS[description.task].volumetric else volume.facts.missing,
-        positions=() if TASKS[description.task].volumetric else volume.facts.positions,
+        missing=() if description.fills_gaps else volume.facts.missing,
+        positions=() if description.fills_gaps else volume.facts.positions,
         factor=grid.factor,
         placement=volume.facts.placement_after(step),
         version=__version__,
@@ -224,11 +258,10 @@ def _facts(
         zoom=description.zoom,
         estimator=CUBIC if cubic else description.estimator(sampler) + neighbours,
         sampler=sampler,
-        weights=weights,
+        weights=None if cubic and not sampler.draws and not has_wide_gaps(grid) else weights,
         calibration=calibrated,
         real_slices=_restored_before(volume, settings),
     )
-    return facts, link
 
 
 def _restored_before(volume: Volume, settings: Restoration) -> RealSlices | None:
@@ -251,17 +284,20 @@ def _restored_before(volume: Volume, settings: Restoration) -> RealSlices | None
 
 
 def resolve_sampler(
-    sampler: Sampler, volume: Volume, model: Path, grid: SliceGrid | ImageStack
+    settings: Restoration, volume: Volume, model: Path, grid: SliceGrid | ImageStack
 ) -> tuple[Sampler, float]:
     """Return a sampler with the defaults of model and data, and how much the input is denoised."""
     description = read_description(model)
-    denoised = 0.0 if judges_slices(description) else denoising(volume, description, sampler, grid.thick)
-    sampler = complete_sampler(sampler, description, bool(denoised), grid.thick)
+    by_slice = settings.denoiser or judges_slices(description)
+    denoised = 0.0 if by_slice else denoising(volume, description, settings.sampler, grid.thick)
+    sampler = complete_sampler(settings, description, bool(denoised), grid.thick)
     description.require_ensemble(sampler, model)
-    if sampler.neighbours and not denoises_images(description):
+    if sampler.neighbours and not (settings.denoiser or description.denoises_images):
         raise ConfigError(
             f"sampler.neighbours: this is for denoisers like emdiffuse-n, which {model.name} is not; omit it"
         )
+    if sampler.strength != 1 and description.fills_gaps and not settings.denoiser:
+        raise ConfigError("sampler.strength: this weakens the denoising; name a `denoiser`, or remove it")
     if sampler.denoise_first and isinstance(grid, ImageStack):
         raise ConfigError(f"sampler.denoise_first: {model.name} fills no gaps between slices; omit it")
     if sampler.consistent and not grid.thick:
@@ -272,16 +308,16 @@ def resolve_sampler(
     return sampler, denoised
 
 
-def denoises_images(description: Description) -> bool:
-    """Return whether a model gives the posterior mean of a single noisy image."""
-    return description.task == "emdiffuse-n" and description.native and not description.context
-
-
-def is_nearly_cubic(volume: Volume, description: Description, sampler: Sampler) -> bool:
-    """Return whether evenly spaced slices are closer than a model knows, and no texture is wanted."""
+def is_nearly_cubic(volume: Volume, model: Description, sampler: Sampler, denoiser: Path | None) -> bool:
+    """Return whether narrow gaps are interpolated; uneven ones are only after a denoising step."""
     factor = slice_grid(volume).factor
-    narrow = 1 < factor < MINIMUM_FACTOR and not description.trained_for(factor)
-    return narrow and not (volume.facts.positions or sampler.texture or sampler.sharpen)
+    regular = factor > 1 and not volume.facts.positions
+    return bool(regular or denoiser) and model.only_interpolates(factor, sampler)
+
+
+def has_wide_gaps(grid: SliceGrid | ImageStack) -> bool:
+    """Return whether any gap is too wide for cubic interpolation."""
+    return any(grid.width(gap) >= MINIMUM_FACTOR for gap in range(grid.gaps))
 
 
 def _check_gaps(grid: SliceGrid, dataset: Path, model: Path, description: Description, cubic: bool) -> None:
@@ -315,7 +351,7 @@ def _with_skipped_tiles(plan: Plan, volume: Volume) -> Plan:
     if expected.all():
         return plan
     keep_expected(plan, expected)
-    logger.info("about %.3g %% of the tiles hold tissue; the others are skipped", 100 * expected.mean())
+    announce("about %.3g %% of the tiles hold tissue; the others are skipped", 100 * expected.mean())
     return plan.model_copy(update={"skipped": float(1 - expected.mean())})
 
 

@@ -7,24 +7,26 @@ from emdiffuse.models.description import Description
 from emdiffuse.stores.provenance import Link, made_by
 
 
-def complete_sampler(sampler: Sampler, description: Description, denoised: bool, thick: bool) -> Sampler:
+def complete_sampler(settings: Restoration, description: Description, denoised: bool, thick: bool) -> Sampler:
     """Return a sampler with the defaults for a model, and for slices that are `denoised` first or `thick`.
 
     `consistent` stays open for thick slices that the model corrects; see `corrections.trust`.
     """
-    cleaned = denoised or description.corrects_slices
+    sampler = settings.sampler
+    replaced = bool(settings.denoiser and sampler.denoise_first) or (denoised and sampler.even)
+    cleaned = replaced or denoised or description.corrects_slices
     if cleaned and sampler.empty is None and description.native and not sampler.draws:
         sampler = sampler.model_copy(update={"empty": "mark"})  # interpolated resin would stay noisy
     sampler = description.resolve(sampler)
     if sampler.consistent is None and not (thick and description.corrects_slices):
         # matching the measured slices brings their noise back
-        sampler = sampler.model_copy(update={"consistent": thick and not (denoised and sampler.even)})
+        sampler = sampler.model_copy(update={"consistent": thick and not replaced})
     return sampler
 
 
-def restoration_link(settings: Restoration, source: Link, model: Link, tissue: Link | None = None) -> Link:
+def restoration_link(settings: Restoration, source: Link, model: Link, *optional: Link | None) -> Link:
     """Return the provenance of the restored voxels; sampler and tiling must have their final values."""
-    inputs = (source, model, tissue) if tissue else (source, model)
+    inputs = (source, model, *filter(None, optional))  # the tissue mask, and the denoiser
     parameters = {
         "sampler": settings.sampler.model_dump(mode="json"),
         "tiling": settings.tiling.model_dump(mode="json"),

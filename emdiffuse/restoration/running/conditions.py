@@ -9,6 +9,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import filterfalse, islice
 
 import numpy as np
 from numpy.typing import NDArray
@@ -47,6 +48,13 @@ def stack_slices(volume: Volume, z: int) -> list[int]:
     """Return slice z, followed by the trusted neighbours that it is denoised with, the nearest first."""
     slices = [n for n in neighbourhood(z, volume.array.shape[0]) if n == z or n not in volume.facts.missing]
     return sorted(slices, key=lambda n: abs(n - z))
+
+
+def trusted_around(volume: Volume, z: int) -> tuple[int, int]:
+    """Return the nearest trusted slices up to and from slice z; at an end of the stack, the same twice."""
+    sides = range(z, -1, -1), range(z, volume.array.shape[0])
+    found = [n for side in sides for n in islice(filterfalse(volume.facts.missing.__contains__, side), 1)]
+    return found[0], found[-1]
 
 
 def read_stack(

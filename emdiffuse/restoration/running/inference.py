@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property, lru_cache, partial
-from itertools import repeat
+from itertools import chain, repeat
 from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
@@ -25,7 +25,6 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.core.batch import Batch, cubic_interpolation
 from emdiffuse.core.boxes import relative_to, shape_of
 from emdiffuse.core.process import after_each_evaluation
@@ -42,7 +41,7 @@ from emdiffuse.restoration.corrections.brightness import (
     match_brightness,
 )
 from emdiffuse.restoration.corrections.cells import CELL, among_cells
-from emdiffuse.restoration.corrections.denoising import denoise_first, restore_with_neighbours
+from emdiffuse.restoration.corrections.denoising import fuse_tensors, load_denoiser, restore_with_neighbours
 from emdiffuse.restoration.corrections.flicker import (
     cell_means,
     flicker,
@@ -52,7 +51,7 @@ from emdiffuse.restoration.corrections.flicker import (
 from emdiffuse.restoration.output.assembly import Part
 from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.running.conditions import read_image, stack_slices
+from emdiffuse.restoration.running.conditions import read_image, stack_slices, trusted_around
 from emdiffuse.restoration.running.noise import device_noise, noise_field
 from emdiffuse.runtime.machine import memory
 from emdiffuse.runtime.progress import Stopped
@@ -64,15 +63,21 @@ GPU_THREADS = (3, 8)
 """Fewest and most threads that read and write for a GPU."""
 SHARE = 0.5
 """Fraction of the memory that tiles may use together."""
+Quantities = list[Tensor]
+"""Restored slices (D, H, W), and perhaps their standard deviation."""
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
 class Inputs(NamedTuple):
-    """What is read for a tile: numbered input slices (y, x), and their brightness if it is matched."""
+    """What is read for a tile: the numbers of its input slices, and their brightness if it is matched.
+
+    `images` (y, x) holds these slices, and those that they are denoised with.
+    """
 
     tile: Tile
-    slices: list[tuple[int, Tensor]]
+    slices: Sequence[int]
+    images: dict[int, Tensor]
     brightness: list[Brightness]
 
 
@@ -102,7 +107,10 @@ class Inference:
                 on_progress(next(counts, 0))
 
             with after_each_evaluation(after_evaluation), arithmetic(self.model.working_device):
-                return self.restore(inputs)
+                parts = self.restore(inputs)
+            for count in counts:  # if no network was needed
+                on_progress(count)
+            return parts
 
         threads = simultaneous(self.grid, self.model)
         if self.model.working_device.type == "cpu":
@@ -123,28 +131,74 @@ class Inference:
     @torch.inference_mode()
     def restore(self, inputs: Sequence[Inputs]) -> list[Part]:
         """Return the plan's quantities of a batch of tiles, windowed."""
-        if self.plan.sampler.neighbours:
-            return [self._windowed(tile, self._with_neighbours(tile, slices)) for tile, slices, _ in inputs]
-        grid, sampler = self.grid, self.plan.sampler
+        parts = []
+        for each, values in zip(inputs, self._generate(inputs), strict=True):
+            if self.plan.images and each.tile.gap in self.plan.missing:
+                values = self._between_neighbours(each.tile)
+            elif self.plan.denoiser_link:
+                values = self._with_real_slices(each, values)
+            parts.append(self._windowed(each.tile, values[: len(self.plan.quantities)]))
+        return parts
+
+    def _generate(self, inputs: Sequence[Inputs]) -> list[Quantities]:
+        """Return the generated slices of each tile of a batch."""
+        plan, grid = self.plan, self.grid.z
+        if plan.images and plan.sampler.neighbours:
+            return [self._with_neighbours(self.model, each, each.tile.gap) for each in inputs]
+        if not grid.generated(inputs[0].tile.gap):
+            return [[] for _ in inputs]
         conditions, matches = zip(*map(self._matched, inputs), strict=True)
         padding = self.batch - len(inputs)
-        tiles = [tile for tile, _, _ in inputs] + [inputs[-1].tile] * padding
-        gaps = [[grid.z.width(tile.gap), grid.z.thickness_of(tile.gap)] for tile in tiles]
+        tiles = [each.tile for each in inputs] + [inputs[-1].tile] * padding
+        gaps = [[grid.width(tile.gap), grid.thickness_of(tile.gap)] for tile in tiles]
         batch = Batch(
             torch.stack(conditions + conditions[-1:] * padding) if self.batch > 1 else conditions[0][None],
-            self._upload(np.stack([grid.z.positions(tile.gap) for tile in tiles])),
+            self._upload(np.stack([grid.positions(tile.gap) for tile in tiles])),
             *self._upload(np.array(gaps, np.float32).T),
         )
-        quantities = self.model.restore(batch, sampler, partial(self._noise, tiles))
-        parts = []
-        for n, match in enumerate(matches):
-            values = [quantity[n] for quantity in quantities[: len(self.plan.quantities)]]
-            if self.plan.cubic and grid.z.width(tiles[n].gap) < MINIMUM_FACTOR:
-                values[0] = cubic_interpolation(Batch(*(tensor[n, None] for tensor in batch)))[0]
+        quantities: Sequence[Tensor] = ()
+        if plan.sampler.draws or not all(plan.interpolates(tile.gap) for tile in tiles):
+            corners = [(grid.generated(tile.gap).start, *self._origin(tile)) for tile in tiles]
+            quantities = self.model.restore(
+                batch, plan.sampler, partial(self._noise, corners, batch.shape[1])
+            )
+        results = [
+            [quantity[n] for quantity in quantities[: len(plan.quantities)]] for n in range(len(inputs))
+        ]
+        for n, (values, match) in enumerate(zip(results, matches, strict=True)):
+            if plan.interpolates(tiles[n].gap):
+                values[:1] = cubic_interpolation(Batch(*(tensor[n, None] for tensor in batch)))
             if match:
-                match.undo(grid.z.positions(tiles[n].gap).tolist(), *values)
-            parts.append(self._windowed(tiles[n], values))
-        return parts
+                match.undo(grid.positions(tiles[n].gap).tolist(), *values)
+        return results
+
+    def _between_neighbours(self, tile: Tile) -> Quantities:
+        """Return a missing slice of a stack, interpolated between the nearest restored ones."""
+        before, after = trusted_around(self.volume, tile.gap)
+        ends = (self._generate(self.read([tile._replace(gap=z)]))[0] for z in (before, after))
+        return [
+            torch.lerp(a, b, (tile.gap - before) / max(after - before, 1)) for a, b in zip(*ends, strict=True)
+        ]
+
+    def _with_real_slices(self, inputs: Inputs, generated: Quantities) -> Quantities:
+        """Put the real slices of a tile, as the denoising step leaves them, around the generated ones."""
+        grid, gap, pieces = self.grid.z, inputs.tile.gap, []
+        for z in grid.restored(gap):
+            if (real := grid.real(z)) is not None:
+                pieces.append(self._real_slice(inputs, real))
+            elif z == grid.generated(gap).start:
+                pieces.append(generated)
+        return pieces[0] if len(pieces) == 1 else [torch.cat(each) for each in zip(*pieces, strict=False)]
+
+    def _real_slice(self, inputs: Inputs, z: int) -> Quantities:
+        if self.plan.sampler.draws and self.plan.replaces(z) and not self._denoiser.description.mean_only:
+            return self._with_neighbours(self._denoiser, inputs, z)
+        image = self._denoised(inputs, z)[None]
+        return [image, torch.zeros_like(image)]
+
+    @cached_property
+    def _denoiser(self) -> RestorationModel:
+        return load_denoiser(self.plan, self.model)
 
     @cached_property
     def grid(self) -> BlockGrid:
@@ -179,14 +233,13 @@ class Inference:
         numbers: Sequence[int] = [tile.gap]
         if isinstance(grid, SliceGrid):
             numbers = grid.around(tile.gap)
-        elif plan.sampler.neighbours:
-            numbers = stack_slices(volume, tile.gap)
         elif plan.context:
             numbers = context_slices(tile.gap, plan.slices, volume.facts.missing)
-        slices = [(z, self.recent.get(("image", z, origin), partial(image, z))) for z in numbers]
+        stacks = (self._stack(z) if plan.images or plan.denoised_share(z) else [z] for z in numbers)
+        images = {z: self.recent.get(("image", z, origin), partial(image, z)) for z in chain(*stacks)}
         matched = numbers if plan.evened and not (plan.images or any(map(plan.corrects, numbers))) else []
         fields = [self.recent.get(("brightness", z, origin), partial(brightness, z)) for z in matched]
-        return Inputs(tile, slices, fields)
+        return Inputs(tile, numbers, images, fields)
 
     def _without_flicker(self, pixels: Tensor, z: int, origin: tuple[int, int]) -> Tensor:
         means = [
@@ -197,31 +250,33 @@ class Inference:
             return pixels
         return pixels - upsample(excess, CELL, among_cells(origin, self._shape), pixels.device)
 
-    def _condition(self, tile: Tile, slices: Sequence[tuple[int, Tensor]]) -> list[Tensor]:
-        """Return the slices that the network sees, denoised if the plan says so."""
-        denoiser, origin = self.plan.denoiser, self._origin(tile)
+    def _stack(self, z: int) -> list[int]:
+        """Return a slice, followed by those that it is denoised with."""
+        return stack_slices(self.volume, z) if self.plan.sampler.neighbours else [z]
 
-        def seen(z: int, image: Tensor) -> Tensor:
-            if not (denoiser and (share := self.plan.denoised_share(z))):
-                return image
-            denoised = self.recent.get(
-                (denoiser, z, origin), lambda: denoise_first(denoiser, self.model, image)
-            )
-            return denoised if share == 1 else torch.lerp(image, denoised, share)
+    def _denoised(self, inputs: Inputs, z: int) -> Tensor:
+        """Return a slice as the network sees it: denoised as far as the plan says."""
+        if not (share := self.plan.denoised_share(z)):
+            return inputs.images[z]
 
-        return [seen(z, image) for z, image in slices]
+        def denoise() -> Tensor:
+            stack = torch.stack([inputs.images[n] for n in self._stack(z)])
+            return fuse_tensors(self._denoiser, stack).denoised
+
+        denoised: Tensor = self.recent.get(("denoised", z, self._origin(inputs.tile)), denoise)
+        return denoised if share == 1 else torch.lerp(inputs.images[z], denoised, share)
 
     def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
         """Return the condition (C, H, W) of a tile, and how its brightness was matched."""
-        slices = self._condition(inputs.tile, inputs.slices)
+        slices = [self._denoised(inputs, z) for z in inputs.slices]
         if inputs.brightness:
             return match_brightness(slices, inputs.brightness)
         return torch.stack(slices), None
 
-    def _with_neighbours(self, tile: Tile, slices: Sequence[tuple[int, Tensor]]) -> list[Tensor]:
-        stack, white = torch.stack(self._condition(tile, slices)), partial(self._noise, [tile])
-        quantities = restore_with_neighbours(self.model, stack, self.plan.sampler, white)
-        return [image[None] for image in quantities[: len(self.plan.quantities)]]
+    def _with_neighbours(self, model: RestorationModel, inputs: Inputs, z: int) -> Quantities:
+        stack = torch.stack([inputs.images[n] for n in self._stack(z)])
+        white = partial(self._noise, [(z, *self._origin(inputs.tile))], 1)
+        return [image[None] for image in restore_with_neighbours(model, stack, self.plan.sampler, white)]
 
     def _windowed(self, tile: Tile, quantities: Sequence[Tensor]) -> Part:
         """Crop the quantities (D, H, W) of a tile to its support, and weight them with its window."""
@@ -239,11 +294,9 @@ class Inference:
             torch.mul(values[:, *relative_to(box[1:], sides)], weights, out=out)
         return Part(box, windowed)
 
-    def _noise(self, tiles: Sequence[Tile], sample: int, step: int) -> Tensor:
+    def _noise(self, origins: list[tuple[int, int, int]], depth: int, sample: int, step: int) -> Tensor:
         """Return the noise of tiles (N, D, H, W), cut from the global field."""
-        grid, seed, device = self.grid.z, self.plan.sampler.seed, self.model.device
-        shape = (len(grid.generated(tiles[0].gap)), *self._shape)
-        origins = [(grid.generated(tile.gap).start, *self._origin(tile)) for tile in tiles]
+        seed, device, shape = self.plan.sampler.seed, self.model.device, (depth, *self._shape)
         if device.type == "cuda":
             return device_noise(seed, sample, step, origins, shape, device)
         return upload(np.stack([noise_field(seed, sample, step, o, shape) for o in origins]), device)

@@ -31,10 +31,10 @@ from emdiffuse.restoration.corrections.reach import EVEN_REACH, required_box
 from emdiffuse.restoration.corrections.trust import SliceTrust
 from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
 from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_facts
-from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image
+from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image, trusted_around
 from emdiffuse.restoration.running.engine import Engine, OnProgress
 from emdiffuse.restoration.running.skipping import is_computed
-from emdiffuse.runtime.progress import Progress, logger
+from emdiffuse.runtime.progress import Progress
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.context import context_slices
@@ -60,7 +60,7 @@ class RestoredVolume:
     """A restoration whose voxels are computed when they are read, each tile once, from any thread.
 
     `memory` is the capacity of the tile cache in bytes. A `calibration` adds the outputs ``lower`` and
-    ``upper``. For the `tissue_mask` see `Volume.masked`. Boxes are (z, y, x), in restored voxels.
+    ``upper``. For the rest see `make_plan`. Boxes are (z, y, x), in restored voxels.
     """
 
     def __init__(
@@ -73,10 +73,14 @@ class RestoredVolume:
         calibration: Path | None = None,
         precision: str = "auto",
         tissue_mask: Any = None,
+        denoiser: Path | None = None,
     ) -> None:
         self.source, self.cache, header = source, MemoryCache(memory), source.header
         draft = masked(_draft_volume(header), tissue_mask)
-        self.plan, self.tissue_mask = prepare(draft, model, settings, calibration), draft.tissue_mask
+        self.plan, self.tissue_mask = (
+            prepare(draft, model, settings, calibration, denoiser),
+            draft.tissue_mask,
+        )
         # neither refers back to this object, so the tiles are freed as soon as it is
         self._engine = Engine(
             partial(_load_model, model, self.plan.restored_by.inputs[1].hash, device, precision)
@@ -102,14 +106,8 @@ class RestoredVolume:
             pieces = [self.read(name, (*box[:axis], half, *box[axis + 1 :]), on_progress) for half in halves]
             return np.concatenate(pieces, axis)
         plan, volume = self.around(box[0].start, box[0].stop)
-        if self._first_read.acquire(blocking=False):  # never released: warn only once
-            if plan.denoiser:
-                logger.info("%s: its slices are noisy, so gaps are filled from denoised ones", volume.path)
-            elif plan.sampler.neighbours:
-                message = "%s: slices are denoised with their neighbours, unless `neighbours: false`"
-                logger.info(message, volume.path)
-            else:
-                warn_if_noisy(volume, read_description(plan.model), [plan.grid.z.preceding(box[0].start)])
+        if self._first_read.acquire(blocking=False) and not plan.denoiser:  # never released: warn only once
+            warn_if_noisy(volume, read_description(plan.model), [plan.grid.z.preceding(box[0].start)])
         tiles = self._tiles(box)
         with self.cache.pinned(list(tiles)):
             self._compute(plan, volume, tiles, on_progress)
@@ -246,18 +244,15 @@ def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
     """Return input slices whose span contains all that output slices `begin` to `end` - 1 depend on."""
     grid = plan.grid.z
     if isinstance(grid, ImageStack):
-        if plan.sampler.neighbours:
-            return [n for z in (begin, end - 1) for n in neighbourhood(z, plan.slices)]
-        if not plan.context:
-            return [begin, end - 1]
-        return [
-            z for index in (begin, end - 1) for z in context_slices(index, plan.slices, volume.facts.missing)
-        ]
-    # `sampler.consistent` and `sampler.even` also read the adjacent output slices
-    reach = 2 * ceil(grid.widest_window) if grid.thick else EVEN_REACH * plan.sampler.even
-    ends = (max(begin - reach, 0), min(end - 1 + reach, grid.length - 1))
-    slices = [grid.preceding(index) for index in ends]
-    slices += [z for index in ends for z in grid.around(grid.gap_of(index))]
+        slices = [*trusted_around(volume, begin), *trusted_around(volume, end - 1), begin, end - 1]
+    else:  # `sampler.consistent` and `sampler.even` also read the adjacent output slices
+        reach = 2 * ceil(grid.widest_window) if grid.thick else EVEN_REACH * plan.sampler.even
+        ends = (max(begin - reach, 0), min(end - 1 + reach, grid.length - 1))
+        slices = [z for index in ends for z in (grid.preceding(index), *grid.around(grid.gap_of(index)))]
+    if plan.sampler.neighbours:
+        slices = [n for z in slices for n in neighbourhood(z, plan.slices)]
+    if plan.context:
+        slices = [n for z in slices for n in context_slices(z, plan.slices, volume.facts.missing)]
     return slices if plan.trust is None else [n for z in slices for n in reference_slices(z, plan.slices)]
 
 

@@ -128,7 +128,7 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
     blank = (near & ~occupied).ravel()
     for number in (blank.argmax(), len(blank) - 1 - blank[::-1].argmax()):  # the first, and the last
         tile = Tile(*map(int, np.unravel_index(number, occupied.shape)))
-        if not (blank[number] and grid.z.generated(tile.gap) and is_computed(plan, volume, tile)):
+        if not (blank[number] and grid.z.restored(tile.gap) and is_computed(plan, volume, tile)):
             return np.asarray(occupied & near)
     return np.asarray(np.ones_like(occupied) & near)  # a canvas of this value is restored like tissue
 

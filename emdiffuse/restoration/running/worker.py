@@ -52,8 +52,9 @@ def restore(
     holds tiles of the same restoration that were computed on demand. At the end, the mark `done` is written.
     """
     volume = open_input(plan)
-    if model_link(plan.model).hash != plan.restored_by.inputs[1].hash:
-        raise StoreError(f"{plan.model}: changed since the plan was made; run the stage `plan` again")
+    for folder, link in ((plan.model, plan.restored_by.inputs[1]), (plan.denoiser, plan.denoiser_link)):
+        if link and model_link(str(folder)).hash != link.hash:
+            raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
 
     def load_model() -> RestorationModel:
         loaded = model or RestorationModel.load(plan.model, resolve_device(device), precision)

@@ -22,6 +22,7 @@ VALUES = {
     "sharpen": "0.5",
     "ensemble": "8",
     "seed": "1",
+    "denoiser": "emdiffuse-n@3",
     "instrument": "sbf-sem",
     "thickness": "1",
     "crop": "y=0:32",
@@ -41,12 +42,12 @@ NEED_SPECIAL_DATA = {
 }
 """Options that every model honours, but which change nothing in a small and healthy stack."""
 FOR_ONE_KIND = {
-    "gaps": {"repair", "odd_slices", "align", "denoise_first"},
-    "emdiffuse-n": {"particles", "neighbours", "instrument"},
+    "gaps": {"repair", "odd_slices", "align", "denoise_first", "denoiser", "neighbours", "strength"},
+    "emdiffuse-n": {"particles", "neighbours", "instrument", "denoise_first", "denoiser"},
     "emdiffuse-r": {"instrument"},
 }
 """The same, for options that only one kind of model honours."""
-NOT_SETTINGS = {"model", "factor", "voxel_size", "device", "out", "format", "overwrite"}
+NOT_SETTINGS = {"model", "factor", "voxel_size", "device", "out", "format", "overwrite", "dry_run"}
 OPTIONS = [
     option
     for option in get_command(app).commands["enhance"].params
@@ -112,8 +113,7 @@ def test_each_option_of_enhance_acts_or_is_named(kind, enhance):
         ("align a.tif b.json --method shift", "--weights shipped"),
         ("view a.tif", "--samples 2"),
         ("view a.tif --napari", "--port 8000"),
-        ("view a.tif --model emdiffuse-n", "--even"),
-        ("watch empty --out made --once", "--repair"),
+        ("enhance a.tif --dry-run", "--even"),
         ("init made --raw a.tif --images --model emdiffuse-n", "--train"),
         ("init made --raw a.tif --images", "--thickness 1"),
     ],
@@ -123,7 +123,6 @@ def test_other_commands_name_what_they_ignore(command, option, specimen, tmp_pat
     for viewer in ("view", "view_in_napari"):
         monkeypatch.setattr(f"emdiffuse.viewing.{viewer}", lambda *_: None)
     tifffile.imwrite("a.tif", specimen[:5, :64, :64])
-    (tmp_path / "empty").mkdir()
     assert "no effect" not in invoke(*command.split()).output
     shutil.rmtree("made", ignore_errors=True)
     assert f"`{option.split()[0]}` has no effect" in invoke(*command.split(), *option.split()).output

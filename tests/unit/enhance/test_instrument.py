@@ -46,11 +46,10 @@ def displaced(specimen, tmp_path):
 @pytest.mark.parametrize(
     ("instrument", "spacing", "explicit"),
     [
-        ("fib-sem", 10, {}),
-        ("sbf-sem", 10.2, {}),
-        ("fib-sem", 16, {"model": "vemdiffuse"}),
-        ("sbf-sem", 40, {"model": "vemdiffuse", "thickness": 1}),
-        ("serial-sections", 125, {"model": "vemdiffuse", "thickness": 1}),
+        ("sbf-sem", 10.2, {"model": "emdiffuse-n", "neighbours": True, "instrument": "fib-sem"}),
+        ("fib-sem", 16, {"model": "vemdiffuse", "denoiser": "emdiffuse-n"}),
+        ("sbf-sem", 40, {"model": "vemdiffuse", "denoiser": "emdiffuse-n", "thickness": 1}),
+        ("serial-sections", 125, {"model": "vemdiffuse", "denoiser": "emdiffuse-n", "thickness": 1}),
     ],
 )
 def test_instrument_equals_the_explicit_settings(instrument, spacing, explicit, specimen, caplog):
@@ -159,7 +158,9 @@ def test_init_writes_the_remedy_for_displaced_slices(options, displaced, tmp_pat
     output = run("init", tmp_path / "run", "--raw", displaced, *options.split())
     monkeypatch.chdir(tmp_path / "run")
     (dataset,) = read_config(tmp_path / "run" / "config.yaml").datasets.values()
-    assert "not aligned" in output and dataset.alignment.method == "elastic"
+    assert "2. align" in output and dataset.alignment.method == (
+        "if-needed" if dataset.instrument else "elastic"
+    )
     assert dataset.slice_thickness == ("--instrument" in options)
     if "--instrument" not in options:
         typed = ["init", str(tmp_path / "run"), "--raw", str(displaced), *options.split()]

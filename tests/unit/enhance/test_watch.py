@@ -16,8 +16,10 @@ from restoring import image_model
 from emdiffuse.compat.unrecorded import earlier_defaults, watch_hash
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
+from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import NOT_REQUESTED
+from emdiffuse.enhance.survey import Survey
 from emdiffuse.enhance.watch import MARK, _claim_folder, _Watcher, watch
 from emdiffuse.models.description import model_link
 from emdiffuse.runtime.errors import ConfigError, StoreError
@@ -86,7 +88,7 @@ def test_folder_of_an_earlier_version_keeps_its_defaults(era, settings, tmp_path
     (tmp_path / MARK).write_text(watch_hash(settings, defaults, model_link(settings.model)))
     for _ in ("by the hash", "by the record that replaces it"):
         with _claim_folder(tmp_path, settings) as resumed:
-            restoration = resumed.settings("scan")
+            restoration = decide(resumed, Survey()).restoration("scan")
         assert restoration.tiling == (Tiling() if era else settings.tiling)
         assert restoration.sampler.hide_annotations is (None if era else True)
         assert (tmp_path / MARK).read_text().startswith("{")

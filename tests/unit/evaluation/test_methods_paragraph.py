@@ -26,7 +26,6 @@ def test_methods_name_the_imported_version_and_the_alignment(version, tmp_path):
         facts=RestoredFacts(made=made),
         volumes={"input": SimpleNamespace(facts=moved)},
         grid=SliceGrid(24, Fraction(5)),
-        denoiser=None,
     )
-    text = describe(Model(task="vemdiffuse-i", weights="vemdiffuse"), item, view)
+    text = describe(Model(task="vemdiffuse-i", weights="vemdiffuse"), view)
     assert f"pretrained model {version}" in text and "moved 24 of them by up to 4.2 pixels" in text

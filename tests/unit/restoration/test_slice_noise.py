@@ -14,7 +14,6 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.noise import slice_noise_ratio
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.models.description import read_description
-from emdiffuse.restoration.corrections.empty import has_empty_regions
 from emdiffuse.restoration.corrections.trust import MEASURED, SEARCHED, WINDOWS, SliceTrust, denoising
 from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_noise
 from emdiffuse.stores.volume import open_volume
@@ -123,11 +122,3 @@ def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog)
     warn_if_noisy(volume, description, range(4))
     assert ("denoise it first" in caplog.text) == expected
     assert denoising(volume, description, plan.sampler, thick=True) == expected
-
-
-def test_empty_regions_are_looked_for_around_the_tissue():
-    tissue = np.tile(sections()[:2], (1, 6, 6))
-    beside_resin = np.pad(tissue[:, :300, :300], ((0, 0), (0, 0), (0, 2000)), constant_values=185)
-    beside_resin[..., 600:] = 0
-    for values, expected in ((tissue, False), (beside_resin, True)):
-        assert has_empty_regions(*measured(values.astype(np.uint8))) == expected

@@ -1,0 +1,67 @@
+"""Turn the decision for each dataset into the entries of a configuration."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from emdiffuse.config import LARGEST_FACTOR, Restoration
+from emdiffuse.config.shipped import model_folder, shipped_model_for
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.enhance.decision import decide
+from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.enhance.steps import Decision
+from emdiffuse.enhance.survey import Survey, survey
+from emdiffuse.project.creation.proposal import GivenModel, Proposal
+from emdiffuse.project.creation.survey import RawData
+from emdiffuse.readers import open_source
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A dataset and its restoration, with the `lines` that describe the steps."""
+
+    data: RawData
+    restoration: Restoration
+    lines: list[str]
+
+
+def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Entry:
+    """Decide what is done with a dataset. The model that the proposal lacks is "gaps" or "denoiser"."""
+    request, measured = _request(data, proposal, denoiser), Survey()
+    if data.kind == "volume":
+        measured = survey(open_source(data.typed_path), data.ratio, request)
+    decision = decide(request, measured)
+    own, for_gaps = proposal.model_name, TASKS[proposal.model.task].volumetric
+    first = "denoiser" if for_gaps or (denoiser and decision.step("denoise")) else own
+    names = {"model": first}
+    if decision.step("fill"):
+        names = {"model": own if for_gaps else "gaps"} | ({"denoiser": first} if decision.denoiser else {})
+    if decision.images and not data.instrument:
+        data = replace(data, kind="images", alignment=None, thickness=None)
+    data = replace(data, odd_slices=decision.reading.odd_slices)
+    return Entry(data, decision.restoration(data.name).model_copy(update=names), _lines(decision, proposal))
+
+
+def _request(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Enhancement:
+    """Return what `enhance` would be asked; a model to be trained counts as the shipped one."""
+    model = proposal.model
+    start, request = model_folder(shipped_model_for(model.task)), Enhancement(Path(), model_named=False)
+    if isinstance(model, GivenModel):
+        request = Enhancement(model.folder or start, model_named=bool(model.folder))
+    elif model.task != "emdiffuse-n" or model.noisy or data.ratio > LARGEST_FACTOR:
+        request = Enhancement(start)
+    else:
+        request = replace(request, denoiser=start)
+    align = data.alignment and (data.alignment == "elastic" or data.alignment)
+    keys = {"instrument": data.instrument, "thickness": data.thickness, "align": align}
+    return with_settings(request, keys | {"denoiser": denoiser and denoiser.folder})
+
+
+def _lines(decision: Decision, proposal: Proposal) -> list[str]:
+    lines = ["".join(filter(str.isprintable, line)) for line in decision.lines]
+    if isinstance(proposal.model, GivenModel):
+        return lines
+    start = shipped_model_for(proposal.model.task)
+    return [re.sub(rf"with {start}(?!@)", "with the trained model", line) for line in lines]

@@ -1,0 +1,148 @@
+"""The deciding function, as tables. No network is loaded."""
+
+from dataclasses import replace
+from itertools import combinations, product
+
+import pytest
+
+from emdiffuse.config.shipped import model_folder, name_of
+from emdiffuse.enhance.decision import decide
+from emdiffuse.enhance.settings import CHAIN, Enhancement, with_settings
+from emdiffuse.enhance.survey import Survey
+
+NOISY, CLEAN, FAINT = (0.5,) * 4, (0.05,) * 4, (0.18,) * 4
+FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
+OWN = "emdiffuse-n@3"
+
+
+def request(model=None, **options):
+    return with_settings(Enhancement(model_folder(model or "emdiffuse-n"), model_named=bool(model)), options)
+
+
+def stack(factor, noise=NOISY, **found):
+    return Survey(True, factor, noise=noise, **found)
+
+
+def summary(decision):
+    """Name each step, or its model; `+` stands for neighbours, and `?` for the noisy slices alone."""
+    words = []
+    for step in decision.steps:
+        words.append(name_of(step.model) if step.model else step.name)
+        if step.name == "denoise":
+            some = step.model == decision.denoiser and not decision.sampler.denoise_first
+            words[-1] += "+" * bool(decision.sampler.neighbours) + "?" * some
+    return " ".join(words)
+
+
+TABLE = [
+    ({}, Survey(), "emdiffuse-n"),
+    (SBF, Survey(factor=4), "emdiffuse-n"),
+    ({}, stack(4), "emdiffuse-n+"),
+    ({"model": "emdiffuse-n"}, stack(4), "emdiffuse-n"),
+    ({"denoiser": OWN}, stack(4), f"{OWN}+"),
+    ({"without": "3"}, stack(1, missing=True), "correct emdiffuse-n+"),
+    ({"damage_mask": "a.tif"}, stack(1), "correct emdiffuse-n+"),
+    ({"model": "emdiffuse-r"}, stack(1), "emdiffuse-r"),
+    ({"model": "vemdiffuse"}, stack(4), "correct denoise vemdiffuse"),
+    ({"model": "vemdiffuse@2", "align": True}, stack(4), "correct align denoise vemdiffuse@2"),
+    ({"model": "vemdiffuse", "strength": 0.5}, stack(4), "correct emdiffuse-n+ vemdiffuse"),
+    (FIB, stack(1.05, CLEAN), "correct align emdiffuse-n+"),
+    (FIB, stack(0.5, missing=True), "correct align emdiffuse-n+"),
+    (FIB, stack(1, CLEAN, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB, stack(0.99, uneven=True), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB, stack(1.06), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB, stack(2, CLEAN), "correct align emdiffuse-n+? vemdiffuse"),
+    (FIB, stack(4, FAINT), "correct align emdiffuse-n? vemdiffuse"),
+    (SBF, stack(4, FAINT), "correct align emdiffuse-n+ vemdiffuse"),
+    (SBF, stack(4, (0.11,) * 4), "correct align emdiffuse-n? vemdiffuse"),
+    (SBF, stack(4, (0.11, 0.12, 0.14, 0.15, 0.15)), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB, stack(4, CLEAN + NOISY * 2), "correct align emdiffuse-n? vemdiffuse"),
+    (FIB, stack(4, ()), "correct align emdiffuse-n? vemdiffuse"),
+    (SBF, stack(8), "correct align emdiffuse-n+ vemdiffuse"),
+    (SBF, stack(9), "correct align emdiffuse-n vemdiffuse"),
+    (FIB | {"denoise_first": True}, stack(4, CLEAN), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB | {"denoise_first": False}, stack(4), "correct align vemdiffuse"),
+    (FIB | {"strength": 0, "align": False}, stack(4), "correct vemdiffuse"),
+    (FIB | {"model": "vemdiffuse"}, stack(1, CLEAN, missing=True), "correct align emdiffuse-n+? vemdiffuse"),
+    (SBF | {"model": "linear"}, stack(4), "correct align linear"),
+    (SBF | {"model": "linear", "denoise_first": True}, stack(4), "correct align emdiffuse-n+ linear"),
+    (SBF | {"model": "emdiffuse-n"}, stack(4), "correct align emdiffuse-n"),
+    (SBF | {"model": "emdiffuse-n@6"}, stack(4), "align emdiffuse-n"),
+    (SBF | {"model": "vemdiffuse@3"}, stack(4), "correct align denoise vemdiffuse@3"),
+    (SBF | {"model": "vemdiffuse@3", "denoiser": OWN}, stack(4), f"correct align {OWN}+ vemdiffuse@3"),
+]
+
+
+@pytest.mark.parametrize(("options", "survey", "expected"), TABLE)
+def test_steps(options, survey, expected):
+    decision = decide(request(**options), survey)
+    assert summary(decision) == expected and not decision.unused
+    # `check` restores parts of the input, whose survey must change nothing
+    again = decide(decision.spelled_out(), Survey(True, 2 * survey.factor))
+    assert again.restoration("a") == decision.restoration("a")
+
+
+OPTIONS = {
+    "without": ("3", lambda d: d.reading.without and d.step("fill")),
+    "positions": ("0,9,20", lambda d: d.reading.positions and d.step("fill")),
+    "crop": ({"y": (0, 32)}, lambda d: d.reading.crop),
+    "tissue_mask": ("mask.tif", lambda d: d.request.tissue_mask),
+    "damage_mask": ("mask.tif", lambda d: d.reading.damage_mask and not d.images),
+    "repair": (True, lambda d: not d.images),
+    "odd_slices": ("keep", lambda d: d.reading.odd_slices == "keep"),
+    "particles": ("restore", lambda d: d.images),
+    "align": (True, lambda d: d.alignment == "elastic"),
+    "thickness": (0.5, lambda d: d.step("fill")),
+    "even": (True, lambda d: d.sampler.even and d.step("fill")),
+    "denoiser": (OWN, lambda d: d.step("denoise").model == model_folder(OWN)),
+    "neighbours": (False, lambda d: not d.sampler.neighbours),
+    "strength": (0.7, lambda d: d.sampler.strength == 0.7),
+    "denoise_first": (True, lambda d: bool(d.sampler.denoise_first) == bool(d.step("fill"))),
+    "samples": (2, lambda d: d.sampler.samples == 2 and d.sampler.smooth_uncertainty),
+    "seed": (1, lambda d: d.sampler.draws),
+}
+"""A value of each option, and what shows that it takes effect."""
+
+
+@pytest.mark.parametrize(
+    ("instrument", "factor"), list(product(["fib-sem", "serial-sections"], [1, 1.25, 4]))
+)
+def test_no_pair_of_options_cancels_a_step_or_each_other(instrument, factor):
+    for pair in combinations(OPTIONS, 2):
+        survey = stack(factor, uneven="positions" in pair, missing="without" in pair)
+        decision = decide(request(instrument=instrument, **{key: OPTIONS[key][0] for key in pair}), survey)
+        fills = factor > 1 or survey.uneven or survey.missing
+        assert [step.name for step in decision.steps] == ["correct", "align", "denoise", *["fill"] * fills], (
+            pair
+        )
+        assert "?" not in summary(decision), pair
+        assert set(dict(decision.unused)) == {key for key in pair if not OPTIONS[key][1](decision)}, pair
+
+
+@pytest.mark.parametrize(
+    ("options", "unused"),
+    [
+        ({"repair": True, "align": True, "odd_slices": "correct"}, "align odd_slices repair"),
+        ({"model": "emdiffuse-r", "denoiser": OWN, "neighbours": True}, "denoiser neighbours"),
+        ({"model": "emdiffuse-n", "denoiser": OWN}, "model"),
+        (FIB | {"denoise_first": False, "strength": 0.5, "denoiser": OWN}, "denoiser strength"),
+        ({"denoise_first": False}, "no_denoise_first"),
+        ({"model": "linear", "ensemble": 8, "precision": "bfloat16"}, "ensemble precision"),
+        ({"smooth_uncertainty": True, "override": True}, "override smooth_uncertainty"),
+        ({"factor": 4, "override": True}, ""),
+    ],
+)
+def test_unused_options(options, unused):
+    assert sorted(dict(decide(request(**options), stack(4)).unused)) == unused.split()
+
+
+def test_denoising_of_cubic_voxels_can_be_forbidden():
+    assert decide(request(**FIB, denoise_first=False), stack(1)).sampler.strength == 0
+
+
+def test_earlier_work_keeps_its_steps():
+    now = request(**FIB)
+    earlier = replace(now, default_switches=tuple(set(now.default_switches) - {CHAIN}))
+    assert summary(decide(earlier, stack(4))) == "correct align denoise vemdiffuse"
+    assert summary(decide(earlier, stack(1))) == "align emdiffuse-n+"
+    assert [decide(each, stack(4)).reading.odd_slices for each in (earlier, now)] == ["auto", "correct"]

@@ -1,0 +1,138 @@
+"""Every entrance gives the same voxels, and the steps combine."""
+
+import contextlib
+import shlex
+
+import numpy as np
+import pytest
+import tifffile
+from typer.testing import CliRunner
+
+import emdiffuse
+from emdiffuse.cli import app
+from emdiffuse.config import read_config
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.description import weights_hash
+from emdiffuse.runtime import machine
+
+pytestmark = pytest.mark.slow
+
+
+def run(*words):
+    result = CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def noisy(values, sigma=25):
+    return (values + np.random.default_rng(0).normal(0, sigma, values.shape)).clip(1, 255).astype(np.uint8)
+
+
+def errors(result, truth):
+    return np.sqrt(np.mean((np.asarray(result, float) - truth) ** 2, (1, 2)))
+
+
+def project(folder, *options):
+    """Run the stages of a new project as its rules do, with two workers, and return the result."""
+    run("init", folder, "--yes", *options)
+    with contextlib.chdir(folder):
+        config = read_config("config.yaml")
+        (item,) = config.restorations
+        dataset = config.datasets[item.dataset]
+        run("acquire", item.dataset, "a.ome.zarr", "--settings", dataset.canonical())
+        run(
+            "register",
+            "a.ome.zarr",
+            "b.ome.zarr",
+            "b.json",
+            "b.png",
+            "--settings",
+            dataset.alignment.canonical(),
+        )
+        denoiser = ["--denoiser", config.models[item.denoiser].weights] if item.denoiser else []
+        run(
+            "plan",
+            "b.ome.zarr",
+            config.models[item.model].weights,
+            "out/plan.json",
+            "--settings",
+            item.canonical(),
+            *denoiser,
+        )
+        for worker in ("2-of-2", "1-of-2"):
+            run("restore", "out/plan.json", "--worker", worker)
+        run("stitch", "out/plan.json")
+        run("pyramid", "out/plan.json")
+        return np.asarray(emdiffuse.open("out/restored.ome.zarr"))
+
+
+@pytest.mark.parametrize(
+    ("instrument", "step", "spacing", "name"),
+    [("FIB-SEM", 1, 10, "a.tif"), ("fib-sem", 1, 12.5, "a.tif"), ("serial-sections", 2, 20, "a.mrc")],
+)
+def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, monkeypatch):
+    slices = noisy(specimen[: 10 * step : step, :96, :96], 15)
+    slices[2], slices[7] = 255 - slices[2], 0
+    slices[4] = np.roll(slices[4], 7 * (step > 1), axis=1)
+    tifffile.imwrite(
+        tmp_path / "raw.tif",
+        slices,
+        imagej=True,
+        resolution=(0.1, 0.1),
+        metadata={"spacing": spacing, "unit": "nm", "axes": "ZYX"},
+    )
+    options = ["--instrument", instrument]
+    run("export", tmp_path / "raw.tif", path := tmp_path / name)
+    monkeypatch.setattr("emdiffuse.acquisition.screening.MAX_SLICES", 4)  # as for a large volume
+    monkeypatch.setattr(machine, "partitions", list)
+    requests = []
+    monkeypatch.setattr("emdiffuse.viewing.view", lambda *arguments: requests.append(arguments[-1]))
+
+    run("enhance", path, tmp_path / "out.tif", *options)
+    run("view", path, *options)
+    written, lazy = tifffile.imread(tmp_path / "out.tif"), emdiffuse.restore(path, instrument=instrument)
+    np.testing.assert_array_equal(lazy[7:9], written[7:9])
+    np.testing.assert_array_equal(type(lazy)(str(path), requests[0]).for_viewing()[-1], written[-1])
+    np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
+    paragraph = run("provenance", tmp_path / "out.tif").splitlines()[-1]
+    assert "inverted" in paragraph and "left out" in paragraph and ("aligned" in paragraph) == (step > 1)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"without": "3"}, {"without": "3", "instrument": None}, {"positions": [0, 11, 20, 29, 40, 50, 60]}],
+)
+def test_every_slice_of_a_cubic_volume_is_denoised(options, specimen):
+    truth = specimen[:7, :64, :64]
+    restored = emdiffuse.restore(noisy(truth), voxel_size=(10, 10, 10), **{"instrument": "fib-sem"} | options)
+    assert errors(restored, truth).max() < 13
+
+
+def test_denoising_is_forced_forbidden_or_weakened(specimen):
+    def change(slices, **options):
+        restored = emdiffuse.restore(slices, instrument="fib-sem", factor=2, align=False, **options)
+        return errors(np.asarray(restored)[::2], slices)
+
+    clean = specimen[:10:2, :64, :64]
+    assert not change(clean).any() and change(clean, denoise_first=True).all()
+    assert not change(noisy(clean), denoise_first=False).any()
+    np.testing.assert_allclose(change(noisy(clean), strength=0.5), change(noisy(clean)) / 2, rtol=0.05)
+    mixed = np.concatenate([clean[:3], noisy(clean[3:])])
+    assert (change(mixed) > 0).tolist() == [False, False, False, True, True]
+
+
+def test_denoised_slices_have_an_uncertainty(specimen):
+    options = {"instrument": "fib-sem", "factor": 2, "samples": 2, "steps": 2}
+    assert np.asarray(emdiffuse.restore(noisy(specimen[:5:2, :32, :32]), **options).uncertainty).min() > 0
+
+
+def test_only_the_weights_that_ran_are_credited(specimen, tmp_path):
+    tifffile.imwrite(path := tmp_path / "a.tif", noisy(specimen[:5, :48, :48]))
+    restored = emdiffuse.restore(path, instrument="fib-sem", factor=1.6, denoiser="emdiffuse-n@3")
+    command = shlex.split(restored.command)[1:]
+    listed = run(*command, "--dry-run")
+    assert "3. denoise all slices with emdiffuse-n@3" in listed and list(tmp_path.iterdir()) == [path]
+    run(*command)
+    record = run("provenance", tmp_path / "a_restored.tif")
+    assert weights_hash(model_folder("emdiffuse-n@3"))[:12] in record.splitlines()[-1]
+    assert weights_hash(model_folder("vemdiffuse"))[:12] not in record
