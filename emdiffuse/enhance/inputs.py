@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.acquisition.acquire import acquire, sized_placement
-from emdiffuse.acquisition.checksums import checksums
+from emdiffuse.acquisition.checksums import checksums, state_of
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.sizes import agreed_voxel_size
@@ -34,6 +34,7 @@ from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
+from emdiffuse.stores.provenance import digest
 from emdiffuse.writers.stamps import Stamp, require_replaceable, stamp
 
 
@@ -44,12 +45,14 @@ class OpenedInput:
       `integers`.
     * size, known: voxel size, and whether spacing and pixel size are known; if not, only their ratio is.
     * inputs: paths that outputs must not replace.
+    * work: the folder that keeps the alignment of files for a resumed run, if there is one.
     """
 
     def __init__(self, given: Any, settings: Enhancement, lazy: bool = False, integers: bool = False) -> None:
         named = read_description(settings.model) if settings.model != Path() else None
         volumetric = named.fills_gaps if named else bool(settings.instrument or settings.reading.positions)
         self.given, self.settings = given, settings
+        self.work: Path | None = None
         self.raw = raw = source_of(given, settings, images=bool(named and not (volumetric or named.context)))
         if not integers:
             avoid_rounding(raw)
@@ -104,7 +107,12 @@ class OpenedInput:
             if reading.data_bar == "auto":
                 source.look_for_data_bar()
             source = screened(source, aligning=method != IF_NEEDED)
-        stack, alignment = aligned(source, self.size[0] / self.size[2], method)
+        saved = None
+        if self.work and self.raw.files:
+            saved = (
+                self.work / f"alignment-{digest(state_of(self.raw), source.name, reading.canonical())}.npz"
+            )
+        stack, alignment = aligned(source, self.size[0] / self.size[2], method, saved=saved)
         announce("%s: %s", source.name, alignment.sentence)
         return stack
 

@@ -106,6 +106,7 @@ def enhance(
     if dry_run:
         return
     with resumed(output, "restoring", _has_results) as work:
+        data.work = work
         write_json(work / SETTINGS, ResolvedSettings.of_decision(how, data.decision).as_json())
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _plan(data, work, outputs, overwrite)

@@ -136,3 +136,15 @@ def test_only_the_weights_that_ran_are_credited(specimen, tmp_path):
     record = run("provenance", tmp_path / "a_restored.tif")
     assert weights_hash(model_folder("emdiffuse-n@3"))[:12] in record.splitlines()[-1]
     assert weights_hash(model_folder("vemdiffuse"))[:12] not in record
+
+
+def test_resumed_run_keeps_its_alignment(specimen, tmp_path, monkeypatch):
+    slices = specimen[:10:2, :96, :96].copy()
+    slices[2] = np.roll(slices[2], 7, axis=1)
+    tifffile.imwrite(path := tmp_path / "a.tif", slices)
+    command = ["enhance", path, "--instrument", "serial-sections", "--factor", 2, "--model", "linear"]
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+        patch.setattr("emdiffuse.enhance.one_file._write", lambda *_: 1 / 0)
+        run(*command)
+    monkeypatch.delattr("emdiffuse.registration.align_stack.estimate")
+    assert "moved" in run(*command)
