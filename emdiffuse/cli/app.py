@@ -34,6 +34,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 # Headings in the list of commands.
 START, PROJECTS, TOOLS = "Start here", "Large projects", "More tools"
 STAGES = "Stages that the workflow runs"
+ALL_HELP = "--help-all"
 FIRST = ("samples", "enhance", "check", "view", "init", "estimate", "progress", "doctor", "models", "adapt")
 """Commands at the beginning of the list, in the order in which people need them."""
 SYNONYMS = {
@@ -63,6 +64,11 @@ def _write_sections(formatter: Any, rows: Iterable[tuple[str, str, str]]) -> Non
 class Command(TyperCommand):
     """A command with plain help in sections; Rich's tables truncate long option names at 80 columns."""
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Take `ALL_HELP` for a request of the help with its advanced options."""
+        ctx.meta[ALL_HELP] = ALL_HELP in args
+        return super().parse_args(ctx, ["--help"] if ALL_HELP in args else args)
+
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the arguments for the usage line, optional ones in brackets."""
         pieces = []
@@ -87,6 +93,8 @@ class Command(TyperCommand):
                     basic.append(("Arguments", term.partition(" <")[0], description))  # without its type
                 else:
                     basic.append(("Options", term, description))
+        if len(advanced) > len(basic) and not ctx.meta.get(ALL_HELP):
+            advanced = [("Options", ALL_HELP, f"Also show the {len(advanced)} advanced options.")]
         _write_sections(formatter, [*basic, *advanced])
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:

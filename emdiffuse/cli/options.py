@@ -139,12 +139,13 @@ Thickness = Annotated[
         max=1,
         metavar="T",
         help="Slice thickness as a fraction of the spacing; by default 0, or that of --instrument.",
+        rich_help_panel=RESTORING,
         show_default=False,
     ),
 ]
 Even = Annotated[
     bool,
-    typer.Option(help="Give measured slices the texture of the new ones, which avoids rows of dots along z."),
+    typer.Option(help="Give measured slices the texture of the new ones.", rich_help_panel=RESTORING),
 ]
 Align = Annotated[
     bool,

@@ -110,7 +110,8 @@ def test_help_describes_the_commands_that_people_type_and_names_the_stages():
 def test_help_of_enhance_begins_with_examples_and_basic_options():
     text = CliRunner().invoke(app, ["enhance", "--help"]).output
     assert text.splitlines()[0].endswith("enhance INPUT [OUTPUT] [OPTIONS]")
-    assert text.index("emdiffuse enhance scan.png") < text.index("--model MODEL") < text.index("Advanced")
+    assert text.index("emdiffuse enhance scan.png") < text.index("--model MODEL") < text.index("--help-all")
+    assert "--crop" not in text and "--crop" in CliRunner().invoke(app, ["enhance", "--help-all"]).output
 
 
 @pytest.mark.parametrize(("arguments", "code"), [("schema", 0), ("provenance nothing", 1), ("--unknown", 2)])
