@@ -39,8 +39,8 @@ def cell_moments(volume: Volume, z: int, rows: range, columns: range) -> NDArray
     inside = intersect(grid, tuple(slice(-(-v.start // STRIDE), -(-v.stop // STRIDE)) for v in volume.valid))
     moments = np.zeros((2, *shape_of(grid)), np.float32)
     if overlaps(grid, inside):
-        box = (slice(STRIDE * part.start, STRIDE * (part.stop - 1) + 1) for part in inside)
-        samples = volume.array[(slice(z, z + 1), *box)][0, ::STRIDE, ::STRIDE]
+        box = tuple(slice(STRIDE * part.start, STRIDE * (part.stop - 1) + 1) for part in inside)
+        samples = volume.tissue((slice(z, z + 1), *box))[0, ::STRIDE, ::STRIDE]
         unit = to_unit(samples, volume.intensity.at(z))
         known, values = moments[:, *relative_to(inside, grid)]
         known[:] = ~np.isnan(unit)

@@ -206,6 +206,8 @@ class _Assembly:
             window = slice(first - padded.start, first - padded.start + len(weights))
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
             residual = _like(values, self._slice(self.volume, z)) - average
+            if (hidden := self.volume.annotations) and hidden.patches(z):  # nothing was measured there
+                residual.masked_fill_(upload(hidden.mask(z, *self.sides), values.device), 0)
             shares = consistency * weights / np.sum(weights**2)
             correction[window].add_(_like(values, shares)[:, None, None] * residual)
         return values.add_(correction)[relative_to((zs,), (padded,))]

@@ -14,6 +14,7 @@ from itertools import filterfalse, islice
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
@@ -37,6 +38,23 @@ def read_condition(
     unit = network_input(values, volume.intensity.at(range(first, last + 1)))
     unit = np.pad(unit, [(0, 0), *missing], mode="symmetric")
     return np.ascontiguousarray(unit[[z - first for z in slices]], np.float32)
+
+
+def stand_ins(volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.float32] | None:
+    """Return weights (to, from, y, x) that fill what a slice lacks from the nearest ones that show it.
+
+    There are none if all lack the same pixels. Those pass through from the input, so that the tissue which
+    is mirrored into them reaches no result.
+    """
+    if not (volume.annotations and any(map(volume.annotations.patches, slices))):
+        return None
+    hidden = np.stack([volume.annotations.mask(z, *sides) for z in slices])
+    if (hidden == hidden[0]).all():
+        return None
+    apart = np.abs(np.subtract.outer(slices, slices))
+    distance = apart[:, :, None, None] + hidden * (apart.max() + 1)
+    nearest = (distance == distance.min(1, keepdims=True)).astype(np.float32)
+    return np.asarray(nearest / nearest.sum(1, keepdims=True))
 
 
 def neighbourhood(z: int, slices: int) -> range:

@@ -15,7 +15,7 @@ import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache, partial
 from itertools import chain, repeat
 from typing import Any, NamedTuple, TypeVar
@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch, cubic_interpolation
-from emdiffuse.core.boxes import relative_to, shape_of
+from emdiffuse.core.boxes import Box, relative_to, shape_of
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile, support
@@ -51,7 +51,7 @@ from emdiffuse.restoration.corrections.flicker import (
 from emdiffuse.restoration.output.assembly import Part
 from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.running.conditions import read_image, stack_slices, trusted_around
+from emdiffuse.restoration.running.conditions import read_image, stack_slices, stand_ins, trusted_around
 from emdiffuse.restoration.running.noise import device_noise, noise_field
 from emdiffuse.runtime.machine import memory
 from emdiffuse.runtime.progress import Stopped
@@ -211,11 +211,19 @@ class Inference:
         return with_steady_ranges(self.plan, self.volume)
 
     @cached_property
+    def _measured(self) -> Volume:
+        """The input whose brightness is measured; a model on its own has always measured the padding too."""
+        return self._scaled if self.plan.denoiser_link else replace(self._scaled, annotations=None)
+
+    @cached_property
     def _shape(self) -> tuple[int, int]:
         return self.grid.y.tile, self.grid.x.tile
 
     def _origin(self, tile: Tile) -> tuple[int, int]:
         return self.grid.y.starts[tile.row], self.grid.x.starts[tile.column]
+
+    def _sides(self, tile: Tile) -> Box:
+        return tuple(slice(at, at + n) for at, n in zip(self._origin(tile), self._shape, strict=True))
 
     def _upload(self, array: NDArray[Any]) -> Tensor:
         return upload(array, self.model.working_device)
@@ -228,7 +236,7 @@ class Inference:
             return self._without_flicker(pixels, z, origin) if plan.corrects(z) else pixels
 
         def brightness(z: int) -> Brightness:
-            return local_brightness(volume, z, origin, self._shape, self.model.working_device)
+            return local_brightness(self._measured, z, origin, self._shape, self.model.working_device)
 
         numbers: Sequence[int] = [tile.gap]
         if isinstance(grid, SliceGrid):
@@ -243,7 +251,7 @@ class Inference:
 
     def _without_flicker(self, pixels: Tensor, z: int, origin: tuple[int, int]) -> Tensor:
         means = [
-            self.recent.get(("cells", n, origin), partial(cell_means, self._scaled, n, origin, self._shape))
+            self.recent.get(("cells", n, origin), partial(cell_means, self._measured, n, origin, self._shape))
             for n in reference_slices(z, self.plan.slices)
         ]
         if not (excess := flicker(self.volume, means)).any():
@@ -269,6 +277,9 @@ class Inference:
     def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
         """Return the condition (C, H, W) of a tile, and how its brightness was matched."""
         slices = [self._denoised(inputs, z) for z in inputs.slices]
+        box = self._sides(inputs.tile)
+        if not self.plan.images and (shares := stand_ins(self.volume, inputs.slices, box)) is not None:
+            slices = list((self._upload(shares) * torch.stack(slices)).sum(1))
         if inputs.brightness:
             return match_brightness(slices, inputs.brightness)
         return torch.stack(slices), None
@@ -285,13 +296,10 @@ class Inference:
         def window() -> Tensor:
             return self._upload(grid.y.window(tile.row))[:, None] * self._upload(grid.x.window(tile.column))
 
-        sides = tuple(
-            slice(start, start + n) for start, n in zip(self._origin(tile), self._shape, strict=True)
-        )
         weights: Tensor = self.recent.get(("window", tile.row, tile.column), window)
         windowed = weights.new_empty((len(quantities), *shape_of(box)))
         for values, out in zip(quantities, windowed, strict=True):
-            torch.mul(values[:, *relative_to(box[1:], sides)], weights, out=out)
+            torch.mul(values[:, *relative_to(box[1:], self._sides(tile))], weights, out=out)
         return Part(box, windowed)
 
     def _noise(self, origins: list[tuple[int, int, int]], depth: int, sample: int, step: int) -> Tensor:
