@@ -111,8 +111,11 @@ def is_copy(folder: Path, source: Path) -> bool:
     keys = {*Description.model_fields} - UNHASHED_KEYS | {"made"}
     if any(getattr(copy, key) != getattr(original, key) for key in keys):
         return False
-    if not (folder / WEIGHTS_FILE).exists():
-        return True
+    return not (folder / WEIGHTS_FILE).exists() or same_weights(folder, source)
+
+
+def same_weights(folder: Path, source: Path) -> bool:
+    """Return whether two models have equal weights."""
     with (
         safe_open(folder / WEIGHTS_FILE, "np") as copied,
         safe_open(model_file(source, WEIGHTS_FILE), "np") as reference,

@@ -21,12 +21,14 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.config import Sampler
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, versions
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.process import Process, evaluated
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import device_errors, exclusive, total_memory, working_device
+from emdiffuse.models.importing import same_weights
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.models.networks.precision import arithmetic, autocast_for, dtype_for
@@ -60,6 +62,8 @@ class RestorationModel:
         description, target = read_description(directory), torch.device(device)
         with exclusive(target), device_errors("choose another GPU"):
             network, memory = load_network(directory, device), total_memory(target)
+        if description.student and not _has_student(Path(directory)):
+            description = description.model_copy(update={"student": False})
         return cls(network, process_of(description), description, target, directory, precision, memory)
 
     def compiled(self, mode: str) -> RestorationModel:
@@ -150,6 +154,12 @@ class RestorationModel:
             return process.mean(self.network, batch._replace(condition=condition))
 
         return ensemble_mean(evaluate, batch.condition, sampler.ensemble)
+
+
+def _has_student(folder: Path) -> bool:
+    """Return whether a denoiser has shipped weights; the student would stand in for any others unnoticed."""
+    shipped = map(model_folder, versions("emdiffuse-n"))
+    return folder.is_relative_to(SHIPPED_FOLDER) or any(same_weights(folder, each) for each in shipped)
 
 
 def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:

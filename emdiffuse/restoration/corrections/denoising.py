@@ -15,7 +15,6 @@ from torch import Tensor
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel, WhiteNoise, ensemble_mean
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
@@ -75,13 +74,7 @@ def restore_with_neighbours(
 def load_denoiser(plan: Plan, like: RestorationModel) -> RestorationModel:
     """Return the denoiser of a plan, on the device and in the precision of another model."""
     key = (plan.denoiser_link.hash if plan.denoiser_link else plan.denoiser, like.device)
-
-    def load() -> RestorationModel:
-        model = RestorationModel.load(model_folder(str(plan.denoiser)), str(like.device))
-        if shipped_version(model.directory):  # the student imitates only this one
-            return model
-        return replace(model, description=model.description.model_copy(update={"student": False}))
-
+    load = partial(RestorationModel.load, model_folder(str(plan.denoiser)), str(like.device))
     return replace(_MODELS.get(key, load), precision=like.precision)
 
 
