@@ -1,4 +1,4 @@
-"""Decide what is done with an input. Start reading here: every entrance calls `decide`, and only this does.
+"""Decide what is done with an input. Start reading here: every entrance calls `decide`.
 
 =======  ===========================================  ====================================
 step     when                                         model
@@ -17,7 +17,6 @@ Single slices are judged within the steps, because a survey looks only at a samp
 from __future__ import annotations
 
 from collections.abc import Iterator
-from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +31,7 @@ from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.restoration.corrections.trust import DENOISE_THICK
+from emdiffuse.runtime.errors import ConfigError
 
 DENOISER, FILLER = model_folder("emdiffuse-n"), model_folder("vemdiffuse")
 NOISY_THIN = 0.24
@@ -46,17 +46,19 @@ def decide(request: Enhancement, survey: Survey) -> Decision:
     """Return the steps that restore an input, and the options that none of them uses."""
     folder = request.model if request.model != Path() else default_model(survey)
     model = read_description(folder)
+    if request.denoiser and read_description(request.denoiser).task != "emdiffuse-n":
+        raise ConfigError(f"--denoiser: {name_of(request.denoiser)} is no denoiser; name it with `--model`")
     restoring: list[Step | None]
     if model.fills_gaps:
-        restoring = [_denoise_first(request, survey, model), _fill(request, survey, folder)]
+        denoise = _denoise_first(request, survey, model)
+        restoring = [denoise, _fill(request, survey, folder, chained=bool(denoise and denoise.model))]
     elif model.task == "emdiffuse-n":
         model = read_description(folder := request.denoiser or folder)
         restoring = [_denoise(request, survey, folder)]
     else:
         restoring = [Step("enlarge", f"with {name_of(folder)}", "this model was named", folder)]
-    steps = tuple(
-        filter(None, [_correct(request, survey, model), _align(request, survey, model), *restoring])
-    )
+    preparing = [_correct(request, survey, model), _align(request, survey, model)]
+    steps = tuple(filter(None, preparing + restoring))
     return Decision(request, steps, tuple(_unused(Decision(request, steps), survey, model)))
 
 
@@ -149,16 +151,11 @@ def _denoised_with(folder: Path, neighbours: bool | None) -> str:
     return f"with {name_of(folder)}" + " and their neighbours" * bool(neighbours)
 
 
-def _fill(request: Enhancement, survey: Survey, folder: Path) -> Step:
-    kind = "thick" if request.thickness else "thin"
-    action, reason = (
-        f"the gaps with {name_of(folder)}",
-        f"the {kind} slices are {survey.factor:.3g} pixels apart",
-    )
-    if read_description(folder).only_interpolates(
-        Fraction(survey.factor).limit_denominator(1000), request.sampler
-    ):
+def _fill(request: Enhancement, survey: Survey, folder: Path, chained: bool) -> Step:
+    action, regular = f"the gaps with {name_of(folder)}", survey.factor > 1 and not survey.uneven
+    if (regular or chained) and read_description(folder).only_interpolates(survey.factor, request.sampler):
         action = f"gaps of less than 2 pixels by interpolation, and any others with {name_of(folder)}"
+    reason = f"the {'thick' if request.thickness else 'thin'} slices are {survey.factor:.3g} pixels apart"
     reason += " on average" * survey.uneven + ", and some are missing" * survey.missing
     return Step("fill", action, reason, folder)
 
@@ -173,39 +170,21 @@ def _unused(decision: Decision, survey: Survey, model: Description) -> Iterator[
     of_denoising = {"denoiser": request.denoiser, "neighbours": sampler.neighbours}
     of_networks = {"ensemble": sampler.ensemble > 1, "precision": request.precision != "auto"}
     separate = "only a volume is corrected and aligned" + "; set `--instrument`" * survey.stack
+    forbidden, single = sampler.denoise_first is False, not (model.fills_gaps or _chains(request))
+    replaced = request.model_named and request.model not in (Path(), decision.model)
     rules: list[tuple[object, dict[str, Any], str]] = [
         (not model.fills_gaps, of_gaps, f"{name} fills no gaps between slices; vemdiffuse does"),
         (decision.images, of_volumes, separate),
         (not decision.alignment, {"align": request.align and request.align != usual.align}, separate),
         (not decision.images, {"particles": reading.particles == "restore"}, "it is for separate images"),
-        (not decision.step("denoise"), of_denoising, "no step denoises"),
-        (
-            sampler.denoise_first is False,
-            {"strength": decision.sampler.strength != sampler.strength != 1},
-            "no step denoises",
-        ),
-        (
-            not (model.fills_gaps or _chains(request)),
-            {"no_denoise_first": sampler.denoise_first is False},
-            f"{name} is the only step",
-        ),
-        (
-            request.model_named,
-            {"model": request.model not in (Path(), decision.model)},
-            "`--denoiser` replaces it",
-        ),
+        (not decision.step("denoise") or (forbidden and not single), of_denoising, "no step denoises"),
+        (forbidden and not single, {"strength": sampler.strength < 1}, "no step denoises"),
+        (single, {"no_denoise_first": forbidden}, f"{name} is the only step"),
+        (replaced, {"model": True}, "`--denoiser` replaces it"),
         (isinstance(model.network, LinearSpec), of_networks, f"{name} only interpolates"),
         (model.native and not sampler.draws, {"seed": sampler.seed}, "no sample is drawn; see `--samples`"),
-        (
-            sampler.samples == 1,
-            {"smooth_uncertainty": sampler.smooth_uncertainty},
-            "it needs more `--samples`",
-        ),
-        (
-            not (request.voxel_size or request.factor),
-            {"override": request.override},
-            "no voxel size is given",
-        ),
+        (sampler.samples == 1, {"smooth_uncertainty": sampler.smooth_uncertainty}, "it needs `--samples`"),
+        (not (request.voxel_size or request.factor), {"override": request.override}, "no size is given"),
     ]
     for applies, options, reason in rules:
         yield from ((option, reason) for option, given in options.items() if applies and given)

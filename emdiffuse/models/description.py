@@ -170,11 +170,10 @@ class Description(Record):
         """Whether the model gives the posterior mean of a single noisy image."""
         return self.task == "emdiffuse-n" and self.native and not self.context
 
-    def only_interpolates(self, factor: Fraction, sampler: Sampler) -> bool:
+    def only_interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
         """Return whether slices are closer than the model knows, and no texture is wanted."""
-        return factor < MINIMUM_FACTOR and not (
-            self.trained_for(factor) or sampler.texture or sampler.sharpen
-        )
+        exact = Fraction(factor).limit_denominator(1000)
+        return exact < MINIMUM_FACTOR and not (self.trained_for(exact) or sampler.texture or sampler.sharpen)
 
     @property
     def mean_only(self) -> bool:

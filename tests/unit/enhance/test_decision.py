@@ -9,6 +9,7 @@ from emdiffuse.config.shipped import model_folder, name_of
 from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.settings import CHAIN, Enhancement, with_settings
 from emdiffuse.enhance.survey import Survey
+from emdiffuse.runtime.errors import ConfigError
 
 NOISY, CLEAN, FAINT = (0.5,) * 4, (0.05,) * 4, (0.18,) * 4
 FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
@@ -146,3 +147,8 @@ def test_earlier_work_keeps_its_steps():
     assert summary(decide(earlier, stack(4))) == "correct align denoise vemdiffuse"
     assert summary(decide(earlier, stack(1))) == "align emdiffuse-n+"
     assert [decide(each, stack(4)).reading.odd_slices for each in (earlier, now)] == ["auto", "correct"]
+
+
+def test_denoiser_must_denoise():
+    with pytest.raises(ConfigError, match="--denoiser"):
+        decide(request(denoiser="emdiffuse-r"), Survey())
