@@ -12,7 +12,7 @@ training run reports. The U-Net learns from the same patches as our network does
 import json
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fractions import Fraction
 from functools import cached_property
 from itertools import product
@@ -136,7 +136,7 @@ class Problem:
             keys |= {"factor": FACTOR, "thickness": 1}
             sections["augmentation"]["disturbances"] = disturbances_of(self.test, thick=True)
         return Model.model_validate(
-            keys | {key: part | changes.get(key, {}) for key, part in sections.items()}
+            keys | changes | {key: part | changes.get(key, {}) for key, part in sections.items()}
         )
 
     def patches(self, model: Model) -> Path:
@@ -167,6 +167,14 @@ class Problem:
         images = np.stack([np.asarray(emdiffuse.restore(image, model), np.float32) for image in self.test])
         rest = self.truth.shape[1] / images.shape[1]  # beyond the zoom of the shipped model
         return np.asarray(ndimage.zoom(images, (1, rest, rest), mode="reflect", grid_mode=True))
+
+    def gain_on_other_noise(self, model: Path) -> float | None:
+        """Return the gain of a denoiser over the shipped one on light, white noise."""
+        if self.task != "emdiffuse-n":
+            return None
+        other = replace(self)
+        other.test = to_uint8(np.random.default_rng(2).normal(self.truth, 0.15 * self.volume.std()))
+        return self.psnr(other.restored(model)) - self.psnr(other.restored(self.shipped))
 
     @torch.no_grad()
     def restored_by_unet(self, network: TextbookUNet) -> Images:
@@ -208,6 +216,7 @@ def by_recipe(problem: Problem, model: Model, seconds: float, seed: int) -> tupl
     with temporary_folder() as folder:
         train(problem.patches(model), model, "mine", folder, "cpu")
         metrics = json.loads((folder / "best" / "metrics.json").read_text(encoding="utf-8"))
+        metrics["other"] = problem.gain_on_other_noise(folder / "best")
         return problem.psnr(problem.restored(folder / "best")), metrics
 
 
@@ -228,7 +237,16 @@ def main(
     cell = lcm(16, zoom)
     tissue = tissue[:, : tissue.shape[1] // cell * cell, : tissue.shape[2] // cell * cell]
     table = Table(
-        "task", "method", "seconds", "seed", "steps", "PSNR", "gain over shipped", "stated", "variant"
+        "task",
+        "method",
+        "seconds",
+        "seed",
+        "steps",
+        "PSNR",
+        "gain over shipped",
+        "stated",
+        "on other noise",
+        "variant",
     )
     for task in tasks:
         with temporary_folder() as folder:
@@ -251,4 +269,6 @@ def main(
                     )
                     score, metrics = by_recipe(problem, model, limit, seed)
                     figures = (metrics["steps"], score, score - shipped, metrics["outlook"]["gain"])
-                    table.row(task, method, f"{limit:g}", seed, *figures, variant.strip("{}"))
+                    table.row(
+                        task, method, f"{limit:g}", seed, *figures, metrics["other"], variant.strip("{}")
+                    )

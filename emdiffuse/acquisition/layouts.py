@@ -30,7 +30,7 @@ from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice, parse_source
 from emdiffuse.config.tiles import refuse_tiles_below
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.own_files import DERIVED_NAME, is_own
+from emdiffuse.runtime.files.own_files import DERIVED_NAME, is_own, without_own_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 
@@ -40,6 +40,7 @@ PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{rol
 MAGNIFIED = re.compile(r"(?P<field>.*?)(?P<magnification>\d+)w")
 NUMBERED = re.compile(r"[\W_]*\d+$")
 SERIES = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
+PUBLISHED = re.compile(r"\dw_\d+$")
 LONGEST_SERIES = 20
 MOST_TRIED, SAMPLES = 6, 3
 """Number of possible layouts whose images are compared, and of the pairs that are compared for each."""
@@ -128,13 +129,16 @@ def pairs_in(folder: Path, roles: Roles | None = None, reading: Reading = AS_STO
     """Return the pairs at a path that may also hold a volume or separate images, and None if it does."""
     if not roles and (not folder.is_dir() or parse_source(str(folder)).kind != "image"):
         return None
+    names = [path.name for path in folder.glob("*") if is_slice(path)]
+    if not roles and len(names) > 1 and _are_slices(names) and not PUBLISHED.search(Path(names[0]).stem):
+        return None
     try:
         return find_pairs(folder, roles=roles, reading=reading)
     except DataError as error:
         if roles:
             raise
         if not isinstance(error, NoPairsError):
-            if not any(map(is_slice, folder.iterdir())):
+            if not names:
                 refuse_tiles_below(str(folder))
                 raise
             logger.warning("%s; they are not taken for pairs", error)
@@ -198,22 +202,31 @@ def _detected(folder: Path, files: list[str], scale: int | None, reading: Readin
         reverse = flipped.files() == known.files() and _input_side(flipped, reading) == 1
         return flipped if reverse else known
     series = _by_series(folder, files, scale)
-    if series.pairs and all(re.search(r"\dw_\d+$", pair.name) for pair in series.pairs):
+    if series.pairs and all(PUBLISHED.search(pair.name) for pair in series.pairs):
         return series
+    return series if _is_dwell_series(series, reading) else _by_content(folder, files, reading)
+
+
+def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
+    """Return whether short series begin noisier than they end, and are not pairs of each other."""
     fastest = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
-    short = 0 < len(series.pairs) <= LONGEST_SERIES * len(fastest)
-    if short and _input_side(PairListing(fastest, ()), reading) == 1:
-        return series
-    return _by_content(folder, files, reading)
+    if not 0 < len(series.pairs) <= LONGEST_SERIES * len(fastest):
+        return False
+    across = tuple(replace(one, fixed=other.moving) for one, other in pairwise(fastest))
+    if _input_side(PairListing(fastest, ()), reading) != 1:
+        return False
+    return not (across and _input_side(PairListing(across, ()), reading))
 
 
 def _by_content(folder: Path, files: list[str], reading: Reading) -> PairListing:
     """Return the one way of pairing the files in which one side is noisier or coarser."""
     nested = all("/" in file for file in files)
-    if not nested and _are_slices(files):
-        raise NoPairsError(f"{folder}: these are numbered slices, not image pairs; use them as a `source`")
+    if not nested:  # a result beside its input is no target
+        files = [
+            path.relative_to(folder).as_posix() for path in without_own_files([folder / f for f in files])
+        ]
     sides: dict[Roles, int | None] = {}
-    tried = set()
+    tried: set[object] = set()
     for roles in possible_roles(files)[: MOST_TRIED**2]:
         listing = _by_roles(folder, files, roles)
         partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
@@ -221,6 +234,8 @@ def _by_content(folder: Path, files: list[str], reading: Reading) -> PairListing
         if enough and partners not in tried and len(tried) < MOST_TRIED:
             tried.add(partners)
             sides[roles] = _input_side(listing, reading)
+            if sides[roles] and 2 * len(partners) == len(files):
+                break
     clear = [(a, b) if side == 1 else (b, a) for (a, b), side in sides.items() if side]
     if len(clear) == 1:
         return _by_roles(folder, files, clear[0])
@@ -235,7 +250,7 @@ def _by_content(folder: Path, files: list[str], reading: Reading) -> PairListing
         )
     raise (DataError if nested and len({Path(file).parent for file in files}) > 1 else NoPairsError)(
         f"{folder}: these files match no known layout of image pairs that show the same field (the first is "
-        f"{files[0]}); give partners the same name in two folders, or describe it by `pattern`"
+        f"{files[0]}); give partners the same name and number of pages, or describe it by `pattern`"
     )
 
 

@@ -37,16 +37,13 @@ WINDOW = 4096
 def input_side(paths: Sequence[Path], reading: Reading) -> int | None:
     """Return 1 if the first of two files is coarser or noisier, -1 if the second is, and 0 if neither is.
 
-    Return None unless they show the same field.
+    Return None unless they show the same field, in as many pages.
     """
-    try:
-        sources = [open_side(path, reading) for path in paths]
-        z = min(source.shape[0] for source in sources) // 2
-        a, b = (
-            s.read(z, z + 1, *(central_slice(n, min(n, WINDOW)) for n in s.shape[1:]))[0] for s in sources
-        )
-    except DataError:
+    sources = [open_side(path, reading) for path in paths]
+    if sources[0].shape[0] != sources[1].shape[0]:
         return None
+    z = sources[0].shape[0] // 2
+    a, b = (s.read(z, z + 1, *(central_slice(n, min(n, WINDOW)) for n in s.shape[1:]))[0] for s in sources)
     directions = [(1, a, b), (-1, b, a)]
     for sign, first, second in directions if a.size <= b.size else directions[::-1]:
         if match := match_field(first, second, max(second.shape[1] / first.shape[1], 1)):

@@ -26,6 +26,7 @@ class Format(StrEnum):
     ome_zarr = "ome-zarr"
     ome_zarr_old = "ome-zarr-0.4"
     tiff = "tiff"
+    tiff_slices = "tiff-slices"
     mrc = "mrc"
     hdf5 = "hdf5"
 
@@ -77,7 +78,7 @@ def export(
         Path,
         typer.Argument(
             help="For a model .zip (bioimageio) or .pt2 (torch); for a volume .tif, .mrc, .h5, .ome.zarr or "
-            ".precomputed."
+            ".precomputed, or no extension for a folder of TIFF slices."
         ),
     ],
     reading: Reading,

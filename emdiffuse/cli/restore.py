@@ -42,7 +42,8 @@ def enhance(
         typer.Argument(
             metavar="OUTPUT",
             parser=source_text,
-            help="A .tif, .png, .ome.zarr, .mrc, .h5 or .precomputed; INPUT_restored by default.",
+            help="A .tif, .png, .ome.zarr, .mrc, .h5 or .precomputed, or a folder for TIFF slices; "
+            "INPUT_restored by default.",
             show_default=False,
         ),
     ] = None,

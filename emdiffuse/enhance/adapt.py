@@ -10,7 +10,7 @@ Conventions
 * The stages work in a folder beside the model (``.NAME.adapting``), which remains after an interruption or a
   kill, so that the same command resumes. It is removed when the model is complete.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
-  missing, or the new one.
+  missing, or the new one. An earlier model of other data is kept beside it.
 * A denoiser learns from neighbouring slices (`distillation`). One that learned from noisy images itself goes
   on predicting hidden pixels (`training.blind_spot`).
 """
@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from fractions import Fraction
 from pathlib import Path
@@ -69,12 +69,13 @@ from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
 from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.files.moving import move, remove
+from emdiffuse.runtime.files.moving import move, remove, set_aside
 from emdiffuse.runtime.files.outputs import is_own_file
 from emdiffuse.runtime.files.work_folders import resumed, work_folder
 from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
+from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
 from emdiffuse.writers.from_source import voxels_of
@@ -141,7 +142,7 @@ def _adapt_to_pairs(
     model = settings_for_pairs(task, settings, min(target.shape), minutes, seed)
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
-    with _adapting(out, ResolvedSettings.of(requested, settings), model, settings.device) as job:
+    with _adapting(out, ResolvedSettings.of(requested, settings), model, settings.device, overwrite) as job:
         acquired, registered = (job.store.with_name(name) for name in ("input.ome.zarr", "pairs.zarr"))
         with with_user_paths({acquired: folder, registered: folder}):
             acquire_pairs(
@@ -184,7 +185,7 @@ def _adapt_to_volume(
         model = settings_for_planes(voxels_of(data.source), factor, settings, minutes, seed)
     else:
         model = settings_for(description, factor, data.source.shape, settings, minutes, seed)
-    with _adapting(out, record, model, settings.device) as job:
+    with _adapting(out, record, model, settings.device, overwrite) as job:
         volume = job.store.with_name("input.ome.zarr")
         with with_user_paths({volume: str(source)}):
             data.acquire(volume)
@@ -196,7 +197,9 @@ def _adapt_to_volume(
 
 
 @contextmanager
-def _adapting(out: Path, record: ResolvedSettings, model: Model, device: str) -> Iterator[TrainingJob]:
+def _adapting(
+    out: Path, record: ResolvedSettings, model: Model, device: str, overwrite: bool
+) -> Iterator[TrainingJob]:
     """Yield a training job in the work folder, and afterwards move its model into place."""
     with resumed(out, "adapting") as work:
         planes = {"restored_planes": True} if model.patches.restored_planes else {}
@@ -204,10 +207,24 @@ def _adapting(out: Path, record: ResolvedSettings, model: Model, device: str) ->
         yield TrainingJob(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", device
         )
+        if (
+            not overwrite
+            and (out / DESCRIPTION_FILE).exists()
+            and _data_of(out) != _data_of(work / "model" / "best")
+        ):
+            set_aside(out)
         if out.exists():
             remove(work / "earlier")  # of a run killed below
             move(out, work / "earlier", output=out)
         move(work / "model" / "best", out)
+
+
+def _data_of(model: Path) -> list[str]:
+    """Return the task of a model and the hashes of its datasets, or nothing if they are unknown."""
+    with suppress(StoreError, LookupError):
+        patches = read_link(model).inputs[0]
+        return [str(patches.settings["task"]), *(dataset.hash for dataset in patches.inputs)]
+    return []
 
 
 def _began_on_interpolated_planes(out: Path) -> bool:

@@ -19,6 +19,7 @@ from emdiffuse.readers import READABLE
 from emdiffuse.readers.tissue import masked
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import expand_wildcards
@@ -70,6 +71,8 @@ def check_files(
         result = check(
             Restored(source, settings), Restored(second_scan, settings, quiet=True) if second_scan else None
         )
+        if picture.exists() and not (overwrite or names_its_input(picture)):
+            set_aside(picture)
         result.save(picture)
         stamp_picture(picture, stamp(file, picture))
         if json is not None:

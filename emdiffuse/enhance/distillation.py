@@ -91,7 +91,10 @@ def keep_better(volume: Volume, start: RestorationModel, folder: Path) -> str:
         else "training gained little or nothing on the volume, so the starting weights are kept"
     )
     better = trained if as_volume > CLEAR_GAIN else start
-    keys = {key: getattr(better.description, key) for key in ("network", "student")}
+    keys = {
+        key: getattr(better.description, key)
+        for key in ("network", "student", "pixels", "input_noise", "shortfall")
+    }
     keys |= {"neighbours": True, "sources": training_sources(folder)}
     save_model(folder, better.network, trained.description.model_copy(update=keys))
     card = (folder / CARD_FILE).read_text(encoding="utf-8")

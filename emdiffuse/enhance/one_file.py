@@ -140,6 +140,8 @@ def _outputs(
         name = f"{output.stem}.uncertainty{output.suffix}"
         if format is VolumeFormat.png:  # which cannot hold floats
             name = f"{output.name}.uncertainty.tif"
+        elif not output.suffix:
+            name = f"{output.name}_uncertainty"
         uncertainty = output.with_name(name)
     if uncertainty is not None:
         if settings.sampler.samples < 2:

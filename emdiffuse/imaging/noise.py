@@ -70,6 +70,13 @@ def row_difference_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
     return float(np.median(ratios)) if ratios else 0.0
 
 
+def directional_noise_ratios(images: Iterable[NDArray[Any]]) -> NDArray[np.float64]:
+    """Return the ratios (part, 2) of noise to contrast along y and x, in the parts of some images (y, x)."""
+    parts = (part / part.std() for part in _parts(images) if min(part.shape) > ORDER and part.std() > 0)
+    ratios = [[np.median(np.abs(np.diff(part, ORDER, axis))) for axis in (0, 1)] for part in parts]
+    return np.asarray(np.reshape(ratios, (-1, 2)) / (0.6745 * 70**0.5))
+
+
 def _parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:
     """Divide images (y, x) into parts of about `PART` pixels a side."""
     for image in images:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import difflib
 import json
+from collections.abc import Iterable
 from fractions import Fraction
 from functools import lru_cache
 from pathlib import Path
@@ -24,7 +25,7 @@ from pydantic import Field, JsonValue, model_validator
 
 from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
-from emdiffuse.config.shipped import SHIPPED, model_file
+from emdiffuse.config.shipped import SHIPPED, model_file, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.specs import LinearSpec, NativeSpec, NetworkSpec, PluginSpec
 from emdiffuse.runtime.errors import ConfigError, ModelError
@@ -72,6 +73,8 @@ every metric (``benchmarks/README.md``)."""
 
 DOMAIN_TOLERANCE = 2.0
 """Factor by which pixel size or noise may leave the training range before the user is warned."""
+NOISE_TOLERANCE = 1.3
+"""The same for `Description.input_noise`, which is a narrow range."""
 
 REVISION = 1
 """The `Description.revision` of new models. Raise it when the steps around a network change voxels.
@@ -84,7 +87,7 @@ CORRECTING: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser"
 """Keys of the description of a volume model that was trained on disturbed slices."""
 
 UNHASHED_KEYS = {"format", "name", "factors", "objective", "sampler", "training", "augmentation", "sources"}
-UNHASHED_KEYS |= {"emdiffuse", "made", "pixels", "noise"}
+UNHASHED_KEYS |= {"emdiffuse", "made", "pixels", "noise", "input_noise", "shortfall"}
 """Keys of a description that change no voxel; a restoration records its sampler itself."""
 
 
@@ -96,6 +99,8 @@ class Description(Record):
     * objective, training, augmentation, emdiffuse: for information only.
     * pixels: smallest and largest pixel size of the training images, in nanometers.
     * noise: noise of the training slices relative to their contrast; volume models only.
+    * input_noise: for a model of one kind of scan, the range of its noise along y, and that along x.
+    * shortfall: by how many dB it was worse than the shipped model on its held-out data, if it was.
     * denoiser: the version of the shipped denoiser for noisy slices.
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
@@ -123,6 +128,8 @@ class Description(Record):
     made: Link | None = None
     pixels: tuple[float, float] | None = added_field(None)
     noise: float | None = added_field(None)
+    input_noise: tuple[tuple[float, float], tuple[float, float]] | None = added_field(None)
+    shortfall: float | None = added_field(None)
     denoiser: str = added_field("emdiffuse-n@2", pattern=r"^emdiffuse-n@\d+$")
     corrects_slices: bool = added_field(False)
     neighbours: bool = added_field(False)
@@ -307,6 +314,29 @@ class Description(Record):
         return (
             f"it is noisier than what {self.name or 'the model'} learned from, so noise may come out as "
             "detail: denoise it first (`--denoise-first`), or train the model on such images"
+        )
+
+    def input_noise_warning(self, noise: Iterable[float]) -> str | None:
+        """Return a warning if the noise along y and x is unlike that which the model was trained for."""
+        axes = list(zip(noise, self.input_noise or (), strict=False))
+        less = any(value < low / NOISE_TOLERANCE for value, (low, _) in axes)
+        more = any(value > high * NOISE_TOLERANCE for value, (_, high) in axes)
+        if not (less or more):
+            return None
+        return (
+            f"it has {'another kind of' if less and more else 'less' if less else 'more'} noise than "
+            f"{self.name or 'the model'} was trained for, which may do harm; compare the result with that of "
+            f"{self.task}, or add such images to the training data"
+        )
+
+    @property
+    def shortfall_warning(self) -> str | None:
+        """A warning if the model lost to the shipped one."""
+        if self.shortfall is None:
+            return None
+        return (
+            f"{self.name} was {self.shortfall:.2f} dB worse than the shipped {shipped_model_for(self.task)} "
+            "on its held-out data; use that model, or fine-tune it for longer"
         )
 
     def trained_for(self, factor: Fraction) -> bool:

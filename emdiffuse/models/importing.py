@@ -8,16 +8,18 @@ Conventions
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import numpy as np
-from safetensors import safe_open
+from safetensors import SafetensorError, safe_open
 
 from emdiffuse.compat.model_versions import continued_model, version_used
 from emdiffuse.config.shipped import SHIPPED_FOLDER, model_file, versions
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.models.backups import keep_model, kept_model, restore_backup
+from emdiffuse.models.backups import FILES, keep_model, kept_model, restore_backup
 from emdiffuse.models.card import CARD_FILE, write_card
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
@@ -30,6 +32,8 @@ from emdiffuse.models.description import (
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.runtime.files.links import link_file
+from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, made_by, raw
 
@@ -55,6 +59,7 @@ def import_model(source: Path, task: str, out: Path, overwrite: bool = False) ->
         published, description = import_published(source, task)
         require_model_folder(out, [source], overwrite)
         provenance = import_link(description.name or task, task, raw(description.sources))
+        _keep_other_model(out, lambda: overwrite or read_description(out).sources == description.sources)
         save_model(out, published, description.model_copy(update={"made": provenance}))
         write_card(out)
         return
@@ -64,12 +69,27 @@ def import_model(source: Path, task: str, out: Path, overwrite: bool = False) ->
     description = description.model_copy(update={"sources": training_sources(source)})
     network = load_network(source)
     require_model_folder(out, [source, *source.iterdir()], overwrite)
+    _keep_other_model(out, lambda: overwrite or is_copy(out, source))
     save_model(out, network, description)
     if (source / CARD_FILE).exists():
         write_atomically(out / CARD_FILE, (source / CARD_FILE).read_text(encoding="utf-8"))
     else:
         write_card(out)
     keep_model(out)
+
+
+def _keep_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
+    """Keep a copy of the model in a folder, unless it is damaged or may be replaced."""
+
+    def copy(folder: Path, aside: Path) -> None:
+        aside.mkdir()
+        for name in (CARD_FILE, *FILES):
+            if (folder / name).exists():
+                link_file(folder / name, aside / name)
+
+    with suppress(ModelError, SafetensorError):
+        if not replaceable():
+            set_aside(out, copy)
 
 
 def _for_task(description: Description, task: str) -> Description:

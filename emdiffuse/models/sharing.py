@@ -18,6 +18,7 @@ from importlib.util import find_spec
 from math import gcd
 from pathlib import Path
 from typing import Any
+from zipfile import ZipFile
 
 import numpy as np
 import torch
@@ -30,12 +31,13 @@ from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.card import CARD_FILE, card_text
-from emdiffuse.models.description import read_description
+from emdiffuse.models.description import model_link, read_description
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.files.atomic import replaced_file, scratch
-from emdiffuse.runtime.files.outputs import require_free, sign_zip
+from emdiffuse.runtime.files.moving import set_aside
+from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 
 SIDE = 64
 """Height and width of the test image in a package, and minimum image size of a package."""
@@ -110,7 +112,18 @@ def export_torch(
     graph = export_network(mean, example(mean, side))
     with replaced_file(out) as partial:
         partial.write_bytes(_serialize(torch.export.save, graph))
-        sign_zip(partial)
+        _sign(partial, model, out, overwrite)
+
+
+def _sign(new: Path, model: Path, out: Path, overwrite: bool) -> None:
+    """Record the model in a new ZIP file, and set aside an export of another model that it would replace."""
+    with ZipFile(new, "a") as archive:
+        archive.comment = signature = f"{PROGRAM} {model_link(model).hash}".encode()
+    if out.exists() and not overwrite:
+        with ZipFile(out) as archive:
+            earlier = archive.comment
+        if earlier != signature:
+            set_aside(out)
 
 
 def _serialize(save: Callable[[Any, io.BytesIO], None], graph: Any) -> bytes:
@@ -169,7 +182,7 @@ def export_bioimageio(
             ) from None
         with replaced_file(out) as partial:
             save_bioimageio_package(package, output_path=partial)
-            sign_zip(partial)
+            _sign(partial, model, out, overwrite)
 
 
 def _describe(model: Path, mean: PosteriorMean, folder: Path, license_id: str) -> Any:

@@ -11,6 +11,7 @@ Conventions
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -33,7 +34,9 @@ from emdiffuse.readers.contents import Location
 from emdiffuse.readers.names import sort_slices
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.readers.selection import Stack, open_location
+from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.outputs import is_own_file
 
 PIXEL_TOLERANCE = 0.01
 """Relative tolerance of the pixel sizes of slices."""
@@ -140,9 +143,24 @@ def open_series(
         shapes[file] = image.shape[1:]
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)
+    stack.voxel_size = _size_of_own_slices(present, len(slices)) or stack.voxel_size
     if len(set(shapes.values())) > 1 and not labels:
         warn_of_canvas(source, stack.shape[1:])
     return stack
+
+
+def _size_of_own_slices(files: Sequence[Path], depth: int) -> Size | None:
+    """Return the voxel size of successive slices that emdiffuse wrote; others often state a dummy spacing."""
+    first, last = (re.fullmatch(r"slice_(\d+)\.tif", file.name) for file in (files[0], files[-1]))
+    if not (first and last and int(last[1]) - int(first[1]) == depth - 1 and is_own_file(files[0])):
+        return None
+    from tifffile import TiffFile
+
+    from emdiffuse.readers.formats.tiff_sizes import voxel_size
+
+    with TiffFile(files[0]) as tif:
+        size = voxel_size(tif, 0, files[0])
+    return size if size[0] else None
 
 
 def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:

@@ -24,6 +24,7 @@ from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.provenance import digest
@@ -77,6 +78,8 @@ def align_stack(
             require_replaceable(written, input_stamp)
     spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
     stack, alignment = aligned(source, spacing, options.method, options.tolerance, options.transforms)
+    if figure.exists() and not (overwrite or transforms_file.exists()):  # which would name its input
+        set_aside(figure)
     outcomes = {file: outcome(file) for file in outputs}
     if not transforms_only:
         image = image_of_source(stack, Path(path), options.reading)

@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy.ndimage import zoom
 from scipy.special import stdtrit
 
 from emdiffuse.acquisition.acquire import keep_every
@@ -115,6 +116,8 @@ class Trial:
         parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))
         sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
         restored = assemble(plan, volume, sums, "restored", box)[: self.weights.shape[1]]
+        if plan.scale > 1 and (rest := self.truth.shape[2] / restored.shape[2]) != 1:  # of another zoom
+            restored = zoom(restored, (1, rest, rest), np.float32, mode="reflect", grid_mode=True)
         estimate = np.tensordot(self.weights, restored, 1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
 

@@ -1,22 +1,26 @@
 """The model that a training run leaves: its best state, or the starting model unless that is beaten.
 
 New weights are kept only if their gain exceeds its own uncertainty (`comparison`). If the sampler was trained
-too, its samples must not be clearly worse than those of the starting model.
+too, its samples must not be clearly worse than those of the starting model. A model that loses to the
+shipped one records by how much, and warns whenever it is used.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from torch import nn
 
 from emdiffuse.config import Model, Training
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.imaging.noise import haar_noise_ratio
+from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio
 from emdiffuse.models.backups import keep_model
 from emdiffuse.models.card import write_card
 from emdiffuse.models.description import (
@@ -25,6 +29,7 @@ from emdiffuse.models.description import (
     DefaultSampler,
     Description,
     Objective,
+    model_link,
     read_description,
     training_sources,
 )
@@ -41,9 +46,17 @@ from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import Link, SourceFile
 from emdiffuse.training.blind_spot import self_supervision_summary
-from emdiffuse.training.comparison import Improvement, Scores, sample_errors, scores_of, trials_of
+from emdiffuse.training.comparison import (
+    SMALLEST_GAIN,
+    Improvement,
+    Scores,
+    sample_errors,
+    scores_of,
+    trials_of,
+)
 from emdiffuse.training.outlook import Choice, outlook
 from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import restored_patches
@@ -78,14 +91,23 @@ def finish(
     description, choice = _description(provenance, model, patches, state, stop_reason), None
     if start := state.start:
         logger.info("%s: comparing it with the starting model on the held-out data", provenance.name)
-        work = experiment / "run" / "comparison"
-        remove(work)  # of a run that was killed here
-        with filtered(lambda record: False):  # the messages would be about temporary files
+    work = experiment / "run" / "comparison"
+    shipped, shortfall = model_folder(shipped_model_for(model.task)), None
+    remove(work)  # of a run that was killed here
+    with filtered(lambda record: False):  # the messages would be about temporary files
+        if start:
             start = _at_zoom(start, description.zoom, work / "start")
             description, choice = _Comparison(start, model, patches, work).choose(network, description)
-        remove(work)
-        if not choice.trained:
-            network, description = start.network, _as_starting_model(description, start.description)
+            if not choice.trained:
+                network, description = start.network, _as_starting_model(description, start.description)
+        same = start is not None and model_link(start.directory).hash == model_link(shipped).hash
+        if not same and _shipped_applies(model, patches):
+            rival = _Comparison(
+                RestorationModel.load(shipped, str(device)), model, patches, work / "shipped", 3
+            )
+            shortfall = rival.shortfall(network, description)
+    remove(work)
+    description = description.model_copy(update={"shortfall": shortfall})
     save_model(best, network, description)
     assessment = outlook(state.history, stop_reason, choice)
     metrics = {
@@ -101,16 +123,21 @@ def finish(
     keep_model(best)
     for message in assessment.sentences:
         logger.info("%s: %s", provenance.name, message)
+    if description.shortfall_warning:
+        logger.warning("%s", description.shortfall_warning)
     if assessment.verdict == "more":
         logger.info("%s: to continue this training in a project, add `training.extra_steps`", provenance.name)
 
 
 class _Comparison:
-    """Compares trained weights with their starting model, and keeps its files in the folder `work`."""
+    """Compares trained weights with the model `start` on every `step`-th region, in the folder `work`."""
 
-    def __init__(self, start: RestorationModel, model: Model, patches: PatchStore, work: Path) -> None:
+    def __init__(
+        self, start: RestorationModel, model: Model, patches: PatchStore, work: Path, step: int = 1
+    ) -> None:
         self.start, self.model, self.patches, self.work = start, model, patches, work
-        regions = read_regions(patches.path) if start.description.native else []
+        self.published = model.network.architecture in ("unet", "unet3d")  # which are too slow for regions
+        regions = [] if self.published else read_regions(patches.path)[::step]
         self.trials = list(trials_of(regions, model, work))
 
     def choose(self, network: nn.Module, description: Description) -> tuple[Description, Choice]:
@@ -125,6 +152,12 @@ class _Comparison:
         gain = scores.gain_over(self._scores(self.start))
         objection = self._objection(trained) if gain.clear else ""
         return trained.description, Choice(gain.clear and not objection, *gain, self._data, objection)
+
+    def shortfall(self, network: nn.Module, description: Description) -> float | None:
+        """Return by how many dB a network is worse than the other model, or None if it is not."""
+        trained = self._scores(self._loaded(network, description, "trained"))
+        loss = self._scores(self.start).gain_over(trained).decibels
+        return round(loss, 2) if loss > SMALLEST_GAIN else None
 
     @property
     def _data(self) -> str:
@@ -148,7 +181,9 @@ class _Comparison:
         """Return the squared errors of a model in blocks of the regions or, without any, in patches."""
         if self.trials:
             return scores_of(model, self.trials)
-        examples = restored_patches(model.network, model.process, self.patches, self.model.augmentation)
+        examples = restored_patches(
+            model.network, model.process, self.patches, self.model.augmentation, self.published
+        )
         return Scores(np.array([example.error(example.restored) for example in examples]))
 
     def _has_worse_samples(self, trained: RestorationModel) -> bool:
@@ -158,6 +193,11 @@ class _Comparison:
         return Improvement.of(
             sample_errors(self.start, self.trials), sample_errors(trained, self.trials)
         ).clear
+
+
+def _shipped_applies(model: Model, patches: PatchStore) -> bool:
+    """Return whether the shipped model can be scored; it takes no neighbours, and hides no noisy pixels."""
+    return not model.patches.context and (patches.facts.measured or patches.facts.noisy == "second scan")
 
 
 def _at_zoom(model: RestorationModel, zoom: int | None, folder: Path) -> RestorationModel:
@@ -209,6 +249,7 @@ def _description(
         emdiffuse=__version__,
         pixels=_pixel_range(patches, model),
         zoom=zoom,
+        input_noise=_input_noise(patches) if _is_specialised(model) else None,
         revision=state.revision,
         **(CORRECTING if _corrects_slices(model) else {"noise": _noise_level(patches, model)}),
     )
@@ -226,11 +267,30 @@ def _has_sampler(training: Training, state: TrainingState, zoom: int | None) -> 
     return _trains_sampler(training) or (inherited and getattr(state.spec, "mean", None) is not None)
 
 
+def _is_specialised(model: Model) -> bool:
+    """Return whether a model of images sees only its recorded scans, and so forgets other kinds."""
+    simulated = model.augmentation.scan_noise or (model.examples and model.examples.simulated)
+    return not (TASKS[model.task].volumetric or simulated)
+
+
+def _input_noise(patches: PatchStore) -> list[list[float]] | None:
+    """Return the range of the noise of the training inputs along y, and that along x."""
+    ratios = directional_noise_ratios(image[0] for image in _inputs(patches, patches.condition.shape[1] // 2))
+    return np.quantile(ratios, (0.1, 0.9), 0).T.round(4).tolist() if len(ratios) else None
+
+
+def _inputs(patches: PatchStore, channel: int) -> Iterator[NDArray[Any]]:
+    """Yield a channel (1, y, x) of some training inputs, one at a time, as they may not fit the memory."""
+    for row in patches.training[:: -(-len(patches.training) // NOISE_SAMPLES)]:
+        yield patches.condition[row : row + 1, channel : channel + 1, :, :][0]
+
+
 def _pixel_range(patches: PatchStore, model: Model) -> tuple[float, float] | None:
-    """Return the range of pixels that the model and its starting model learned from, if known."""
-    init_from = model.training.init_from
-    inherited = [read_description(model_folder(init_from)).pixels] if init_from else []
-    ranges = [patches.facts.pixels, *inherited]
+    """Return the range of pixel sizes that the model is trained for, if known."""
+    init_from, own = model.training.init_from, patches.facts.pixels
+    if own and UNKNOWN_PIXEL not in own and _is_specialised(model):
+        return own
+    ranges = [own, *([read_description(model_folder(init_from)).pixels] if init_from else [])]
     ends = [end for pixels in ranges if pixels is not None for end in pixels]
     return None if None in ranges else (min(ends), max(ends))
 
@@ -250,10 +310,7 @@ def _noise_level(patches: PatchStore, model: Model) -> float | None:
     inherited = read_description(model_folder(init_from)).noise if init_from else 0.0
     if inherited is None:
         return None
-    rows = patches.training[:: -(-len(patches.training) // NOISE_SAMPLES)]
-    # one at a time: large patches would fill the memory
-    slices = (patches.condition[row : row + 1, 1:2, :, :][0] for row in rows)
-    levels = np.concatenate([haar_noise_ratio(image) for image in slices])
+    levels = np.concatenate([haar_noise_ratio(image) for image in _inputs(patches, 1)])
     return max(inherited, float(np.quantile(levels, NOISE_QUANTILE)) if levels.size else 0.0)
 
 

@@ -103,11 +103,15 @@ def validate(
 
 
 def restored_patches(
-    network: nn.Module, process: Process, patches: PatchStore, augmentation: Augmentation
+    network: nn.Module, process: Process, patches: PatchStore, augmentation: Augmentation, few: bool = False
 ) -> Iterator[Restored]:
-    """Restore an even choice of the validation patches, with hidden pixels if there is no other truth."""
+    """Restore an even choice of the validation patches, with hidden pixels if there is no other truth.
+
+    With `few`, they are those that a published network has time for.
+    """
     steps = PUBLISHED_SAMPLER.steps if isinstance(process, PublishedProcess) else 1
-    sampler, count = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps), PATCHES // steps
+    sampler = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps)
+    count = PATCHES // (PUBLISHED_SAMPLER.steps if few else steps)
     spot = process.blind_spot if isinstance(process, NativeProcess) else None
     device = next(network.parameters()).device
     for row in patches.validation[:: max(len(patches.validation) // count, 1)][:count].tolist():

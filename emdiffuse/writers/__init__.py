@@ -14,7 +14,6 @@ from __future__ import annotations
 import importlib
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,7 +21,7 @@ from emdiffuse.runtime.errors import ConfigError, InUseError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.atomic import scratch, swap_in
-from emdiffuse.runtime.files.moving import move
+from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.files.outputs import is_own_file, mark, require_free, require_own_folder
 from emdiffuse.runtime.progress import logger
 
@@ -34,6 +33,7 @@ class VolumeFormat(StrEnum):
     """A format that volumes are written in."""
 
     tiff = "tiff"
+    tiff_slices = "tiff-slices"
     mrc = "mrc"
     hdf5 = "hdf5"
     ome_zarr = "ome-zarr"
@@ -44,7 +44,7 @@ class VolumeFormat(StrEnum):
     @property
     def folder(self) -> bool:
         """Whether it is a folder."""
-        return self in (VolumeFormat.ome_zarr, VolumeFormat.ome_zarr_old, VolumeFormat.precomputed)
+        return self not in (VolumeFormat.tiff, VolumeFormat.mrc, VolumeFormat.hdf5, VolumeFormat.png)
 
 
 ENDINGS = {
@@ -57,6 +57,7 @@ ENDINGS = {
 }
 _WRITERS = {
     VolumeFormat.tiff: ("tiff", "write_tiff"),
+    VolumeFormat.tiff_slices: ("tiff", "write_slices"),
     VolumeFormat.mrc: ("mrc", "write_mrc"),
     VolumeFormat.hdf5: ("hdf5", "write_hdf5"),
     VolumeFormat.ome_zarr: ("zarr", "write_zarr"),
@@ -68,12 +69,16 @@ _LIBRARIES = {VolumeFormat.mrc: "mrcfile", VolumeFormat.hdf5: "h5py"}
 
 
 def format_of(path: Path) -> VolumeFormat:
-    """Return the format that the extension of a file or folder stands for."""
+    """Return the format that the extension of a file or folder stands for; without one, it is slices."""
+    if path.name not in ("", "..") and not path.suffix:
+        return VolumeFormat.tiff_slices
     for format, extensions in ENDINGS.items():
         if path.suffix.lower() in extensions:
             return format
     supported = ", ".join(extensions[0] for extensions in ENDINGS.values())
-    raise ConfigError(f"{path}: choose the format by the extension: {supported}")
+    raise ConfigError(
+        f"{path}: choose the format by the extension: {supported}, or none for a folder of slices"
+    )
 
 
 def require_library(path: Path, format: VolumeFormat) -> None:
@@ -139,7 +144,7 @@ def write(
         except InUseError:
             if not keep:
                 raise
-            move(result, spare := _unused_name(path))
+            move(result, spare := unused_name(path))
             raise InUseError(path, f"the new result is kept as {spare}") from None
     return status
 
@@ -165,13 +170,6 @@ def _publish(result: Path, path: Path, format: VolumeFormat, overwrite: bool) ->
 
         hdf5.carry_over(path, result)
     move(result, path)
-
-
-def _unused_name(path: Path) -> Path:
-    """Return the first unused path of ``scan-2.ome.tif``, ``scan-3.ome.tif``, and so on."""
-    extension = "".join(path.suffixes[-2:] if path.stem.endswith(".ome") else path.suffixes[-1:])
-    paths = (path.with_name(f"{path.name.removesuffix(extension)}-{n}{extension}") for n in count(2))
-    return next(candidate for candidate in paths if not candidate.exists())
 
 
 def outcome(path: Path) -> str:

@@ -20,6 +20,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.extras import require
+from emdiffuse.runtime.files.additions import SLICES
 from emdiffuse.runtime.files.outputs import is_own_file
 from emdiffuse.runtime.files.own_files import is_own
 from emdiffuse.stores.provenance import digest
@@ -129,6 +130,8 @@ def split_methods(history: str) -> tuple[str, str]:
 def history_in(path: Path) -> str:
     """Return the part of an output's metadata in which emdiffuse records how it was made; none of others."""
     with suppress(OSError, ValueError):
+        if path.is_dir() and is_own(path):
+            path = min(path.glob(SLICES), default=path)
         if path.is_dir():
             files = (path / name for name in ("zarr.json", ".zattrs", "info"))
             return "".join(file.read_text(encoding="utf-8") for file in files if file.is_file())

@@ -71,6 +71,27 @@ def write_tiff(path: Path, image: OutputImage, destination: Path) -> None:
         )
 
 
+def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
+    """Write a folder of numbered TIFFs, each with the voxel size; the first holds the whole history."""
+    depth, (first, y, x), spacing = image.voxels.shape[0], image.origin, image.voxel_size[0]
+    original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
+    if spacing:  # which a plain TIFF cannot state
+        original = replace(original, kind="imagej")
+    planes = slices_of(image.voxels, lambda plane: plane[None])
+    for z, plane in enumerate(progress(planes, depth, f"writing {destination}", "slice")):
+        single = replace(
+            image,
+            voxels=plane,
+            origin=(first + z * (spacing or 0), y, x),
+            labels=image.labels[z : z + 1],
+            history=image.history.partition("; ")[0] if z else image.history,
+            tiff_metadata=original,
+            placement=None,
+        )
+        path = folder / f"slice_{z:0{max(len(str(depth - 1)), 4)}}.tif"
+        write_tiff(path, single, path)
+
+
 def _kind(path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[Any], big: bool) -> str:
     """Return the metadata convention to use: "imagej", "ome" or "plain"."""
     spacing = image.voxel_size[0]

@@ -26,7 +26,7 @@ from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.pairs.register_pairs import averaged
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import scratch, write_json
-from emdiffuse.runtime.files.moving import move
+from emdiffuse.runtime.files.moving import move, set_aside
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
@@ -82,6 +82,9 @@ def align(
         }
         write_json(folder / f"{stem}.json", report)
         _draw(moving.name, source, target, result, folder / f"{stem}.png")
+        figure = out.with_name(f"{stem}.png")
+        if figure.exists() and not (overwrite or figure.with_suffix(".json").exists()):
+            set_aside(figure)
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
             move(path, out.with_name(path.name))
     displacement, ncc = result.quality["displacement"], result.quality["ncc"]

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from fractions import Fraction
 from math import ceil, prod
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
@@ -21,7 +22,8 @@ from emdiffuse.config.shipped import model_file, model_folder, name_of
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.imaging.noise import median_haar_noise_ratio
+from emdiffuse.imaging.noise import directional_noise_ratios, median_haar_noise_ratio
+from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import (
     WEIGHTS_FILE,
     Description,
@@ -141,6 +143,8 @@ def prepare(
     warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN_PIXEL else None
     if warning:
         logger.warning("%s: %s", dataset, warning)
+    if warning := description.shortfall_warning:
+        logger.warning("%s", warning)
     if description.context:
         require_neighbours(volume)
     require_finite_weights(
@@ -179,11 +183,13 @@ def prepare(
 
 
 def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int]) -> None:
-    """Warn if slices are much noisier than those that a model learned from."""
-    if description.noise is None:
+    """Warn if the noise of slices is far from that which a model learned from."""
+    if description.noise is None and description.input_noise is None:
         return
-    windows = spread_windows(volume, slices, side=256, count=3)
-    if warning := description.noise_warning(median_haar_noise_ratio(each.read(volume) for each in windows)):
+    images = [each.read(volume) for each in spread_windows(volume, slices, side=256, count=3)]
+    ratios = directional_noise_ratios(enlarge(image, description.scale) for image in images)
+    unlike = description.input_noise_warning(map(median, zip(*ratios, strict=True)))
+    if warning := unlike or description.noise_warning(median_haar_noise_ratio(images)):
         logger.warning("%s: %s", volume.path, warning)
 
 

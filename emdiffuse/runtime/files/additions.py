@@ -22,6 +22,7 @@ from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.links import link_tree
 
 MARKER = ".emdiffuse"
+SLICES = "slice_*.tif"
 STANDARD_NODES = re.compile(
     r"\d+|restored|uncertainty|lower|upper|empty|fixed|moving|mask|condition|target|origin|positions"
 )
@@ -69,8 +70,8 @@ def _is_node(folder: Path) -> bool:
 
 
 def nodes(folder: Path) -> list[str]:
-    """Return the relative paths of the groups and arrays in a folder."""
-    paths = []
+    """Return the relative paths of the groups, arrays and TIFF slices in a folder."""
+    paths = [path.name for path in folder.glob(SLICES)]
     for parent, folders, names in os.walk(folder):
         if "c" in folders or ".zarray" in names:
             folders.clear()  # chunks
@@ -99,7 +100,7 @@ def additions(folder: Path, written: Collection[str]) -> Iterator[Path]:
                 folders.remove(path.name)
                 yield path
         holds_chunks = _holds_chunks(relative, written)
-        for name in names:
+        for name in (name for name in names if relative.parts or name not in written):
             chunk = holds_chunks and (name[:1].isdigit() if "c" in relative.parts else _CHUNK.fullmatch(name))
             if not (chunk or _STORE_FILE.fullmatch(name) or _SYSTEM_FILE.fullmatch(name)):
                 yield parent / name

@@ -11,10 +11,12 @@ import secrets
 import shutil
 import time
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from typing import TypeVar
 
 from emdiffuse.runtime.errors import InUseError
+from emdiffuse.runtime.mentions import announce
 
 PAUSES = (0.01, 0.05, 0.2, 0.5, 1.0, 2.0)
 """Seconds before each retry."""
@@ -56,3 +58,16 @@ def discard(folder: Path) -> None:
     with contextlib.suppress(FileNotFoundError):
         move(folder, aside, folder)
     shutil.rmtree(aside, ignore_errors=True)
+
+
+def unused_name(path: Path, tag: str = "", first: int = 2) -> Path:
+    """Return the first unused path of ``scan-2.ome.tif``, ``scan-3.ome.tif``, and so on."""
+    extension = "".join(path.suffixes[-2:] if path.stem.endswith(".ome") else path.suffixes[-1:])
+    paths = (path.with_name(f"{path.name.removesuffix(extension)}{tag}-{n}{extension}") for n in count(first))
+    return next(candidate for candidate in paths if not candidate.exists())
+
+
+def set_aside(path: Path, how: Callable[[Path, Path], None] = move) -> None:
+    """Keep an output of other inputs under an unused name, and say where."""
+    how(path, aside := unused_name(path if path.name else path.resolve(), "-earlier", 1))
+    announce("%s: the earlier one was made from something else, and is kept as %s", path, aside)

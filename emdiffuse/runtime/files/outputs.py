@@ -199,7 +199,7 @@ def _signed_csv(file: Path) -> bool:
 
 def _signed_zip(file: Path) -> bool:
     with zipfile.ZipFile(file) as archive:
-        return archive.comment == PROGRAM.encode()
+        return archive.comment.partition(b" ")[0] == PROGRAM.encode()
 
 
 def _signed_mrc(file: Path) -> bool:
@@ -231,9 +231,3 @@ _SIGNATURE_CHECKS = {
     **dict.fromkeys((".mrc", ".rec", ".map", ".st"), _signed_mrc),
     **dict.fromkeys((".h5", ".hdf5", ".hdf"), _signed_hdf5),
 }
-
-
-def sign_zip(file: Path) -> None:
-    """Mark a ZIP file as written by emdiffuse."""
-    with zipfile.ZipFile(file, "a") as archive:
-        archive.comment = PROGRAM.encode()

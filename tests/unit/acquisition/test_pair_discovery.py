@@ -88,8 +88,15 @@ def test_missing_file_shifts_no_partner(tmp_path):
 @pytest.mark.parametrize("count", [2, 4, 30])
 def test_numbered_slices_are_no_pairs(tmp_path, specimen, count):
     for z in range(count):
-        save(tmp_path / f"slice_{z:03d}.tif", specimen[z, :96, :96])
+        save(tmp_path / f"slice_{z:03d}.tif", noisy(specimen[z, :96, :96], 20 / (z + 1)))
     assert pairs_in(tmp_path) is None
+
+
+def test_stacks_whose_noise_falls_are_no_dwell_series(tmp_path):
+    for z in range(3):
+        save(tmp_path / f"fast/img_{z}.tif", noisy(field(0), 20 / (z + 1)))
+        save(tmp_path / f"slow/img_{z}.tif", noisy(field(0), 4 / (z + 1)))
+    assert pairs_in(tmp_path).roles == ("fast", "slow")
 
 
 def test_different_fields_are_refused(tmp_path):

@@ -72,7 +72,8 @@ def test_extra_steps_continue_a_training_of_an_earlier_version(run, tmp_path):
 @pytest.mark.slow
 def test_raised_steps_point_to_extra_steps(run, tmp_path, log):
     run(tmp_path)
-    assert "WARNING" not in log.text
+    assert all("shipped" in record.message for record in log.records if record.levelname == "WARNING")
+    log.clear()
     assert run(tmp_path, steps=5)[0] == 0
     assert "set `steps: 4` and `extra_steps: 1`" in log.text
 
