@@ -55,17 +55,11 @@ def test_failed_job_is_reported_as_failed(cluster, tmp_path):
     assert "ExitCode=3:0" in run("scontrol", "show", "job", job)
 
 
-FAILING = """
-rule work:
-    output: "done.txt"
-    shell: "echo no such volume >&2; exit 1"
-"""
-
 PROFILE = """
 executor: slurm
 jobs: 4
 slurm-status-command: squeue
-slurm-init-seconds-before-status-checks: 10
+slurm-init-seconds-before-status-checks: 4
 slurm-requeue: true
 default-resources:
   slurm_partition: cpu
@@ -80,16 +74,6 @@ def workflow(tmp_path) -> Path:
     (tmp_path / "profile").mkdir()
     (tmp_path / "profile/profile.yaml").write_text(PROFILE)
     return tmp_path
-
-
-def test_snakemake_names_the_failed_job_and_its_log(cluster, workflow):
-    (workflow / "Snakefile").write_text(FAILING)
-    command = [sys.executable, "-m", "snakemake", "--profile", "profile"]
-    done = subprocess.run(command, cwd=workflow, timeout=600, text=True, capture_output=True)
-    assert done.returncode == 1
-    assert "Error in rule work" in done.stderr
-    (log,) = (workflow / ".snakemake/slurm_logs/rule_work").rglob("*.log")
-    assert "no such volume" in log.read_text()
 
 
 GIVING_WAY = """

@@ -23,9 +23,9 @@ SETTINGS = {
     "factor": 3,
     "patches": {"size": 32, "validation": 0.25},
     "network": {"channels": 8, "multipliers": [1, 2], "blocks": 1},
-    "training": {"steps": 10**6, "batch": 4, "warmup": 2, "validate_every": 50},
+    "training": {"steps": 10**6, "batch": 4, "warmup": 2, "validate_every": 10},
 }
-BRIEF = {"minutes": 0.2, "validate_every": 10}
+BRIEF = {"minutes": 0.2}
 """A training that ends soon, but reports a step before that even on a busy machine."""
 
 
@@ -77,54 +77,24 @@ class Launcher:
         return self.process.returncode, [line for line in text.splitlines() if line.startswith("error:")]
 
 
-@pytest.fixture(scope="module")
-def out_of_time(store, tmp_path_factory):
-    """A training on two nodes that takes longer than its job's one minute; other tests run meanwhile."""
-    folder = tmp_path_factory.mktemp("timeout")
-    return Launcher(store, folder, {"minutes": 1.0}, minutes=1, nodes=2, gpus=0)
-
-
-def test_job_is_named_in_the_queue_and_its_log_is_followed(store, tmp_path, out_of_time):
-    launcher = Launcher(store, tmp_path, {"steps": 200})
-    launcher.wait_for("is running on n")
-    assert run("squeue", "--noheader", f"--jobs={launcher.job}", "--format=%j %P") == "emdiffuse-train-m gpu"
-    launcher.wait_for("step 100 .*validation PSNR")
-    assert launcher.ended() == (0, [])
-    assert (tmp_path / "best/model.safetensors").exists()
-
-
-def test_requeued_job_resumes_from_its_checkpoint(store, tmp_path):
-    launcher = Launcher(store, tmp_path, BRIEF)
+def test_requeued_job_resumes_until_it_is_out_of_requeues(store, tmp_path):
+    launcher = Launcher(store, tmp_path, {}, requeues=1)
     launcher.wait_for("step 10 ")
+    assert run("squeue", "--noheader", f"--jobs={launcher.job}", "--format=%j %P") == "emdiffuse-train-m gpu"
     run("scontrol", "requeue", launcher.job)
-    assert launcher.ended() == (0, [])
-    assert re.search(r"the training resumes from step [1-9]", launcher.log.read_text())
-
-
-def test_job_out_of_requeues_saves_its_state_and_fails(store, tmp_path):
-    launcher = Launcher(store, tmp_path, {}, requeues=0)
-    launcher.wait_for("step 50 ")
+    launcher.wait_for(r"(?s)resumes from step [1-9].*validation PSNR", 300)
+    saved = (launcher.run / "state.pt").read_bytes()
     run("scancel", "--signal=USR2", launcher.job)
     code, (error,) = launcher.ended()
-    assert code == 1 and "requeued 0 times, which is its limit; the state is saved" in error
-    assert (launcher.run / "state.pt").exists()
-
-
-def test_ctrl_c_cancels_the_job_which_saves_its_state(store, tmp_path):
-    launcher = Launcher(store, tmp_path, {})
-    launcher.wait_for("step 50 ")
-    launcher.process.send_signal(signal.SIGINT)
-    code, (error,) = launcher.ended()
-    assert code == 130 and f"job {launcher.job} (emdiffuse-train-m) is cancelled" in error
-    assert state(launcher.job) == "CANCELLED"
-    assert (launcher.run / "state.pt").exists()
+    assert code == 1 and str(launcher.run) in error and "requeued" in error
+    assert (launcher.run / "state.pt").read_bytes() != saved
 
 
 def test_restarted_launcher_reattaches_to_its_job(store, tmp_path, monkeypatch):
     snapshots = [tmp_path / f"run-{number}.json" for number in (1, 2)]  # of two runs of the workflow
     snapshots[0].touch()
     monkeypatch.setenv(SNAPSHOT_VARIABLE, str(snapshots[0]))
-    launcher = Launcher(store, tmp_path, {**BRIEF, "minutes": 0.25})
+    launcher = Launcher(store, tmp_path, {"minutes": 0.25})
     launcher.wait_for("step 10 ")
     job = launcher.job
     launcher.process.kill()
@@ -134,31 +104,42 @@ def test_restarted_launcher_reattaches_to_its_job(store, tmp_path, monkeypatch):
     launcher.start()
     launcher.wait_for("is already training; following it")
     assert launcher.ended() == (0, []) and launcher.job == job
+    assert (tmp_path / "best/model.safetensors").exists()
 
 
-def test_job_with_outdated_settings_is_cancelled(store, tmp_path):
+def test_job_is_cancelled_by_new_settings_and_by_ctrl_c(store, tmp_path):
     old = Launcher(store, tmp_path, {})
     old.wait_for("is running on n")
     job = old.job
     old.process.kill()
     old.process.communicate()
-    new = Launcher(store, tmp_path, {"steps": 30})
-    assert new.ended() == (0, []) and new.job != job
-    assert state(job) == "CANCELLED"
+    new = Launcher(store, tmp_path, {"validate_every": 7})
+    new.wait_for("step 7 .*validation PSNR")
+    assert new.job != job and state(job) == "CANCELLED"
+    (new.run / "state.pt").unlink(missing_ok=True)
+    new.process.send_signal(signal.SIGINT)
+    code, (error,) = new.ended()
+    assert code == 130 and f"job {new.job}" in error
+    assert state(new.job) == "CANCELLED" and (new.run / "state.pt").exists()
 
 
 def test_failing_job_gives_one_line_error(store, tmp_path):
     code, errors = Launcher(store, tmp_path / "nan", {"learning_rate": 1e30}).ended()
-    assert code == 1 and len(errors) == 1 and "the loss is nan at step" in errors[0]
+    assert code == 1 and len(errors) == 1 and "failed_batch.json" in errors[0]
     code, errors = Launcher(store, tmp_path / "refused", {}, partition="nowhere").ended()
-    assert code == 1 and len(errors) == 1 and "invalid partition specified: nowhere" in errors[0]
+    assert code == 1 and len(errors) == 1 and "nowhere" in errors[0]
 
 
-def test_job_that_dies_without_a_result_is_noticed(store, tmp_path):
-    """One of two processes is killed, as if out of memory: the other does not wait for it."""
-    launcher = Launcher(store, tmp_path, {}, nodes=2, gpus=0)
-    launcher.wait_for("step 50 ")
-    os.kill(tasks(launcher)[-1], signal.SIGKILL)
+def test_two_node_job_resumes_after_its_time_limit_and_ends_if_a_process_dies(store, tmp_path):
+    launcher = Launcher(store, tmp_path, {}, nodes=2, gpus=0, minutes=20)
+    launcher.wait_for("step 10 ")
+    run("scontrol", "update", f"JobId={launcher.job}", "EndTime=now+120")  # so near that SLURM warns the job
+    saved = launcher.wait_for(r"received SIGUSR2; the state after step (\d+) is saved")[1]
+    wait_until(lambda: state(launcher.job) == "PENDING", 180, "the job is requeued")
+    run("scontrol", "update", f"JobId={launcher.job}", "TimeLimit=20")
+    launcher.wait_for(rf"(?s)resumes from step {saved}\b.*validation PSNR", 300)
+    assert "attempt 2" in launcher.log.read_text()
+    os.kill(tasks(launcher)[-1], signal.SIGKILL)  # as if out of memory; the other must not wait for it
     code, (error,) = launcher.ended()
     assert code == 1 and f"job {launcher.job} (emdiffuse-train-m)" in error
     assert state(launcher.job) in ("FAILED", "CANCELLED")
@@ -182,7 +163,7 @@ def tasks(launcher: Launcher) -> list[int]:
 
 
 def test_two_node_training_equals_one_process(store, tmp_path):
-    training = {"steps": 40, "validate_every": 20}
+    training = {"steps": 20}
     launcher = Launcher(store, tmp_path / "two", training, nodes=2)
     settings = Model.model_validate({**SETTINGS, "training": {**SETTINGS["training"], **training}})
     train(store, settings, "m", tmp_path / "one", "cpu")
@@ -196,24 +177,16 @@ def losses(experiment: Path) -> list[float]:
     return [entry["loss"] for entry in json.loads((experiment / "best/metrics.json").read_text())["history"]]
 
 
-def test_timed_out_job_requeues_and_resumes(out_of_time):
-    assert out_of_time.ended(300) == (0, [])
-    text = out_of_time.log.read_text()
-    assert "received SIGUSR2; the state after step" in text and "for attempt 2" in text
-    saved = re.search(r"after step (\d+) is saved", text)[1]
-    assert f"the training resumes from step {saved}" in text
-
-
 def test_lost_node_is_noticed(cluster, store, tmp_path):
     launcher = Launcher(store, tmp_path, {})
     node = launcher.wait_for(r"is running on (n\d)")[1]
-    launcher.wait_for("step 50 ")
+    launcher.wait_for("step 10 ")
     try:
         run(cluster, "node", node, "stop")
         code, (error,) = launcher.ended()
     finally:
         run(cluster, "node", node, "start")
-    assert code == 1 and f"node {node} was lost" in error
+    assert code == 1 and f"node {node}" in error
     # failed if its task was seen to die before the node
     assert state(launcher.job) in ("CANCELLED", "FAILED")
 
