@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 import tifffile
 import yaml
+from building import build_wheel
 from helpers import ROOT
 from locking import PROJECT, closure, locked
 from packaging.requirements import Requirement
@@ -25,17 +26,12 @@ OLDEST = "3.11.2"
 
 
 @pytest.fixture(scope="session")
-def built(tmp_path_factory):
-    """Wheel and source distribution."""
-    out = tmp_path_factory.mktemp("dist")
-    command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", str(out), str(ROOT)]
-    done = subprocess.run(command, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
-    return out
+def wheel(tmp_path_factory):
+    return build_wheel(tmp_path_factory.mktemp("dist"))
 
 
 @pytest.fixture(scope="session")
-def emdiffuse(built, tmp_path_factory):
+def emdiffuse(wheel, tmp_path_factory):
     """A function that runs the wheel's command in a separate environment, outside the checkout.
 
     Its dependencies are those of the tests' environment: installing torch again would take minutes.
@@ -43,7 +39,6 @@ def emdiffuse(built, tmp_path_factory):
     folder = tmp_path_factory.mktemp("fresh")
     venv.create(folder / "venv", with_pip=False)
     environment = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
-    (wheel,) = built.glob("*.whl")
     install = ["--python", str(folder / "venv/bin/python"), "install", "--quiet", "--no-deps", str(wheel)]
     subprocess.run([sys.executable, "-m", "pip", *install], check=True, env=environment)
     (site,) = (folder / "venv/lib").glob("python*/site-packages")
@@ -62,8 +57,7 @@ def emdiffuse(built, tmp_path_factory):
     return run
 
 
-def test_wheel_runs_outside_of_the_checkout(built, emdiffuse):
-    (wheel,) = built.glob("*.whl")
+def test_wheel_runs_outside_of_the_checkout(wheel, emdiffuse):
     done = emdiffuse("--version")
     assert done.stdout.split() == ["emdiffuse", wheel.name.split("-")[1]], done.stderr
     assert str(ROOT) not in emdiffuse("restore", "nowhere.json").stderr
@@ -100,8 +94,7 @@ def test_snakedeploy_deploys_the_workflow(tmp_path, commands, samples):
     assert "rule report:" in done.stdout + done.stderr
 
 
-def test_wheel_carries_the_workflow_and_the_weights(built):
-    (wheel,) = built.glob("*.whl")
+def test_wheel_carries_the_workflow_and_the_weights(wheel):
     names = set(zipfile.ZipFile(wheel).namelist())
     tracked = subprocess.run(
         ["git", "ls-files", "workflow", "profiles"], cwd=ROOT, capture_output=True, text=True, check=True

@@ -13,18 +13,17 @@ from pathlib import Path
 
 import exchange
 
+sys.path.insert(0, str(Path(__file__).parents[1] / "package"))
+from building import build_wheel
+
 HERE = Path(__file__).resolve().parent
-SECONDS = 1500
-"""Time after which the tests count as hanging."""
+SECONDS = 3000
+"""Time after which the tests count as hanging; in CI they share the machine with all others."""
 
 
 def install(folder):
     """Build the wheel, unpack it, and return its folder."""
-    command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", folder, HERE.parents[1]]
-    built = subprocess.run(command, capture_output=True, text=True)
-    if built.returncode:
-        sys.exit(built.stdout + built.stderr)
-    with zipfile.ZipFile(next(folder.glob("*.whl"))) as wheel:
+    with zipfile.ZipFile(build_wheel(folder)) as wheel:
         wheel.extractall(folder / "site")
     return folder / "site"
 
@@ -39,7 +38,7 @@ def main():
         variables = {"WINDOWS_PYTHONPATH": f"Z:{install(folder)}", "EMDIFFUSE_EXCHANGE": f"Z:{folder}"}
         variables |= {"EMDIFFUSE_SHARE": r"\\server\share"}
         variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "OMP_NUM_THREADS": "1"}
-        pytest = [HERE / "wine.sh", "-m", "pytest", "--verbose", *sys.argv[1:]]
+        pytest = [HERE / "wine.sh", "-m", "pytest", "--verbose", "--durations=5", *sys.argv[1:]]
         if subprocess.run(
             ["timeout", str(SECONDS), *pytest], env=os.environ | variables, cwd=HERE
         ).returncode:
