@@ -5,8 +5,8 @@ import os
 import signal
 import tempfile
 from collections.abc import Generator, Iterator
+from itertools import groupby
 from pathlib import Path
-from typing import Any
 
 gc.set_threshold(100_000)  # scanning the objects of all libraries for garbage takes a second each time
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as the command line does, before torch is loaded
@@ -21,10 +21,9 @@ import simulated
 import tifffile
 import torch
 from forking import forked_commands
-from helpers import raw_file, write_volume
+from helpers import made_once, raw_file, write_volume
 from learning import model_settings
 from restoring import run
-from xdist.scheduler import LoadFileScheduling
 
 from emdiffuse.acquisition.samples import write_samples
 from emdiffuse.core.networks.native import NativeNetwork
@@ -64,7 +63,7 @@ QUICK = (
     "tests/workflow/test_chain.py::test_run_writes_the_documented_outputs",
 )
 """The tests of `make test`, unless they are marked `slow`. All others count as slow."""
-SLOWEST = ("tests/workflow/test_every_key.py", "tests/workflow/", "tests/package/", "tests/robustness/")
+SLOWEST = ("tests/workflow/", "tests/package/", "tests/robustness/")
 """Tests that start first, so that no process has minutes of work left when the others are done."""
 
 
@@ -74,6 +73,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if not item.nodeid.startswith(QUICK):
             item.add_marker("slow")
+    products = (item for item in items if item.get_closest_marker("each_value_once"))
+    for _, group in groupby(products, key=lambda item: item.function):
+        cases = [case for case in group if not case.get_closest_marker("exhaustive")]
+        for index in exhaustive.redundant([case.callspec.params for case in cases]):
+            cases[index].add_marker("exhaustive")
     if not exhaustive.enabled:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("exhaustive")])
         items[:] = [item for item in items if not item.get_closest_marker("exhaustive")]
@@ -83,19 +87,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return next(ranks, len(SLOWEST))
 
     items.sort(key=rank)
-
-
-class Scheduling(LoadFileScheduling):
-    """Tests of one file share fixtures and one process; those of the workflow are long, and share little."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        return nodeid if nodeid.startswith("tests/workflow/") else super()._split_scope(nodeid)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> LoadFileScheduling:
-    """Share tests among the processes of pytest-xdist."""
-    return Scheduling(config, log)
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -137,9 +128,7 @@ def specimen() -> np.ndarray:
 @pytest.fixture(scope="session")
 def samples(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder that `emdiffuse samples` writes; never written to."""
-    folder = tmp_path_factory.mktemp("samples")
-    write_samples(folder)
-    return folder
+    return made_once(tmp_path_factory, "sample-files", write_samples)
 
 
 @pytest.fixture(scope="session")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from exhaustive import marked
 from helpers import raw_file, write_volume
 from restoring import content, cut, flip, plan_in_small_shards, run, settings, small_shards
 from safetensors.torch import load_file, save_file
@@ -117,7 +118,7 @@ def test_worker_that_outlives_its_run_changes_nothing(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [2, 3], ids=["shards", "tiles"])
+@pytest.mark.parametrize("count", marked([3, 2], 2), ids=["tiles", "shards"])
 def test_duplicate_workers_do_not_change_the_result(plan, reference, start, count):
     for commands in stages(plan, count)[:2]:
         workers = [start(*command) for command in 2 * commands]
@@ -149,6 +150,7 @@ def test_restoration_resumes_after_a_full_disk(dataset, small_model, reference, 
     assert content(plan.restored) == content(reference.restored)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("damage", [flip, cut, Path.unlink])
 @pytest.mark.parametrize("count", [2, 3], ids=["shards", "tiles"])
 def test_strips_that_are_lost_between_two_workers_are_recomputed(plan, reference, damage, count):

@@ -101,7 +101,7 @@ def without(node: Any, path: tuple[Any, ...]) -> Any:
     return copy
 
 
-def variants(node: Any, step: int = 5) -> Iterator[tuple[str, Any]]:
+def variants(node: Any, step: int = 10) -> Iterator[tuple[str, Any]]:
     """Yield JSON-like data with one value removed, or replaced by a hostile one."""
     for path, name in subset(product(places(node), (None, *VALUES)), step):
         where = ".".join(map(str, path))

@@ -175,7 +175,7 @@ def test_hostile_config_values_are_handled_or_refused(attempt):
     config = parse(Config, (ROOT / "config/config.yaml").read_text())
     full = config.model_dump(mode="json", exclude_none=True)
     full["restorations"] = full["restorations"][:2]
-    for what, content in variants(full, step=23):
+    for what, content in variants(full, step=46):
         attempt(what, lambda content=content: parse(Config, as_text(content)))
     for name, value in VALUES.items():
         attempt(f"all: {name}", lambda value=value: parse(Config, value))

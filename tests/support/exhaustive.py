@@ -1,6 +1,7 @@
 """Fixed subsets of expensive sets of cases; `pytest --exhaustive` (`make test-all`) runs all of them."""
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
 import pytest
@@ -25,3 +26,12 @@ def marked(cases: Iterable[object], step: int) -> list:
         pytest.param(case, marks=pytest.mark.exhaustive if index % step else ())
         for index, case in enumerate(cases)
     ]
+
+
+def redundant(cases: Sequence[dict[str, object]]) -> list[int]:
+    """Return the indices of combinations of parameters without which every value is still tried once."""
+    left = {index: [(name, repr(value)) for name, value in case.items()] for index, case in enumerate(cases)}
+    tried: Counter[tuple[str, str]] = Counter()
+    while new := [index for index, values in left.items() if not all(tried[value] for value in values)]:
+        tried.update(left.pop(min(new, key=lambda index: sum(tried[value] for value in left[index]))))
+    return list(left)

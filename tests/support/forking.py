@@ -10,8 +10,8 @@ import functools
 import gc
 import importlib
 import io
-import json
 import logging
+import marshal
 import os
 import pkgutil
 import signal
@@ -24,20 +24,25 @@ from pathlib import Path
 import emdiffuse
 
 CLIENT = """#!{python} -SEs
-import json, os, socket, sys
+import marshal, os, socket, sys
 with socket.socket(socket.AF_UNIX) as server:
     server.connect({address!r})
-    request = json.dumps([[{name!r}, *sys.argv[1:]], os.getcwd(), dict(os.environ), os.getpgrp()]).encode()
+    request = marshal.dumps([[{name!r}, *sys.argv[1:]], os.getcwd(), dict(os.environ), os.getpgrp()])
     socket.send_fds(server, [len(request).to_bytes(4, "big")], [0, 1, 2])
     server.sendall(request)
     sys.exit(int(server.recv(8) or b"1"))
 """
-
+PYTHON = """#!/bin/sh
+if [ "$1 $2" = "-m snakemake" ]; then shift 2; exec "{folder}/snakemake" "$@"; fi
+exec "{python}" "$@"
+"""
+"""The interpreter that a forked Snakemake names in its cluster jobs, so that these are forks too."""
 
 MODULES = {"emdiffuse": "emdiffuse.cli", "snakemake": "snakemake.cli"}
 """The commands that are forked, and the module whose `main` each runs."""
 LAZY_IMPORTS = (
     "matplotlib.pyplot",
+    "skimage.filters.thresholding",
     "skimage.morphology",
     "smart_open",
     "snakemake.api",
@@ -57,9 +62,11 @@ def forked_commands(folder: Path) -> Iterator[dict[str, str]]:
     address = folder / "socket"
     folders = [folder / "bin", Path(sys.executable).parent]
     folders[0].mkdir(parents=True)
-    for name in MODULES:
+    for name, script in (dict.fromkeys(MODULES, CLIENT) | {"job-python": PYTHON}).items():
         command = folders[0] / name
-        command.write_text(CLIENT.format(python=sys.executable, address=str(address), name=name))
+        command.write_text(
+            script.format(python=sys.executable, address=str(address), name=name, folder=folders[0])
+        )
         command.chmod(0o755)
     # a separate process: this one may have threads, such as tensorstore's, which do not survive a fork
     server = subprocess.Popen([sys.executable, __file__, str(address)], stdout=subprocess.PIPE)
@@ -74,6 +81,7 @@ def forked_commands(folder: Path) -> Iterator[dict[str, str]]:
 
 def _serve(address: str) -> None:
     """Load everything, then fork a process for each command."""
+    gc.set_threshold(100_000)
     for module in pkgutil.walk_packages(emdiffuse.__path__, "emdiffuse."):
         if not module.name.startswith(("emdiffuse.napari", "emdiffuse.cli.__main__")):
             importlib.import_module(module.name)
@@ -88,7 +96,7 @@ def _serve(address: str) -> None:
     listener.listen(64)
     os.write(1, b"!")
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # so that no connection gets its number
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # forks are not waited for
+    signal.signal(signal.SIGCHLD, _reap)
     while True:
         try:
             connection, _ = listener.accept()
@@ -100,6 +108,13 @@ def _serve(address: str) -> None:
             os._exit(1)
 
 
+def _reap(*_: object) -> None:
+    """Wait for the forks that have ended, so that `time` counts their work."""
+    with contextlib.suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+
+
 def _warm_up() -> None:
     """Fill the caches that every fork would otherwise fill again; at toy size they dominate a job."""
     import snakemake.cli
@@ -107,13 +122,15 @@ def _warm_up() -> None:
     from matplotlib.figure import Figure
 
     from emdiffuse.cli import app
-    from emdiffuse.config import Config
-    from emdiffuse.config.text import read_text
+    from emdiffuse.config.settings import Section
 
     typer.main.get_command = functools.cache(typer.main.get_command)
     typer.main.get_command(app)
     snakemake.cli.get_argument_parser()  # scans for plugins
-    read_text("title: schema", "config", Config)
+    sections = [Section]
+    for section in sections:
+        section.model_rebuild(raise_errors=False)  # otherwise, validators are built on first use
+        sections += section.__subclasses__()
     figure = Figure()
     figure.subplots().imshow([[0]])
     figure.savefig(io.BytesIO())
@@ -126,7 +143,7 @@ def _answer(connection: socket.socket) -> None:
     request = b""
     while len(request) < int.from_bytes(size, "big"):
         request += connection.recv(2**16)
-    arguments, folder, environment, group = json.loads(request)
+    arguments, folder, environment, group = marshal.loads(request)
     with contextlib.suppress(PermissionError):  # a client in another session
         os.setpgid(0, group)  # so that killing the client's process group kills the fork, too
     for number, file in enumerate(files):
@@ -136,6 +153,8 @@ def _answer(connection: socket.socket) -> None:
     os.environ.update(environment)
     os.chdir(folder)
     sys.argv = arguments
+    if arguments[0] == "snakemake":
+        sys.executable = str(Path(connection.getsockname()).with_name("bin") / "job-python")
     sys.stdout, sys.stderr = (os.fdopen(number, "w", closefd=False) for number in (1, 2))
     code = _run()
     with contextlib.suppress(OSError):

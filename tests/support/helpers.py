@@ -1,12 +1,14 @@
 """Helpers of several test files, besides fixtures."""
 
 import hashlib
+import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import numpy as np
 import pytest
+from filelock import FileLock
 
 from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.facts import PairField, PairsFacts, RestoredFacts, VolumeFacts
@@ -16,6 +18,18 @@ from emdiffuse.stores.volume import write_image
 
 ROOT = Path(__file__).parents[2]
 INTENSITY = {"minimum": 0.0, "maximum": 255.0, "low": 20.0, "high": 230.0}
+
+
+def made_once(factory: pytest.TempPathFactory, name: str, fill: Callable[[Path], object]) -> Path:
+    """Return a folder that the processes of pytest-xdist share; the first fills it, and the others wait."""
+    base = factory.getbasetemp()
+    folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / name
+    with FileLock(folder.with_suffix(".lock")):
+        if not folder.with_suffix(".done").exists():
+            folder.mkdir()
+            fill(folder)
+            folder.with_suffix(".done").touch()
+    return folder
 
 
 def raw_file(name: str) -> dict[str, str]:

@@ -79,7 +79,7 @@ class Project:
         raw = (folder.parent / "raw").absolute()
         raw.mkdir()
         # the halves of the test crop: training and test data are separate
-        tifffile.imwrite(raw / "train.tif", specimen[:, :96, :96])
+        tifffile.imwrite(raw / "train.tif", specimen[:, :64, :64])
         tifffile.imwrite(raw / "test.tif", specimen[:31, 100:184, 100:184])
         for file in raw.iterdir():
             (folder / file.name).symlink_to(file)

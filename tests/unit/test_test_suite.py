@@ -16,6 +16,12 @@ def test_subset_is_fixed_unless_the_run_is_exhaustive(monkeypatch):
     assert [bool(case.marks) for case in exhaustive.marked("abcd", 3)] == [False, True, True, False]
 
 
+def test_remaining_combinations_have_every_value_about_equally_often():
+    cases = [{"task": task, "card": card} for task in "abcd" for card in "12"]
+    kept = [case for index, case in enumerate(cases) if index not in exhaustive.redundant(cases)]
+    assert ["".join(case.values()) for case in kept] == ["a1", "b2", "c1", "d2"]
+
+
 @pytest.mark.parametrize("program", programs.COMMANDS)
 def test_missing_program_skips_outside_ci_and_fails_in_ci(program, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))

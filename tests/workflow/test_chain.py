@@ -11,9 +11,6 @@ import time
 import numpy as np
 import tifffile
 import zarr
-from ome_zarr.io import parse_url
-from ome_zarr.reader import Reader
-from ome_zarr_models.v05 import Image
 from restoring import content, flip
 from small_project import RESTORED, Project
 
@@ -58,6 +55,10 @@ def test_json_outputs_contain_no_nan_or_infinity(finished):
 
 
 def test_every_volume_is_ome_zarr_0_5(finished):
+    from ome_zarr.io import parse_url
+    from ome_zarr.reader import Reader
+    from ome_zarr_models.v05 import Image
+
     images = [p for p in (finished.folder / "results").rglob("*.ome.zarr") if p.is_dir()]
     images += [finished.output / "restored.ome.zarr" / name for name in ("restored", "uncertainty")]
     assert len(images) == 9

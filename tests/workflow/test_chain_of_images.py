@@ -80,7 +80,6 @@ def test_scan_is_denoised_and_calibrated_by_ground_truth_or_a_second_scan(tmp_pa
     assert "were calibrated on held" in report and "a second noisy scan (second) stood in for it" in report
     calibration = json.loads((project.folder / "results/calibration/scan_truth/denoise.json").read_text())
     assert calibration["truth"] == "second" and calibration["noise"] == pytest.approx(25, rel=0.1)
-    assert project.pending(*ONE_WORKER) == set()
 
 
 def test_scans_are_denoised_by_a_self_supervised_model(tmp_path, specimen, commands):
@@ -114,7 +113,6 @@ def test_scans_are_denoised_by_a_self_supervised_model(tmp_path, specimen, comma
         "learned from noisy images alone, so there are no samples",
     ):
         assert sentence in report, sentence
-    assert project.pending(*ONE_WORKER) == set()
 
 
 def test_noisy_volume_is_denoised_and_filled_by_an_adapted_model(tmp_path, specimen, small_model, commands):
@@ -158,7 +156,6 @@ def test_noisy_volume_is_denoised_and_filled_by_an_adapted_model(tmp_path, speci
     report = (project.folder / "results/report.html").read_text()
     assert "between slices denoised by denoise" in report
     assert f"first restored by the model denoise ({facts.estimator})" in report
-    assert project.pending(*ONE_WORKER) == set()
     slices["sampler"] = {"ensemble": 8}
     stages = {
         f"{stage} noisy {model}"

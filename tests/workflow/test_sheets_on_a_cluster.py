@@ -104,6 +104,7 @@ def test_dataset_that_stopped_its_group_runs_on_its_own_next_time(sheet):
     assert re.search(r"^rule acquire:\n.*s3\.tif", again, re.MULTILINE), again
 
 
+@pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("begun", [False, True], ids=["queued", "running"])
 @pytest.mark.parametrize("rule", ["acquire", "plan"])

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import tifffile
 import zarr
+from exhaustive import marked
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from restoring import run, volumes
@@ -207,7 +208,7 @@ def test_inverted_contrast_round_trips(tmp_path, dtype):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("form", ["pages", "slices", "zarr"])
+@pytest.mark.parametrize("form", marked(["pages", "slices", "zarr"], 2))
 def test_statistics_are_independent_of_threads_and_read_order(tmp_path, monkeypatch, form):
     values = tissue((66, 20, 1100)).astype(np.float32) / 7
     source = str(tmp_path / "raw.tif")

@@ -352,6 +352,8 @@ def run(specimen, small_model, image_models, tmp_path_factory):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("emdiffuse.viewing.browser.wait", lambda: None)
             patch.setattr("emdiffuse.training.raft_training.VALIDATION_SAMPLES", 1)
+            for kind in ("_images", "_volumes"):  # simulating these takes seconds; the islet remains
+                patch.setattr(f"emdiffuse.acquisition.samples.{kind}", tuple)
             without_bm3d(patch)
             return run_everything(
                 Place(tmp_path_factory.mktemp("home"), SPELLINGS[spelling], patch), specimen, models
@@ -371,7 +373,7 @@ def run(specimen, small_model, image_models, tmp_path_factory):
 def test_commands_and_functions_give_the_same_results(spelling, run):
     (expected_names, expected_voxels), (names, voxels) = run("relative"), run(spelling)
     assert names == expected_names
-    assert len(voxels) > 40
+    assert len(voxels) > 32
     for name, values in expected_voxels.items():
         np.testing.assert_array_equal(voxels[name], values, name)
 

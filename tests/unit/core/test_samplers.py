@@ -7,7 +7,6 @@ few runs: from the start 1 for deterministic ones, from one unit of noise at a t
 import numpy as np
 import pytest
 import torch
-from diffusers import DDIMScheduler, DDPMScheduler, DPMSolverMultistepScheduler
 
 from emdiffuse.core.objectives import as_denoiser
 from emdiffuse.core.samplers import SAMPLERS, ddim, ddpm, dpm_solver_pp_2m, heun, unipc
@@ -207,6 +206,8 @@ def start():
 
 
 def test_ddpm_equals_diffusers_with_clipping_and_the_posterior_variance():
+    from diffusers import DDPMScheduler
+
     scheduler = DDPMScheduler(len(BETAS), trained_betas=BETAS, variance_type="fixed_small", clip_sample=True)
     scheduler.set_timesteps(len(BETAS))
     generator = torch.Generator().manual_seed(2)
@@ -219,6 +220,8 @@ def test_ddpm_equals_diffusers_with_clipping_and_the_posterior_variance():
 
 @pytest.mark.parametrize("stride", [1, 5])
 def test_ddim_equals_diffusers(stride):
+    from diffusers import DDIMScheduler
+
     scheduler = DDIMScheduler(len(BETAS), trained_betas=BETAS, clip_sample=False, set_alpha_to_one=True)
     scheduler.set_timesteps(len(BETAS) // stride)
     gammas = scheduler.alphas_cumprod[scheduler.timesteps].double().numpy()
@@ -228,6 +231,8 @@ def test_ddim_equals_diffusers(stride):
 
 @pytest.mark.parametrize("steps", [5, 20])
 def test_dpm_solver_equals_diffusers(steps):
+    from diffusers import DPMSolverMultistepScheduler
+
     scheduler = DPMSolverMultistepScheduler(
         len(BETAS),
         trained_betas=BETAS,

@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 import torch
 from evaluating import Case, tissue
-from torchmetrics.functional.image.lpips import _NoTrainLpips
 from torchvision.models import alexnet
 from typer.testing import CliRunner
 
@@ -42,6 +41,8 @@ def lpips(backbone):
 @pytest.fixture(scope="module")
 def reference(backbone):
     """Torchmetrics's network, with the same backbone."""
+    from torchmetrics.functional.image.lpips import _NoTrainLpips
+
     network = _NoTrainLpips(net="alex", pnet_rand=True)
     weights = torch.load(backbone)
     stages = (getattr(network.net, f"slice{number}") for number in range(1, 6))

@@ -4,8 +4,6 @@ import json
 
 import pytest
 import torch
-from bioimageio.core import test_model as run_package
-from bioimageio.spec import load_description as open_package
 from exhaustive import marked
 
 from emdiffuse.config import Sampler
@@ -74,6 +72,9 @@ def test_exported_mean_equals_the_restoration(model):
 @pytest.mark.slow
 @pytest.mark.parametrize("model", marked(SPECS, 2), indirect=True)
 def test_bioimageio_package_validates_and_reproduces_its_test_output(model, tmp_path):
+    from bioimageio.core import test_model as run_package
+    from bioimageio.spec import load_description as open_package
+
     out = tmp_path / "package.zip"
     sharing.export_bioimageio(model, out, **options(model), license_id="CC-BY-4.0")
     assert open_package(out).validation_summary.status in ("passed", "valid-format")

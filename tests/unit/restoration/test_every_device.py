@@ -76,6 +76,7 @@ def noisy(values):
     return np.random.default_rng(0).normal(values, 15).clip(0, 255).astype(np.uint8)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("task", TASKS)
 @on_each(A100, M2)
@@ -88,6 +89,7 @@ def test_each_task_gives_the_voxels_of_the_cpu(specimen, usage, task):
     assert np.abs(ours.astype(int) - theirs).max() <= 1
 
 
+@pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("task", marked(["image", "stack", "gaps"], 2))
 @on_each(A100, M2)
@@ -100,6 +102,7 @@ def test_check_gives_the_verdict_of_the_cpu(specimen, usage, task):
     assert re.sub(r"[\d.]+", "", ours) == re.sub(r"[\d.]+", "", theirs)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("task", ["gaps", "stack"])
 @on_each(A100, M2)
@@ -117,6 +120,7 @@ def test_model_is_adapted_on_each_device(
     assert usage.operations["convolution_backward"]
 
 
+@pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("sampler", SAMPLERS, ids=["mean", "texture", "sharpen"])
 @on_each(A100, M2)
@@ -164,6 +168,7 @@ def test_network_runs_in_one_thread_on_full_batches(usage, thin, small_model, tm
     assert calls == [(threading.current_thread(), 3)]
 
 
+@pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("network", NETWORKS)
 @on_each(A100, T4, M2)  # in bfloat16, float16 and float32

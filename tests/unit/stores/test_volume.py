@@ -9,9 +9,6 @@ import resource
 import numpy as np
 import pytest
 import zarr
-from ome_zarr.io import parse_url
-from ome_zarr.reader import Reader
-from ome_zarr_models.v05 import Image
 
 from emdiffuse.runtime.errors import AccessError, StoreError
 from emdiffuse.runtime.files.atomic import replaced, write_atomically
@@ -55,6 +52,10 @@ def test_levels_average_and_repeat_the_last_voxel_at_odd_ends(tmp_path):
 
 
 def test_metadata_is_ome_zarr_0_5(image):
+    from ome_zarr.io import parse_url
+    from ome_zarr.reader import Reader
+    from ome_zarr_models.v05 import Image
+
     path, values, _ = image
     Image.from_zarr(zarr.open_group(path, mode="r"))  # raises when anything is wrong
     (node,) = Reader(parse_url(str(path)))()

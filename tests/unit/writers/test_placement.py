@@ -4,6 +4,7 @@ import json
 from dataclasses import dataclass
 from unittest import mock
 
+import exhaustive
 import numpy as np
 import pytest
 import tifffile
@@ -104,7 +105,7 @@ def marks_in(result):
 
 @pytest.mark.slow
 @settings(
-    max_examples=25,
+    max_examples=25 if exhaustive.enabled else 10,
     deadline=None,
     phases=[Phase.explicit, Phase.generate],
     derandomize=True,

@@ -8,12 +8,6 @@ import numpy as np
 import pytest
 import tifffile
 import zarr
-from bioio_ome_tiff import Reader as OmeTiff
-from bioio_ome_zarr import Reader as OmeZarr
-from cloudvolume import CloudVolume
-from ome_zarr.io import parse_url
-from ome_zarr.reader import Reader
-from ome_zarr_models import open_ome_zarr
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
@@ -48,6 +42,8 @@ def of_tiff(path):
 
 
 def of_ome_tiff(path):
+    from bioio_ome_tiff import Reader as OmeTiff
+
     image = OmeTiff(path)
     pixels = image.ome_metadata.images[0].pixels
     first = pixels.planes[0]
@@ -58,6 +54,11 @@ def of_ome_tiff(path):
 
 def of_zarr(path):
     """Read by the validator of the specification, by ome-zarr-py, and by bioio."""
+    from bioio_ome_zarr import Reader as OmeZarr
+    from ome_zarr.io import parse_url
+    from ome_zarr.reader import Reader
+    from ome_zarr_models import open_ome_zarr
+
     result = open_ome_zarr(zarr.open_group(path, mode="r"))
     image = getattr(result.attributes, "ome", result.attributes)
     (node,) = Reader(parse_url(path))()
@@ -87,6 +88,8 @@ def of_hdf5(path):
 
 
 def of_precomputed(path):
+    from cloudvolume import CloudVolume
+
     volume = CloudVolume(f"precomputed://file://{path}", progress=False)
     size = np.array(volume.resolution[::-1], float)
     return np.asarray(volume[..., 0])[..., 0].T, "zyx", size, (volume.voxel_offset[::-1] + 0.5) * size
@@ -115,6 +118,8 @@ def test_output_opens_in_the_library_of_its_format(name, tmp_path):
 
 
 def test_frames_are_written_as_a_time_axis(tmp_path):
+    from bioio_ome_tiff import Reader as OmeTiff
+
     write(tmp_path / "a.tif", MOVIE)
     write(tmp_path / "a.ome.tif", MOVIE)
     write(tmp_path / "a.ome.zarr", MOVIE)
