@@ -11,7 +11,7 @@ INSTALL = $(BIN)/python -m pip install --no-warn-conflicts
 LOGGED  = >>$(VENV)/pip.log 2>&1 || { tail -n 15 $(VENV)/pip.log >&2; echo "The installation failed; see $(VENV)/pip.log." >&2; exit 1; }
 export PATH := $(abspath $(BIN)):$(PATH)
 
-.PHONY: demo demo-real demo-train test test-slow test-ci test-all test-lowest test-windows lint
+.PHONY: demo demo-real demo-train test test-slow test-all test-lowest test-windows lint
 .PHONY: env demo-env bytecode lock slurm-start slurm-stop clean
 .DELETE_ON_ERROR:
 
@@ -90,12 +90,11 @@ test: env bytecode  ## Style, types and the quick tests.
 	$(call beside,$(MAKE) --no-print-directory lint,$(PYTEST) $(IN_PARALLEL) -n $(CORES) -m "not slow")
 
 # Many slow tests wait for others, hence a process more than cores. The cluster tests mostly wait, and run beside the rest.
-test-slow: SELECTION = -m slow
-test-slow test-ci: env bytecode  ## The tests that `make test` leaves out; or these and the quick ones, sharing their fixtures.
-	$(call beside,$(PYTEST) tests/cluster,nice env $(PYTEST) $(IN_PARALLEL) -n $$(($(CORES) + 1)) $(SELECTION))
+test-slow: env bytecode  ## The tests that `make test` leaves out.
+	$(call beside,$(PYTEST) tests/cluster,nice env $(PYTEST) $(IN_PARALLEL) -n $$(($(CORES) + 1)) -m slow)
 
 test-all: PYTEST_FLAGS += --exhaustive
-test-all: lint test-ci  ## Style, types and all tests, with every case of the expensive sets.
+test-all: test test-slow  ## Both, with every case of the expensive sets.
 
 test-windows: env  ## The commands on Python for Windows, under Wine, which is set up in ~/.cache/emdiffuse.
 	OMP_NUM_THREADS=1 $(BIN)/python tests/windows/run.py
