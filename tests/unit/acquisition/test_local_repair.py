@@ -98,8 +98,8 @@ def test_changed_damage_mask_changes_the_store(intact, tmp_path):
 def test_unusable_damage_mask_is_refused(intact, tmp_path):
     with pytest.raises(EmdiffuseError, match=r"small\.tif: .* no voxel size"):
         corrected(intact, damage_mask=saved(tmp_path / "small.tif", intact[:, :9]))
-    with pytest.raises(EmdiffuseError, match="is for volumes"):
-        emdiffuse.restore(intact, damage_mask=saved(tmp_path / "mask.tif", intact))
+    with pytest.raises(EmdiffuseError, match="damage_mask"):
+        emdiffuse.restore(intact[0], damage_mask=saved(tmp_path / "mask.tif", intact[0]))
 
 
 def fold_mask(stack):

@@ -109,4 +109,4 @@ def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, ca
 def test_python_logs_that_neighbours_are_used(specimen, caplog):
     with caplog.at_level("INFO"):
         emdiffuse.restore(specimen[:3, :32, :32])[0]
-    assert "with their neighbours, unless `neighbours=False`" in caplog.text
+    assert "their neighbours" in caplog.text

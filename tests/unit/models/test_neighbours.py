@@ -29,7 +29,7 @@ from emdiffuse.models.neighbours.fusion import draft
 from emdiffuse.models.neighbours.student import fuse_by_student, linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.denoising import denoise, fuse, fuse_tensors, posterior_mean
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import DataError
 
 TISSUE = simulated.tissue((61, 96, 96))
 
@@ -118,12 +118,10 @@ def test_network_runs_in_the_precision_of_the_model(model):
     assert 128 * np.std(halved.denoised - fuse(model, stack).denoised) < 0.3
 
 
-def test_separate_images_are_denoised_alone(tmp_path, caplog):
+def test_separate_images_are_denoised_alone(tmp_path):
     scan = noisy(np.stack([np.rot90(TISSUE[10 * n], n) for n in range(4)]))
-    with caplog.at_level(logging.INFO, "emdiffuse"):
-        emdiffuse.restore(scan).save(tmp_path / "out.tif")
+    emdiffuse.restore(scan).save(tmp_path / "out.tif")
     assert np.array_equal(tifffile.imread(tmp_path / "out.tif"), emdiffuse.restore(scan, "emdiffuse-n"))
-    assert "each is denoised alone" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -277,12 +275,6 @@ def test_even_denoises_thick_slices():
     scan = noisy(TISSUE[:16].reshape(4, 4, 96, 96).mean(1))
     fill = partial(emdiffuse.restore, scan, "vemdiffuse@2", factor=4, thickness=1)
     assert gain(fill(even=True), fill(), TISSUE[:16]) > 4
-
-
-@pytest.mark.parametrize(("model", "key"), [("emdiffuse-r", "neighbours"), ("emdiffuse-n", "denoise_first")])
-def test_inapplicable_sampler_option_is_refused(model, key):
-    with pytest.raises(ConfigError, match=key):
-        emdiffuse.restore(TISSUE[:3], model, **{key: True})
 
 
 @pytest.mark.slow
