@@ -160,6 +160,8 @@ def test_slices_that_cannot_be_excluded_are_refused(damaged, tmp_path):
         acquired(tmp_path, damaged, without=10)
     with pytest.raises(ConfigError, match="fewer than two"):
         acquired(tmp_path, damaged, without="1-9")
+    with pytest.raises(ConfigError, match="`without`"):
+        acquire(damaged, (1, 1, 1), tmp_path / "a.ome.zarr", "a", images=True, reading=Reading(without=3))
 
 
 @pytest.mark.slow

@@ -202,7 +202,7 @@ def test_nearly_cubic_volume_has_its_denoiser_tested(specimen):
     stack = specimen[:2, :64, :64] + np.random.default_rng(0).normal(0, 15, (2, 64, 64)).astype(np.float32)
     restored = emdiffuse.restore(stack, instrument="sbf-sem", voxel_size=(8, 5, 5))
     result = emdiffuse.check(restored)
-    assert result.model == restored.volume.around(0, len(restored))[0].denoiser
+    assert result.model == restored.decision.denoiser.name
     assert "vemdiffuse interpolates" in str(result) and "the same options" in result.advice
     with pytest.raises(DataError, match="no network to test"):
         emdiffuse.check(stack, "vemdiffuse", voxel_size=(8, 5, 5), denoise_first=False)

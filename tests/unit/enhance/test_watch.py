@@ -103,6 +103,7 @@ def test_folder_keeps_its_defaults_when_they_change(settings, tmp_path):
 
 def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):
     sections = {"sampler": Sampler(seed=1), "reading": Reading(frames=True), "tiling": Tiling(tile=128)}
+    sections["denoiser"] = "emdiffuse-n@3"
     with _claim_folder(tmp_path, settings):
         pass
     for key in {field.name for field in fields(settings)} - set(NOT_REQUESTED):

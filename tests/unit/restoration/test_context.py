@@ -83,7 +83,9 @@ def test_tiles_read_the_neighbours(specimen, model, tmp_path):
     made = open_volume(plan.restored / "restored")
     opened = RestorationModel.load(model)
     unit = network_input(values, open_volume(store).intensity.at(range(4)))
-    for z in range(4):
+    before, missing, after = made.array[:, :, :][1:].astype(float)
+    assert np.abs(missing - (before + after) / 2).mean() < 1
+    for z in (0, 1, 3):
         known = torch.from_numpy(unit[list(context_slices(z, 4, [2]))])[None]
         alone, _ = opened.restore(Batch.of_images(known), plan.sampler, lambda sample, step: None)
         wanted = from_unit(alone[0].numpy(), made.intensity.at([z]))

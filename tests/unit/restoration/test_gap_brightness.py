@@ -17,7 +17,9 @@ def volume(*changes):
     texture = np.random.default_rng(0).normal(100, 20, (300, 340)).astype(np.float32)
     slices = np.stack([texture + change for change in changes])
     whole = (slice(0, 300), slice(0, 340))
-    return SimpleNamespace(array=slices, valid=whole, intensity=Intensity(low=0, high=200))
+    return SimpleNamespace(
+        array=slices, tissue=slices.__getitem__, valid=whole, intensity=Intensity(low=0, high=200)
+    )
 
 
 def unit(slices):
