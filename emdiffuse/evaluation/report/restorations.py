@@ -42,6 +42,7 @@ from emdiffuse.evaluation.report.verdicts import surpassing, verdict
 from emdiffuse.evaluation.report.viewer import viewer
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.imaging import figures
+from emdiffuse.restoration.planning.planner import CUBIC, has_wide_gaps
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
 from emdiffuse.stores.provenance import Link
@@ -191,9 +192,11 @@ def _sentences(config: Config, item: Restoration, truth: str | None, view: View)
         clean = "the clean images of these pairs" if truth == item.dataset else truth
         return [*sentences, f"The images are compared with {clean}{_unseen(item, model)}."]
     means = f"the model {name} (task {model.task}), {model_origin(model)}"
+    if view.facts.estimator == CUBIC and not has_wide_gaps(view.grid):
+        means = "cubic interpolation"
     first = (
         f"{item.dataset} ({view.grid.slices} slices {depth:.4g} nm apart) was restored to {view.grid.length} "
-        f"slices {lateral:.4g} nm apart by {means if view.facts.weights else 'cubic interpolation'}."
+        f"slices {lateral:.4g} nm apart by {means}."
     )
     sentences = [first]
     sentences += _artefacts(view.volumes["input"].facts)

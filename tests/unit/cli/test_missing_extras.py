@@ -57,7 +57,9 @@ def test_command_names_the_missing_extra_before_any_work(extra, command, folder,
     assert isinstance(done.exception, EmdiffuseError), done.output
     assert "pip install" in str(done.exception)
     assert f"[{extra}]" in str(done.exception) or "torchvision==" in str(done.exception)
-    assert not done.output and sorted(folder.rglob("*")) == before
+    # `init` needs the extra only once it has found and listed pairs
+    assert all("target clean/" in line for line in done.output.splitlines())
+    assert sorted(folder.rglob("*")) == before
 
 
 @pytest.mark.slow

@@ -265,7 +265,7 @@ def test_slices_of_a_volume_may_be_denoised_first():
         ),
         (
             {"second": {"sampler": {"steps": 4, "samples": 2}, "calibration": {"dataset": "specimen_train"}}},
-            "restorations.1: `calibration` cannot cover slices that `real_slices` restores",
+            "restorations.1: `calibration` cannot cover the slices that `real_slices` restores",
         ),
     ],
 )
@@ -298,7 +298,7 @@ def test_restoration_resolves_its_calibration_data():
         ({"second": {"sampler": {"steps": 2, "samples": 4}}}, "'thin' is restored with a different `sampler`; use the same"),
         ({"first": {"sampler": {"steps": 4}}}, "`calibration` needs `sampler.samples` of 2 or more"),
         ({"first": {"sampler": {"samples": 4, "texture": 0.5}}}, "`calibration` sets intervals around the mean"),
-        ({"second": {"real_slices": "denoise"}}, "'thin' is restored with `real_slices`; remove it there"),
+        ({"second": {"real_slices": "denoise"}}, "'thin' has `real_slices`"),
         ({"first": {"calibration": {"dataset": "thin", "alpha": 1}}}, "calibration.alpha: .*less than 1"),
     ],
 )  # fmt: skip
