@@ -157,6 +157,9 @@ def _fill(request: Enhancement, survey: Survey, folder: Path, chained: bool) -> 
         action = f"gaps of less than 2 pixels by interpolation, and any others with {name_of(folder)}"
     reason = f"the {'thick' if request.thickness else 'thin'} slices are {survey.factor:.3g} pixels apart"
     reason += " on average" * survey.uneven + ", and some are missing" * survey.missing
+    sampler, model = request.sampler, read_description(folder)
+    if sampler.empty == "plain" or (sampler.empty is None and (sampler.draws or not model.corrects_slices)):
+        reason += "; empty regions, such as resin, may only be interpolated, unless `empty: restore` is set"
     return Step("fill", action, reason, folder)
 
 
