@@ -253,11 +253,13 @@ def viewing_options(
     denoiser: Denoiser = None,
     sampler: Sampler,
     fields: dict[str, Any],
-    even: Even = False,
+    even: Even = True,
     align: Align = False,
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
+    from emdiffuse.models.description import read_description
+
     if not (model or denoiser or fields["instrument"]):
         restoring = [
             *(key.name for key in SAMPLER_KEYS),
@@ -268,6 +270,9 @@ def viewing_options(
             "device",
         ]
         warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
+    if not was_given(context, "even"):  # with an instrument, the view shows what `enhance` writes
+        thin = not (fields["instrument"] or denoiser) and fields["thickness"] != 1
+        even = model is not None and thin and read_description(model).fills_gaps
     fields |= {"align": align, "model_named": model is not None, "denoiser": denoiser}
     return _enhancement(context, model or denoiser or Path(), sampler, even, frames, **fields)
 
