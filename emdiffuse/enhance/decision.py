@@ -133,7 +133,7 @@ def _denoise_first(request: Enhancement, survey: Survey, model: Description) -> 
     reasons = {
         "it was asked for": sampler.denoise_first,
         "the voxels are cubic": not (request.model_named or has_gaps(survey.factor)),
-        f"their noise is {median:.0%} of the contrast": median > threshold and low > EVENLY * threshold,
+        f"a sample is noisy (score {median:.2f})": median > threshold and low > EVENLY * threshold,
     }
     for_all = next(filter(reasons.get, reasons), None)
     folder, close = request.denoiser or DENOISER, survey.factor <= (FARTHEST if for_all else MINIMUM_FACTOR)

@@ -14,7 +14,7 @@ from fractions import Fraction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import LONGEST_NAME
 from emdiffuse.config.reading import ArrayName, Reading
@@ -117,6 +117,13 @@ class Enhancement:
     def adjusts_denoising(self) -> bool:
         """Whether an option is given that needs a denoising step."""
         return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
+
+    def settings(self, dataset: str, stack: bool = False) -> Restoration:
+        """Return the restoration of a dataset that was not surveyed; earlier programs call this."""
+        from emdiffuse.enhance.decision import decide  # both import this module
+        from emdiffuse.enhance.survey import Survey
+
+        return decide(self, Survey(stack)).restoration(dataset)
 
     def switch(self, key: str, applies: bool = True) -> bool | None:
         """Return a switch of the sampler: as the user set it, or on if it is a default that `applies`."""

@@ -152,3 +152,8 @@ def test_earlier_work_keeps_its_steps():
 def test_denoiser_must_denoise():
     with pytest.raises(ConfigError, match="--denoiser"):
         decide(request(denoiser="emdiffuse-r"), Survey())
+
+
+def test_request_still_gives_the_settings_of_a_restoration():
+    assert request().settings("a", stack=True).sampler.neighbours
+    assert request("vemdiffuse").settings("a").sampler.denoise_first
