@@ -63,6 +63,11 @@ class Gain:
         return "better" if low > 0 else "worse" if high < 0 else "same"
 
     @property
+    def identical(self) -> bool:
+        """Whether both score the same everywhere, as when training has kept the weights it started from."""
+        return self.mean == self.low == self.high == 0
+
+    @property
     def amount(self) -> str:
         """The mean with its sign and unit."""
         return "" if self.mean is None else self._number(self.mean) + FORMATS.get(self.measure, POINTS)[1]
@@ -122,7 +127,7 @@ def against_shipped(gain: Gain) -> str:
     if gain.mean is None:
         return NOT_COMPARED
     figures = f"{gain.measure} {gain.amount}, {gain.interval or 'no interval'}"
-    if gain.mean == gain.low == gain.high == 0:  # training kept the weights that it started from
+    if gain.identical:
         figures = "the scores are identical"
     if gain.outcome == "unknown":
         return f"Too little data to tell whether it is better than {gain.rival} ({figures})"

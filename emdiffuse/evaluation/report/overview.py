@@ -9,6 +9,7 @@ from emdiffuse.config import Config, Restoration
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.captions import model_name, nature
 from emdiffuse.evaluation.report.checks import gains_of, verdict_of, warning_of
+from emdiffuse.evaluation.report.shipped import shipped_beside
 from emdiffuse.evaluation.report.verdicts import gains
 from emdiffuse.evaluation.verdict import Gain, against_shipped, overall, short_verdict
 from emdiffuse.runtime.wording import plural
@@ -43,6 +44,7 @@ def overview_row(
         "verdict": verdict,
         "outcome": outcome,
         "shipped": shipped and {"verdict": against_shipped(shipped), "outcome": shipped.outcome},
+        "repeats": bool(shipped and shipped.identical and shipped_beside(config, item)),
         "warns": outcome in ("worse", "warning"),
         "tested": evaluation is None and check is not None and check["kind"] != "none",
         "trust": _trust(item, evaluation),
@@ -50,8 +52,12 @@ def overview_row(
 
 
 def summary(rows: list[dict[str, Any]]) -> str:
-    """Return one sentence that compares the restorations with the best classical methods."""
-    counts = Counter(f"{row['outcome']} in a test" if row["tested"] else row["outcome"] for row in rows)
+    """Return one sentence that compares the restorations with the best classical methods.
+
+    A row that only repeats the shipped model's is not counted as another outcome.
+    """
+    kinds = (f"{row['outcome']} in a test" if row["tested"] else row["outcome"] for row in rows)
+    counts = Counter("repeated" if row["repeats"] else kind for row, kind in zip(rows, kinds, strict=True))
     descriptions = {
         "better": "better than the best classical method",
         "worse": "worse",
@@ -67,6 +73,7 @@ def summary(rows: list[dict[str, Any]]) -> str:
         "warning in a test": "denoised with a warning",
         "unmeasured in a test": "denoised and checked without a warning",
         "unmeasured": "without ground truth",
+        "repeated": "identical to that of the shipped model",
     }
     parts = [f"{counts[kind]} {description}" for kind, description in descriptions.items() if counts[kind]]
     total = plural(len(rows), "restoration")

@@ -56,15 +56,24 @@ def with_datasets(tested: dict[str, Gain]) -> list[Gain]:
     return [replace(gain, rival=f"{RIVAL} on {dataset}") for dataset, gain in tested.items()]
 
 
+def shipped_beside(config: Config, item: Restoration) -> list[Restoration]:
+    """Return the restorations of the same dataset by the shipped model of the task."""
+    shipped = shipped_model_for(config.models[item.model].task)
+    return [
+        other
+        for other in config.restorations
+        if other.dataset == item.dataset and _weights(config.models[other.model]) == shipped
+    ]
+
+
 def _weights(model: Model) -> str:
     return str(model.weights).partition("@")[0]
 
 
 def _gain(config: Config, item: Restoration, results: Path) -> Gain | None:
     """Return the gain over a restoration by the shipped model that was measured on the same voxels."""
-    shipped = shipped_model_for(config.models[item.model].task)
-    for other in config.beside(item):
-        if _weights(config.models[other.model]) == shipped:
+    for other in shipped_beside(config, item):
+        if other in config.beside(item):
             ours, theirs = read_evaluation(results, item), read_evaluation(results, other)
             if ours and theirs and ours.get("ground") and ours["ground"] == theirs.get("ground"):
                 return paired(ours, theirs)

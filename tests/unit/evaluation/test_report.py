@@ -24,11 +24,13 @@ from helpers import volume_facts
 
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.settings import parse
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, nature
 from emdiffuse.evaluation.report.charts import chart
+from emdiffuse.evaluation.report.methods import _model
 from emdiffuse.evaluation.report.overview import overview_row, summary
 from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
 from emdiffuse.evaluation.report.restorations import model_origin
@@ -40,10 +42,12 @@ from emdiffuse.evaluation.report.verdicts import gains, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
 from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.evaluation.verdict import Gain, short_verdict
+from emdiffuse.models.description import weights_hash
 from emdiffuse.readers.simulation import COPYRIGHT, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.array import create_image_array
+from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.provenance import made_by
 from emdiffuse.stores.volume import write_image
 
@@ -548,6 +552,27 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
         "1 worse in a test without ground truth, 1 denoised and checked without a warning, 1 "
         "without" in summary(rows)
     )
+
+
+@pytest.mark.parametrize(("gain", "listed", "successes"), [(0.0, 2, 1), (0.0, 1, 1), (0.3, 2, 2)])
+def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
+    models = CONFIG["models"] | {"shipped": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}
+    restorations = [{"dataset": "thin", "model": model} for model in models][:listed]
+    config = parse(Config, CONFIG | {"models": models, "restorations": restorations})
+    better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
+    over_shipped = {"net": Gain("PSNR", "the shipped model", gain, gain, gain)}
+    rows = [
+        overview_row(config, item, 1, better, shipped=over_shipped.get(item.model))
+        for item in config.restorations
+    ]
+    assert f": {successes} better than" in summary(rows)
+    assert ("1 identical" in summary(rows)) == (successes < listed)
+
+
+def test_methods_cite_the_shipped_file_and_not_a_copy():
+    facts = RestoredFacts(weights="0" * 64)
+    words = _model(Model(task="vemdiffuse-i", weights="vemdiffuse"), facts)
+    assert weights_hash(model_folder("vemdiffuse"))[:12] in words
 
 
 def test_pictures_say_what_is_simulated(tmp_path):
