@@ -15,7 +15,7 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
-NOTEBOOK = "notebooks/restore.ipynb"
+NOTEBOOKS = ("notebooks/images.ipynb", "notebooks/volumes.ipynb")
 CARDS = "emdiffuse/models/weights"
 EXTERNAL_PAGES = {
     "README.md": "index.md",
@@ -34,11 +34,12 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the pages and the notebook that are kept outside `docs`."""
+    """Add the pages and the notebooks that are kept outside `docs`."""
     for source, page in EXTERNAL_PAGES.items():
         text = cards() if source == CARDS else (ROOT / source).read_text(encoding="utf-8")
         files.append(File.generated(config, page, content=text))
-    files.append(File.generated(config, NOTEBOOK, abs_src_path=str(ROOT / NOTEBOOK)))
+    for notebook in NOTEBOOKS:
+        files.append(File.generated(config, notebook, abs_src_path=str(ROOT / notebook)))
     return files
 
 
@@ -64,7 +65,7 @@ def as_page(text: str, source: str, page: str) -> str:
         path = posixpath.normpath(posixpath.join(posixpath.dirname(source), target))
         if path.startswith(CARDS):
             path, anchor = CARDS, None
-        if path not in EXTERNAL_PAGES and path != NOTEBOOK and not path.startswith("docs/"):
+        if path not in EXTERNAL_PAGES and path not in NOTEBOOKS and not path.startswith("docs/"):
             return words
         site_page = EXTERNAL_PAGES.get(path, path.removeprefix("docs/"))
         return f"[{words}]({posixpath.relpath(site_page, posixpath.dirname(page) or '.')}{anchor or ''})"
