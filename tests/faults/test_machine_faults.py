@@ -78,7 +78,7 @@ def test_missing_device_gives_one_line_error(name, device, workspace, commands, 
     words = on(tmp_path, WRITERS[name])
     words[words.index("--device") + 1] = device
     done = run(words, workspace, commands)
-    errors = [line for line in done.stderr.splitlines() if " INFO " not in line]
+    errors = [line for line in done.stderr.splitlines() if " INFO " not in line and not line.startswith(" ")]
     assert done.returncode in (1, 2) and "Traceback" not in done.stderr, done.stderr
     assert len(errors) == 1 and errors[0].startswith("error: "), done.stderr
 

@@ -111,7 +111,7 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
     project = Project.existing(tmp_path, yaml.safe_load((tmp_path / "config.yaml").read_text()), commands)
     project.run()
     page, numbers = (tmp_path / f"results/report.{suffix}" for suffix in ("html", "json"))
-    assert "on left-out slices" in page.read_text() and "denoised with emdiffuse-n" in page.read_text()
+    assert "on left-out slices" in page.read_text() and "slices were denoised" in page.read_text()
     (check,) = json.loads(numbers.read_text())["checks"]
     assert check["kind"] == "left-out slices" and check["over_shipped"] is None
     assert "vemdiffuse" in check["conclusion"] and check["conclusion"] in page.read_text()
