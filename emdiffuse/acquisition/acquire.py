@@ -31,10 +31,9 @@ from emdiffuse.acquisition.repair import (
     corrections_to_record,
     fill_untrusted,
     recorded_corrections,
-    report_uncorrected,
     untrusted_slices,
 )
-from emdiffuse.acquisition.sizes import SQUARE, agreed_voxel_size
+from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size
 from emdiffuse.acquisition.streaming import default_workers, shared_array, stream
 from emdiffuse.acquisition.stripes import Destriped, find_artefacts
 from emdiffuse.config.datasets import Disturbances
@@ -75,6 +74,7 @@ def acquire(
     stripes: bool = False,
     brightness: bool = False,
     invert: bool = False,
+    float32: bool = False,
     reading: Reading | None = None,
     override: bool = False,
     thickness: float = 0.0,
@@ -105,6 +105,8 @@ def acquire(
         Whether all slices of a volume get the same brightness and contrast: see `brightness`.
     invert : bool
         Whether networks see the contrast inverted; stored and restored voxels are not inverted.
+    float32 : bool
+        Whether integers are stored, and thus restored, as float32.
     reading : Reading, optional
         Which part of the source is read: series, channel, level, crop, ...
     override : bool
@@ -134,6 +136,8 @@ def acquire(
     else:
         slices, paths, within = source, [], ""
     slices.repair = repair
+    if float32:
+        slices.dtype = slices.stored = np.dtype(np.float32)
     # earlier versions did not flip bottom-up files, so their stores must not be reused
     changes = {"turned": not slices.upright, "altered": slices.altered}
     slices, size = canonical_source(slices, voxel_size, images, reading, override)
@@ -147,6 +151,7 @@ def acquire(
         stripes=stripes,
         brightness=brightness,
         invert=invert,
+        float32=float32,
     )
     settings = conversion.settings() | {key: value for key, value in changes.items() if value}
     require_apart(out, [*slices.files, *paths])
@@ -212,7 +217,6 @@ def _convert(
             logger.warning("%s: this image is almost uniform", source.where(z))
     else:
         missing = untrusted_slices(corrected, statistics.doubtful(corrected.missing))
-        report_uncorrected(array, corrected, missing, journal)
         fill_untrusted(array, missing, journal)
     rows, columns = source.valid
     facts = VolumeFacts(
@@ -269,8 +273,8 @@ def canonical_source(
         logger.info("%s: %s is stored as %s, with unchanged values", slices.name, slices.stored, slices.dtype)
     size = agreed_voxel_size(slices, voxel_size, override, images, not reading.square_pixels)
     slices.placement = sized_placement(slices, size, images, reading)
-    if abs(size[1] - size[2]) > SQUARE * size[1]:
-        size, slices = (size[0], min(size[1:]), min(size[1:])), SquarePixels(slices, size)
+    if square_size(size) != size:
+        size, slices = square_size(size), SquarePixels(slices, size)
         logger.info("%s: resampled to square pixels of %.4g nm", slices.name, size[1])
     if slices.shape[0] < 2 and not images:
         raise DataError(

@@ -84,8 +84,13 @@ class OddSlices:
     blurred: Slices = ()
 
 
-def find_odd_slices(slices: Mapping[int, Comparison], reread: Callable[[int], Features]) -> OddSlices:
-    """Classify compared slices; `reread` fetches the few whose polarity or magnification is in doubt."""
+def find_odd_slices(
+    slices: Mapping[int, Comparison], reread: Callable[[int], Features], cuts: Collection[int] = ()
+) -> OddSlices:
+    """Classify compared slices; `reread` fetches the few whose polarity or magnification is in doubt.
+
+    The stack continues beyond the slices `cuts`, so a run that reaches them may be the majority.
+    """
     contrasts = {z: compared.contrast for z, compared in slices.items()}
     heights: Heights = {
         pair: peaks for compared in slices.values() for pair, peaks in compared.heights.items()
@@ -105,9 +110,9 @@ def find_odd_slices(slices: Mapping[int, Comparison], reread: Callable[[int], Fe
         noise = 1.1 * float(np.median([min(peaks) for peaks in heights.values()]))
         heights = {pair: tuple(max(peak, noise) for peak in peaks) for pair, peaks in heights.items()}
         unusable["repeated"] = _repeated({pair: differences[pair] for pair in neighbours}, contrasts)
-        unusable["magnified"] = _magnified(zs, heights, noise, reread)
+        unusable["magnified"] = _enclosed(zs, _magnified(zs, heights, noise, reread), cuts)
         zs = [z for z in zs if z not in unusable["magnified"]]
-        inverted = _inverted(zs, heights, reread)
+        inverted = _enclosed(zs, _inverted(zs, heights, reread), cuts)
         faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
         tissue = {z for z, cells in contrasts.items() if np.median(cells) > faint}
         unmatched = tuple(z for z in _unmatched(zs, heights) if z in tissue or {z - 1, z + 1} <= tissue)
@@ -203,6 +208,12 @@ def _confirmed_runs(zs: Sequence[int], odd: Slices, confirmed: Callable[[Sequenc
         if is_odd and confirmed([(a, b) for a, b in pairwise(zs) if b == run[0] or a == run[-1]]):
             kept += run
     return tuple(kept)
+
+
+def _enclosed(zs: Sequence[int], odd: Slices, cuts: Collection[int]) -> Slices:
+    """Keep the runs of odd slices that include none of the `cuts`."""
+    runs = (list(run) for is_odd, run in groupby(zs, set(odd).__contains__) if is_odd)
+    return tuple(z for run in runs if set(run).isdisjoint(cuts) for z in run)
 
 
 def _unmatched(zs: Sequence[int], heights: Heights) -> Slices:

@@ -3,13 +3,14 @@
 * `SourceVolume.measured_around` returns a `Volume` whose pixels and facts equal those that `acquire` would
   store, for the requested slices and the trusted ones around them. It says nothing about other slices.
 * Each slice is measured once; its statistics take a few hundred bytes.
+* A large stack is screened in parts of `PART` slices, each when it is first read. That misses only a defect
+  that lasts for many slices, or lies at the side of a very wide one; see `screening.MARGIN`.
 * Sources that decode only whole slices get an LRU cache of `CACHE_BYTES`.
 """
 
 from __future__ import annotations
 
 import itertools
-import threading
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, lru_cache, partial
@@ -30,7 +31,12 @@ from emdiffuse.acquisition.ranges import (
     typical_slices,
     with_particles,
 )
-from emdiffuse.acquisition.repair import correct_odd_slices, nearest_trusted, untrusted_slices
+from emdiffuse.acquisition.repair import (
+    correct_odd_slices,
+    is_screened_in_parts,
+    nearest_trusted,
+    untrusted_slices,
+)
 from emdiffuse.acquisition.statistics import Statistics, measure, parts_of
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.base import EVERYTHING, Source
@@ -44,6 +50,8 @@ from emdiffuse.stores.volume import Volume
 
 CACHE_BYTES = 2**28
 """Memory for decoded slices, in bytes."""
+PART = 32
+"""Number of slices of a large stack that are screened at once."""
 SUPPORT = REACH + 3
 """Slices on each side that affect a slice: three for interpolated ranges, plus `REACH` for smoothing."""
 MARGIN = SUPPORT + 1
@@ -68,8 +76,12 @@ class SourceVolume:
         self._decoded: Memo[NDArray[Any]] = Memo(
             CACHE_BYTES // (prod(source.shape[1:]) * source.dtype.itemsize)
         )
-        self._screening_lock = threading.Lock()
-        self._corrected = source if images else None
+        self._in_parts = not images and is_screened_in_parts(source)
+        self._screened: Memo[Source] = Memo(64)
+        if self._in_parts and source.damage is not None:
+            from emdiffuse.acquisition.damage_mask import check_damage_mask  # loads OpenCV
+
+            check_damage_mask(source, source.damage)
         self.measured_around = lru_cache(64)(self._measured_around)
 
     @property
@@ -88,19 +100,20 @@ class SourceVolume:
             placement=self.source.placement,
         )
 
-    @property
-    def corrected(self) -> Source:
-        """The source with its odd slices corrected; screened once, when the first pixel is needed."""
-        with self._screening_lock:
-            if self._corrected is None:
-                self._corrected = correct_odd_slices(self.source)
-            return self._corrected
+    def _corrected(self, z: int) -> Source:
+        """Return the source with the corrections that hold around a slice, found when first needed."""
+        if self.images:
+            return self.source
+        among = range(first := z // PART * PART, first + PART) if self._in_parts else None
+        return self._screened.get(among, partial(correct_odd_slices, self.source, among=among))
 
     def read(self, zs: range, y: slice = EVERYTHING, x: slice = EVERYTHING) -> NDArray[Any]:
         """Return a part (z, y, x) of neighbouring slices."""
-        if self.source.block[1:] != self.source.shape[1:] or self._decoded.capacity < 4:
-            return self.corrected.read(zs.start, zs.stop, y, x)
-        return np.stack([self._decoded.get(z, partial(self.corrected.read, z, z + 1))[0, y, x] for z in zs])
+        if self.source.block[1:] == self.source.shape[1:] and self._decoded.capacity >= 4:
+            planes = (self._decoded.get(z, partial(self._corrected(z).read, z, z + 1)) for z in zs)
+            return np.stack([plane[0, y, x] for plane in planes])
+        runs = ((source, list(run)) for source, run in itertools.groupby(zs, self._corrected))
+        return np.concatenate([source.read(run[0], run[-1] + 1, y, x) for source, run in runs])
 
     def measured(self, slices: Iterable[int]) -> list[SliceStatistics]:
         """Measure slices, several at a time; those that are decoded together are read together."""
@@ -123,10 +136,12 @@ class SourceVolume:
     @cached_property
     def typical(self) -> TypicalSlice | None:
         """The reference statistics of a volume; None for separate images."""
+        if self.images:
+            return None
         numbers = typical_slices(self.source.shape[0])
-        return (
-            None if self.images else TypicalSlice.of(dict(zip(numbers, self.measured(numbers), strict=True)))
-        )
+        # a few odd ones among them would not matter, so their parts are not screened
+        volume = SourceVolume(self.source, self.voxel_size, self.provenance, True) if self._in_parts else self
+        return TypicalSlice.of(dict(zip(numbers, volume.measured(numbers), strict=True)))
 
     def _measured_around(self, first: int, last: int) -> Volume:
         """Return a volume whose facts are valid for slices `first` to `last` and their neighbours."""
@@ -181,5 +196,6 @@ class SourceVolume:
 
     def _missing(self, slices: Mapping[int, SliceStatistics], typical: TypicalSlice) -> list[int]:
         """Return which of these slices cannot be trusted."""
-        untrusted = untrusted_slices(self.corrected, doubtful(slices, typical, self.corrected.missing))
-        return [z for z in untrusted if z in slices]
+        missing = {z for z in slices if z in self._corrected(z).missing}
+        untrusted = untrusted_slices(self._corrected(min(slices)), doubtful(slices, typical, missing))
+        return sorted(missing.union(untrusted).intersection(slices))

@@ -32,6 +32,7 @@ class Conversion:
     stripes: bool
     brightness: bool
     invert: bool
+    float32: bool
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that are recorded and hashed."""
@@ -44,7 +45,7 @@ class Conversion:
             "repair": self.repair,
             "stripes": self.stripes,
             "invert": self.invert,
-            **({"brightness": True} if self.brightness else {}),
+            **{key: True for key in ("brightness", "float32") if getattr(self, key)},
         }
 
 
@@ -102,6 +103,7 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
             stripes=dataset.repairs_stripes,
             brightness=dataset.repairs_brightness,
             invert=dataset.invert,
+            float32=dataset.float32,
         ).settings()
     from_files = (*FROM_FILES, "voxel_size") if not size or dataset.square_pixels else FROM_FILES
     settings |= {key: value for key, value in recorded.settings.items() if key in from_files}

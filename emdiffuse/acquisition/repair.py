@@ -10,20 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from math import prod
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from emdiffuse.acquisition.ranges import ENDS
-from emdiffuse.config.reading import Reading
-from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
-from emdiffuse.stores.array import CHUNK, Array
+from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import kept_copy, read_link
 
 REASONS = {
@@ -33,6 +32,7 @@ REASONS = {
     "saturated": "slices that are mostly black or white",
 }
 MAX_NAMED = 20
+MAX_SLICES, MAX_VOXELS = 512, 2**28
 CORRECTIONS = "corrections"
 """Key of the settings in a store's provenance that lists what was corrected."""
 
@@ -85,22 +85,16 @@ def corrections_to_record(source: Source, doubtful: Mapping[str, Sequence[int]])
     return {CORRECTIONS: settings} if settings else {}
 
 
-def correct_odd_slices(source: Source, journal: Journal = NO_JOURNAL) -> Source:
-    """Return a volume with its odd slices corrected, as far as its size and settings allow."""
+def correct_odd_slices(source: Source, journal: Journal = NO_JOURNAL, among: range | None = None) -> Source:
+    """Return a volume with its odd slices corrected; see `screened`."""
     from emdiffuse.acquisition.screening import screened  # loads OpenCV, which images do not need
 
-    return screened(source, journal=journal)
+    return screened(source, journal=journal, among=among)
 
 
-def report_uncorrected(array: Array, source: Source, missing: Sequence[int], journal: Journal) -> None:
-    """Warn about odd slices of a volume that was too large to correct, reading its local copy `array`."""
-    from emdiffuse.acquisition.screening import report_odd_slices
-
-    if source.odd_slices == "auto":
-        stored = ArraySource(array, source.name, Reading(axes="zyx"))
-        stored.block, stored.missing = CHUNK, tuple(missing)
-        stored.bar, stored.masked = source.bar, source.masked
-        report_odd_slices(stored, journal)
+def is_screened_in_parts(source: Source) -> bool:
+    """Return whether a stack is too large to be screened as a whole when only a region is needed."""
+    return source.odd_slices == "auto" and (source.shape[0] > MAX_SLICES or prod(source.shape) > MAX_VOXELS)
 
 
 def _names(source: Source, numbers: Sequence[int]) -> str:

@@ -1,8 +1,8 @@
 """Screen a stack for odd slices, warn about them, and decide on corrections.
 
-`odd_slices` classifies the slices and `readers.corrected` applies the corrections. Screening reads the whole
-stack, which a viewer cannot afford for a large one. Every interface must produce the same voxels, so large
-stacks are corrected only on request (`Reading.odd_slices`).
+`odd_slices` classifies the slices and `readers.corrected` applies the corrections. A volume that is written
+is screened as a whole, whatever its size. A viewer cannot afford that for a large one, and screens only the
+slices `among` those that it reads (`on_demand`).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box, central_box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
-from emdiffuse.imaging.sampling import central_windows, tissue_region, widened
+from emdiffuse.imaging.sampling import central_windows, tissue_field, tissue_region, widened
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
@@ -37,8 +37,8 @@ from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.writers.from_source import voxels_of
 
-MAX_SLICES, MAX_VOXELS = 512, 2**28
-"""Size up to which a stack is corrected by default."""
+MARGIN, FIELD = 12, 2048
+"""Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
 THUMBNAIL = 256
 """Maximum side of a square thumbnail, in pixels; other shapes have at most the same area."""
 READ_DEPTH, READ_SIDE = 64, 512
@@ -64,10 +64,13 @@ class Region(NamedTuple):
     centre: Box
 
     @classmethod
-    def of(cls, source: Source) -> Region:
-        """Choose the region of a stack so that a small specimen fills it."""
+    def of(cls, source: Source, bounded: bool = False) -> Region:
+        """Choose the region of a stack so that a small specimen fills it; see `FIELD` for a `bounded` one."""
         voxels = voxels_of(source)
-        box = widened(tissue_region(voxels, source.valid), source.valid)
+        if bounded and max(shape_of(source.valid)) > FIELD:
+            box = tissue_field(voxels, FIELD, source.valid)
+        else:
+            box = widened(tissue_region(voxels, source.valid), source.valid)
         side = THUMBNAIL if box == source.valid else min(THUMBNAIL, min(shape_of(box)) // 2)
         windows = central_windows(voxels, range(source.shape[0]), side, 3, box)
         return cls(box, windows[len(windows) // 2][1:] if windows else central_box(shape_of(box), side))
@@ -80,28 +83,19 @@ class Preview(NamedTuple):
     centre: Image
 
 
-def should_correct(source: Source) -> bool:
-    """Return whether the odd slices of a stack are to be corrected."""
-    small = source.shape[0] <= MAX_SLICES and prod(source.shape) <= MAX_VOXELS
-    return source.odd_slices == "correct" or (source.odd_slices == "auto" and small)
-
-
-def screened(source: Source, aligning: bool = False, journal: Journal = NO_JOURNAL) -> Source:
+def screened(
+    source: Source, aligning: bool = False, journal: Journal = NO_JOURNAL, among: range | None = None
+) -> Source:
     """Return a stack with its odd slices corrected and named in a warning, if its settings ask for that.
 
-    Alignment reads the whole stack in every interface, so no size limit applies when `aligning`.
+    With `among`, the result holds only for those slices, and the caller checks the mask of damage.
     """
-    examined = should_correct(source) or (aligning and source.odd_slices == "auto")
-    if not examined and source.damage is None:
-        return source
-    if source.damage is not None:
+    if source.damage is not None and not among:
         check_damage_mask(source, source.damage)
-    if not examined:
-        filled = _filled(source)
-        filled.odd_slices = source.odd_slices  # so that they are still reported
-        return filled
-    region = Region.of(source)
-    corrections = _decide(source, region, aligning, journal)
+    if source.odd_slices == "keep":
+        return source if source.damage is None else _filled(source)
+    region = Region.of(source, bounded=among is not None)
+    corrections = _decide(source, region, aligning, *classify(source, journal, region, among))
     if corrections.repaired or source.damage is not None:
         return Repaired(source, corrections, partial(_damage_in, source, region), region.box)
     return Corrected(source, corrections)
@@ -112,13 +106,14 @@ def _filled(source: Source) -> Source:
     return Repaired(source, Corrections(), lambda z: None, source.valid)
 
 
-def _decide(source: Source, region: Region, aligning: bool, journal: Journal) -> Corrections:
+def _decide(
+    source: Source, region: Region, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
+) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
-    odd, medians = classify(source, journal, region)
     remaining = odd if source.damage is None else _not_masked(source, source.damage, region, odd)
     if not aligning:
         _warn_unmatched(source, remaining)
-    _warn_damaged(source, remaining, source.repair, "`repair: true`")
+    _warn_damaged(source, remaining)
     repaired = odd.damaged if source.repair else ()
     missing = tuple(sorted(set(chain(*remaining.unusable.values()))))
     usable = {z: median for z, median in medians.items() if z not in missing}
@@ -128,7 +123,7 @@ def _decide(source: Source, region: Region, aligning: bool, journal: Journal) ->
     warn_once(
         "%s: %s (counted from 0); `auto_correct: false` switches this off",
         source.name,
-        _describe(source, remaining, corrected=True),
+        _describe(source, remaining),
     )
     return Corrections(missing, inverted, _inversion_level(usable, inverted, source.dtype), repaired)
 
@@ -155,20 +150,6 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
     return z - first not in chain(*classify(around)[0].unusable.values())
 
 
-def report_odd_slices(source: Source, journal: Journal) -> None:
-    """Warn about the odd slices of a stack that is too large to be corrected by default."""
-    odd, _ = classify(source, journal)
-    _warn_unmatched(source, odd)
-    _warn_damaged(source, odd, False, "`repair: true` with `odd_slices: correct`")
-    if odd.inverted or odd.unusable:
-        warn_once(
-            "%s: %s (counted from 0), so the result will be wrong there; a stack of this size is corrected "
-            "only with `odd_slices: correct`",
-            source.name,
-            _describe(source, odd, corrected=False),
-        )
-
-
 def _warn_unmatched(source: Source, odd: OddSlices) -> None:
     if odd.unmatched:
         warn_once(
@@ -180,12 +161,12 @@ def _warn_unmatched(source: Source, odd: OddSlices) -> None:
         )
 
 
-def _warn_damaged(source: Source, odd: OddSlices, repaired: bool, remedy: str) -> None:
+def _warn_damaged(source: Source, odd: OddSlices) -> None:
     if odd.damaged:
         outcome = (
             "the region is filled in from the neighbouring slices, because of `repair`"
-            if repaired
-            else f"it will spread into the slices around it, unless {remedy} fills it in"
+            if source.repair
+            else "it will spread into the slices around it, unless `repair: true` fills it in"
         )
         message = "%s: there is a fold, a tear or debris in %s (counted from 0); %s"
         warn_once(message, source.name, in_words(odd.damaged), outcome)
@@ -199,23 +180,28 @@ def _warn_damaged(source: Source, odd: OddSlices, repaired: bool, remedy: str) -
 
 
 def classify(
-    source: Source, journal: Journal = NO_JOURNAL, region: Region | None = None
+    source: Source, journal: Journal = NO_JOURNAL, region: Region | None = None, among: range | None = None
 ) -> tuple[OddSlices, dict[int, float]]:
-    """Return the odd slices of a stack, and the median intensity of each slice that is not missing."""
-    if source.shape[0] - len(source.missing) < 2:
+    """Return the odd slices of a stack or of its part, and the median of each slice that was compared."""
+    count = source.shape[0]
+    zs = range(max(among.start - MARGIN, 0), min(among.stop + MARGIN, count)) if among else range(count)
+    if len(present := sorted(set(zs) - set(source.missing))) < 2:
         return OddSlices(), {}
     region = region or Region.of(source)
-    label, size = f"compare the slices of {source.name}", slices_per_task(source.shape)
-    compare = partial(_compare, source, region)
-    rows = journal.map("comparisons", compare, source.shape[0], label, "slice", size=size)
-    medians = {z: row[0] for z, row in enumerate(rows) if row}
-    compared = {z: Comparison(*row[1]) for z, row in enumerate(rows) if row}
+    label, compare = f"compare the slices of {source.name}", partial(_compare, source, region)
+    if among:
+        rows = list(compare(zs))
+    else:
+        rows = journal.map("comparisons", compare, count, label, "slice", size=slices_per_task(source.shape))
+    medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
+    compared = {z: Comparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
 
     @lru_cache(8)
     def reread(z: int) -> Features:
         return features_of(_previews(source, region, range(z, z + 1))[0].thumbnail)
 
-    odd = find_odd_slices(compared, reread)
+    cuts = present[:1] * (zs.start > 0) + present[-1:] * (zs.stop < count)
+    odd = find_odd_slices(compared, reread, cuts)
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
         odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
     explained = {*odd.inverted, *odd.unmatched, *chain(*odd.unusable.values())}
@@ -224,7 +210,7 @@ def classify(
     return replace(odd, damaged=damaged, blurred=blurred), medians
 
 
-def _describe(source: Source, odd: OddSlices, corrected: bool) -> str:
+def _describe(source: Source, odd: OddSlices) -> str:
     """Name the odd slices, with their file if there is one, and what was done to them."""
     groups = [(odd.inverted, "inverted in contrast", "inverted back")] if odd.inverted else []
     groups += [(zs, DESCRIPTIONS[kind], "left out as a gap") for kind, zs in odd.unusable.items()]
@@ -232,7 +218,7 @@ def _describe(source: Source, odd: OddSlices, corrected: bool) -> str:
     for zs, defect, action in groups:
         file = f" ({Path(source.where(zs[0])).name})" if source.separate and len(zs) == 1 else ""
         present, past = ("is", "was") if len(zs) == 1 else ("are", "were")
-        clauses.append(f"{in_words(zs)}{file} {present} {defect}" + f" and {past} {action}" * corrected)
+        clauses.append(f"{in_words(zs)}{file} {present} {defect} and {past} {action}")
     return "; ".join(clauses)
 
 

@@ -91,3 +91,9 @@ def _require_agreement(name: str, stated_size: Size, given: Sequence[float], ima
             f"{name}: the file states a voxel of {in_file} nm (z, y, x), but `voxel_size` is "
             f"{in_settings} nm; correct it, remove it, or add `override: true` to it if the file is wrong"
         )
+
+
+def square_size(size: tuple[float, float, float]) -> tuple[float, float, float]:
+    """Return a voxel size (z, y, x) after rectangular pixels have been resampled to their shorter side."""
+    z, y, x = size
+    return size if abs(y - x) <= SQUARE * y else (z, min(y, x), min(y, x))

@@ -80,6 +80,7 @@ def acquire(
             stripes=dataset.repairs_stripes,
             brightness=dataset.repairs_brightness,
             invert=dataset.invert,
+            float32=dataset.float32,
             reading=dataset.reading,
             override=override,
             thickness=dataset.slice_thickness,

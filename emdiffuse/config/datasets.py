@@ -284,6 +284,11 @@ class Dataset(Reading):
         description="Invert the contrast shown to networks, to match a model's training data; the result "
         "has the original contrast.",
     )
+    float32: bool = added_field(
+        False,
+        description="Store and restore a `source` as float32. `init` sets this for images of only a few "
+        "counts, whose restoration would be lost in rounding.",
+    )
     repair: bool | Repair | tuple[Repair, ...] = Field(
         False,
         description="`slices` (or true): folds, debris, and slices that are missing in a numbered series are "
@@ -338,6 +343,7 @@ class Dataset(Reading):
         if self.derived is None and self.voxel_size is None and not self._may_state_voxel_size:
             raise ValueError("`voxel_size` is missing")
         keys = [key for key in self.reading.changed if not (self.pairs and key in PAIR_KEYS)]
+        keys += ["float32"] * self.float32
         if self.source is None and keys:
             raise ValueError(f"`{keys[0]}` applies only to a `source`; remove it")
         if self.images and self.source is None and self.degrade is None:

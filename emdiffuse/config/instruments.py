@@ -36,6 +36,11 @@ class Instrument(StrEnum):
         return "elastic" if self is Instrument.serial_sections else IF_NEEDED
 
     @property
+    def align(self) -> Literal[True, "if-needed"]:
+        """The same as a value of the option ``--align``."""
+        return IF_NEEDED if self.alignment == IF_NEEDED else True
+
+    @property
     def others(self) -> str:
         """The names of the other instruments, for a message."""
         return " or ".join(instrument for instrument in Instrument if instrument is not self)

@@ -113,8 +113,8 @@ class Reading(Section):
     odd_slices: Literal["auto", "correct", "keep"] = added_field(
         "auto",
         description="Inverted, repeated, magnified or partly empty slices of a volume. `correct` inverts "
-        "them back or leaves them out; `keep` does not look for them; `auto` corrects stacks of up to 512 "
-        "slices and 268 million voxels, and only reports them in larger ones. `--instrument` sets `correct`.",
+        "them back or leaves them out; `keep` does not look for them; `auto` is like `correct`, but a "
+        "viewer or a lazy array compares only the slices around those that it reads of a large stack.",
     )
     damage_mask: PathText | None = added_field(
         None,

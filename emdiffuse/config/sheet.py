@@ -27,7 +27,7 @@ from emdiffuse.runtime.errors import ConfigError
 EVERY = "*"
 SIZE = ("z", "y", "x", "unit")
 REQUIRED = ("name", "source")
-KEYS = ("images", "instrument", "invert", "odd_slices", "repair", "square_pixels", "slice_thickness")
+KEYS = ("float32", "images", "instrument", "invert", "repair", "square_pixels", "slice_thickness")
 COLUMNS = (*REQUIRED, *SIZE, *KEYS, "alignment", "truth")
 """Allowed column names; `alignment` is its method, and `truth` a key of the dataset's restoration."""
 NOTES = ("notes", "remarks", "comments")

@@ -25,8 +25,8 @@ import numpy as np
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
 from emdiffuse.config.shipped import is_pinned, model_folder, name_of
-from emdiffuse.enhance.settings import Enhancement, defaults_of
-from emdiffuse.enhance.steps import Decision, Step
+from emdiffuse.enhance.request import Request
+from emdiffuse.enhance.steps import Asked, Decision, Step
 from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import LinearSpec
@@ -42,7 +42,7 @@ FARTHEST = 8
 """Largest distance, in pixels, at which noisy slices are denoised together before their gaps are filled."""
 
 
-def decide(request: Enhancement, survey: Survey) -> Decision:
+def decide(request: Asked, survey: Survey) -> Decision[Asked]:
     """Return the steps that restore an input, and the options that none of them uses."""
     folder = request.model if request.model != Path() else default_model(survey)
     model = read_description(folder)
@@ -68,29 +68,28 @@ def default_model(survey: Survey) -> Path:
     return FILLER if survey.stack and gaps else DENOISER
 
 
-def _chains(request: Enhancement) -> bool:
+def _chains(request: Request) -> bool:
     """Return whether an instrument brings all its steps; pinned models and earlier work keep their voxels."""
     pinned = request.model_named and is_pinned(request.model) and not request.denoiser
     return request.follows_instrument and not pinned
 
 
-def _correct(request: Enhancement, survey: Survey, model: Description) -> Step | None:
+def _correct(request: Request, survey: Survey, model: Description) -> Step | None:
     reading = request.reading
     asked = survey.stack and (_chains(request) or reading.without or reading.damage_mask)
     if not (asked or model.fills_gaps or model.context):
         return None
-    odd = "correct" if request.follows_instrument and reading.odd_slices == "auto" else reading.odd_slices
     defects = {
-        "inverted, blank and other odd slices": reading.auto_correct and odd != "keep",
-        "blank slices": reading.auto_correct and odd == "keep",
+        "inverted, blank and other odd slices": reading.auto_correct and reading.odd_slices != "keep",
+        "blank slices": reading.auto_correct and reading.odd_slices == "keep",
         "folds and debris": request.repair,
         "the marked damage": reading.damage_mask,
     }
     action = ", and ".join(filter(defects.get, defects)) or "only the intensity ranges"
-    return Step("correct", action, "the slices form a volume", settings={"odd_slices": odd})
+    return Step("correct", action, "the slices form a volume")
 
 
-def _align(request: Enhancement, survey: Survey, model: Description) -> Step | None:
+def _align(request: Request, survey: Survey, model: Description) -> Step | None:
     if not (request.align and (model.fills_gaps or (request.instrument and survey.stack))):
         return None
     if request.align == IF_NEEDED:
@@ -100,7 +99,7 @@ def _align(request: Enhancement, survey: Survey, model: Description) -> Step | N
     return Step("align", "the slices to each other", reason, settings={"method": "elastic"})
 
 
-def _denoise(request: Enhancement, survey: Survey, folder: Path) -> Step:
+def _denoise(request: Request, survey: Survey, folder: Path) -> Step:
     """Return the denoising of an input that keeps its grid."""
     sampler, model = request.sampler, read_description(folder)
     if sampler.denoise_first is False and _chains(request):
@@ -119,7 +118,7 @@ def _denoise(request: Enhancement, survey: Survey, folder: Path) -> Step:
     return Step("denoise", action, reason, folder, settings)
 
 
-def _denoise_first(request: Enhancement, survey: Survey, model: Description) -> Step | None:
+def _denoise_first(request: Request, survey: Survey, model: Description) -> Step | None:
     """Return the denoising of the slices between which gaps are filled."""
     sampler, is_baseline = request.sampler, isinstance(model.network, LinearSpec)
     if sampler.denoise_first is False or not sampler.strength:
@@ -151,7 +150,7 @@ def _denoised_with(folder: Path, neighbours: bool | None) -> str:
     return f"with {name_of(folder)}" + " and their neighbours" * bool(neighbours)
 
 
-def _fill(request: Enhancement, survey: Survey, folder: Path, chained: bool) -> Step:
+def _fill(request: Request, survey: Survey, folder: Path, chained: bool) -> Step:
     action, regular = f"the gaps with {name_of(folder)}", survey.factor > 1 and not survey.uneven
     if (regular or chained) and read_description(folder).only_interpolates(survey.factor, request.sampler):
         action = f"gaps of less than 2 pixels by interpolation, and any others with {name_of(folder)}"
@@ -163,11 +162,12 @@ def _fill(request: Enhancement, survey: Survey, folder: Path, chained: bool) -> 
     return Step("fill", action, reason, folder)
 
 
-def _unused(decision: Decision, survey: Survey, model: Description) -> Iterator[tuple[str, str]]:
+def _unused(decision: Decision[Request], survey: Survey, model: Description) -> Iterator[tuple[str, str]]:
     """Yield each option that was given but takes no effect, with the reason."""
     request, name = decision.request, name_of(decision.model)
-    sampler, reading, usual = request.sampler, request.reading, defaults_of(request.instrument)
-    of_gaps = {"thickness": request.thickness != usual.thickness, "positions": reading.positions}
+    sampler, reading, instrument = request.sampler, request.reading, request.instrument
+    thickness, align = (instrument.thickness, instrument.align) if instrument else (0, False)
+    of_gaps = {"thickness": request.thickness != thickness, "positions": reading.positions}
     of_gaps |= {"even": sampler.even}
     of_volumes = {"repair": request.repair, "odd_slices": reading.odd_slices == "correct"}
     of_denoising = {"denoiser": request.denoiser, "neighbours": sampler.neighbours}
@@ -178,7 +178,7 @@ def _unused(decision: Decision, survey: Survey, model: Description) -> Iterator[
     rules: list[tuple[object, dict[str, Any], str]] = [
         (not model.fills_gaps, of_gaps, f"{name} fills no gaps between slices; vemdiffuse does"),
         (decision.images, of_volumes, separate),
-        (not decision.alignment, {"align": request.align and request.align != usual.align}, separate),
+        (not decision.alignment, {"align": request.align and request.align != align}, separate),
         (not decision.images, {"particles": reading.particles == "restore"}, "it is for separate images"),
         (not decision.step("denoise") or (forbidden and not single), of_denoising, "no step denoises"),
         (forbidden and not single, {"strength": sampler.strength < 1}, "no step denoises"),

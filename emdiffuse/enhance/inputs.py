@@ -10,28 +10,30 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.acquire import acquire, sized_placement
+from emdiffuse.acquisition.acquire import acquire, canonical_source, sized_placement
 from emdiffuse.acquisition.checksums import checksums, state_of
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.sizes import agreed_voxel_size
+from emdiffuse.acquisition.repair import is_screened_in_parts
+from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size
 from emdiffuse.config import anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
 from emdiffuse.core.boxes import central_box
 from emdiffuse.enhance.decision import decide
+from emdiffuse.enhance.request import plain_name
 from emdiffuse.enhance.results import is_result
-from emdiffuse.enhance.settings import Enhancement, plain_name
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.enhance.survey import survey
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import SIDE
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
 from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
 from emdiffuse.stores.provenance import digest
@@ -51,7 +53,7 @@ class OpenedInput:
     def __init__(self, given: Any, settings: Enhancement, lazy: bool = False, integers: bool = False) -> None:
         named = read_description(settings.model) if settings.model != Path() else None
         volumetric = named.fills_gaps if named else bool(settings.instrument or settings.reading.positions)
-        self.given, self.settings = given, settings
+        self.given, self.settings, self.lazy = given, settings, lazy
         self.work: Path | None = None
         self.raw = raw = source_of(given, settings, images=bool(named and not (volumetric or named.context)))
         if not integers:
@@ -64,13 +66,13 @@ class OpenedInput:
         self.name = plain_name(Path(raw.name).stem, "image" if decision.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
         self.inputs = [*paths, *raw.files, *(step.model for step in decision.steps if step.model)]
-        self._require_suitable(lazy)
+        self._require_suitable()
         if decision.step("fill") and raw.files and not lazy:
             _warn_of_labels(raw)
         if decision.steps[-1].name == "denoise" and any(map(is_result, paths)):
             warn_once("%s: this is already a result of emdiffuse; denoising it again loses detail", raw.name)
 
-    def _require_suitable(self, lazy: bool) -> None:
+    def _require_suitable(self) -> None:
         """Refuse an input or a mask that a step would fail on, before any work is done."""
         raw, decision, reading = self.raw, self.decision, self.settings.reading
         if decision.step("fill") and raw.shape[0] == 1:
@@ -81,7 +83,7 @@ class OpenedInput:
         if decision.step("fill") and not reading.positions:
             pixel = min(self.size[1:])
             anisotropy_factor(
-                (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not lazy
+                (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not self.lazy
             )
         if read_description(decision.model).context:
             require_several(raw.shape[0], raw.name)
@@ -94,27 +96,36 @@ class OpenedInput:
     @cached_property
     def source(self) -> Source:
         """The slices, aligned if that is a step; acquisition corrects those that are not."""
-        source, reading, method = self.raw, self.decision.reading, self.decision.alignment
-        if reading.auto_correct:
-            source.odd_slices = reading.odd_slices
+        source, reading, method = self.raw, self.settings.reading, self.decision.alignment
         if method is None:
             return source
         from emdiffuse.acquisition.screening import screened  # both load OpenCV
         from emdiffuse.registration.align_stack import aligned
 
-        if self.settings.follows_instrument and not self.decision.images:  # in the order of the workflow
-            source = upright(source)
-            if reading.data_bar == "auto":
-                source.look_for_data_bar()
-            source = screened(source, aligning=method != IF_NEEDED)
-        saved = None
-        if self.work and self.raw.files:
-            saved = (
-                self.work / f"alignment-{digest(state_of(self.raw), source.name, reading.canonical())}.npz"
-            )
-        stack, alignment = aligned(source, self.size[0] / self.size[2], method, saved=saved)
+        journal, saved = NO_JOURNAL, None
+        if self.work and source.files:
+            key = digest(state_of(source), source.name, self.size, reading.canonical())
+            folder = self.work / f"alignment-{key}"
+            folder.mkdir(exist_ok=True)
+            journal, saved = Journal(folder), folder / "found.npz"
+        if self._is_converted_first:
+            source, _ = canonical_source(source, self.size, False, reading, override=True)
+            if not (self.lazy and is_screened_in_parts(source)):
+                source = screened(source, method != IF_NEEDED, journal)
+        z, _, x = self.source_size
+        stack, alignment = aligned(source, z / x, method, journal=journal, saved=saved)
         announce("%s: %s", source.name, alignment.sentence)
         return stack
+
+    @property
+    def _is_converted_first(self) -> bool:
+        """Whether slices are aligned after their conversion, as in a project; earlier work did it before."""
+        return bool(self.settings.follows_instrument and self.decision.alignment and not self.decision.images)
+
+    @property
+    def source_size(self) -> tuple[float, float, float]:
+        """The voxel size of `source`."""
+        return square_size(self.size) if self._is_converted_first else self.size
 
     def is_displaced(self) -> bool:
         """Check, in seconds, whether gaps are filled between misaligned slices without the user's consent."""
@@ -143,12 +154,12 @@ class OpenedInput:
         stored = isinstance(self.given, str | Path) and not self.source.altered
         acquire(
             str(self.given) if stored else self.source,
-            self.size,
+            self.source_size,
             volume,
             self.name,
             images=self.decision.images,
             repair=self.settings.repair,
-            reading=self.decision.reading,
+            reading=self.settings.reading,
             override=True,  # `size` already includes the file's
             thickness=self.settings.thickness,
         )

@@ -129,7 +129,7 @@ class Restored(LazyArray):
             return cls(given, with_settings(settings, overrides))
 
     @property
-    def decision(self) -> Decision:
+    def decision(self) -> Decision[Enhancement]:
         """The steps that restore the input, and their reasons."""
         return self._data.decision
 
@@ -171,7 +171,7 @@ class Restored(LazyArray):
         if stored and (shared := _SHARED.get(token)) is not None:
             return shared
         source, size = canonical_source(
-            data.source, data.size, decision.images, settings.reading, override=True
+            data.source, data.source_size, decision.images, settings.reading, override=True
         )
         positions = settings.reading.slice_positions(source.shape[0], source.name)
         volume = SourceVolume(

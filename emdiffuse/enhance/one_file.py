@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.hints import log_hint, log_steps
@@ -110,7 +111,7 @@ def enhance(
         write_json(work / SETTINGS, ResolvedSettings.of_decision(how, data.decision).as_json())
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _plan(data, work, outputs, overwrite)
-            _compute(plan, how, model, None if earlier else computed)
+            _compute(plan, how, model, None if earlier or is_screened_in_parts(data.raw) else computed)
             methods = methods_paragraph(plan)
             _write(plan, data, outputs, methods_entry(methods), overwrite)
     if outputs["restored"][1] is VolumeFormat.mrc:  # whose header is too small for it

@@ -57,7 +57,7 @@ class ResolvedSettings(Record):
         )
 
     @classmethod
-    def of_decision(cls, requested: Enhancement, decision: Decision) -> ResolvedSettings:
+    def of_decision(cls, requested: Enhancement, decision: Decision[Enhancement]) -> ResolvedSettings:
         """Return the record of a request, and of the models that were chosen for it."""
         denoiser = decision.denoiser and model_link(decision.denoiser).hash
         record = cls.of(requested, replace(decision.request, model=decision.model))

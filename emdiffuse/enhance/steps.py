@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Generic, Literal, TypeVar
 
 from emdiffuse.config import Restoration, Sampler
-from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import SHIPPED_FOLDER, name_of
-from emdiffuse.enhance.settings import Enhancement, plain_name
+from emdiffuse.enhance.request import Request, plain_name
 
 StepName = Literal["correct", "align", "denoise", "fill", "enlarge"]
+Asked = TypeVar("Asked", bound=Request, covariant=True)
 
 
 @dataclass(frozen=True)
@@ -27,10 +27,10 @@ class Step:
 
 
 @dataclass(frozen=True)
-class Decision:
+class Decision(Generic[Asked]):
     """The steps for a request, in order, and each `unused` option with the reason."""
 
-    request: Enhancement
+    request: Asked
     steps: tuple[Step, ...]
     unused: tuple[tuple[str, str], ...] = ()
 
@@ -64,11 +64,6 @@ class Decision:
         return step.settings["method"] if (step := self.step("align")) else None
 
     @property
-    def reading(self) -> Reading:
-        """How the input is read and corrected."""
-        return self.request.reading.model_copy(update=step.settings if (step := self.step("correct")) else {})
-
-    @property
     def sampler(self) -> Sampler:
         """How the networks are run."""
         request, denoise = self.request, self.step("denoise")
@@ -95,7 +90,7 @@ class Decision:
             tiling=self.request.tiling,
         )
 
-    def spelled_out(self) -> Enhancement:
+    def spelled_out(self) -> Asked:
         """Return a request for these very networks and settings, whatever part of the input it is given."""
         explicit: dict[str, Any] = {"model": self.model, "denoiser": self.denoiser, "sampler": self.sampler}
         return replace(self.request, **explicit, model_named=True, instrument=None, default_switches=())

@@ -40,7 +40,6 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
         names = {"model": own if for_gaps else "gaps"} | ({"denoiser": first} if decision.denoiser else {})
     if decision.images and not data.instrument:
         data = replace(data, kind="images", alignment=None, thickness=None)
-    data = replace(data, odd_slices=decision.reading.odd_slices)
     return Entry(data, decision.restoration(data.name).model_copy(update=names), _lines(decision, proposal))
 
 

@@ -161,7 +161,6 @@ def _sheet_row(data: RawData) -> dict[str, str]:
         "square_pixels": "true" if data.stretched else "",
         "instrument": data.instrument or "",
         "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
-        "odd_slices": "" if data.odd_slices == "auto" else data.odd_slices,
         "alignment": data.alignment or "",
     }
 

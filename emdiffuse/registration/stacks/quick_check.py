@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.alignment_check import judge, measure
 from emdiffuse.runtime.errors import DataError
@@ -26,7 +27,7 @@ def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdi
     if source.shape[0] < 2:
         return Verdict("There is a single slice: nothing to align.", False)
     verdict = _judged(source, spacing, tolerance)
-    if verdict.needs_alignment:  # odd slices also look displaced
+    if verdict.needs_alignment and not is_screened_in_parts(source):  # odd slices also look displaced
         from emdiffuse.acquisition.screening import screened
 
         if (corrected := screened(source)).altered != source.altered:

@@ -7,7 +7,7 @@ import pytest
 import tifffile
 
 import emdiffuse
-from emdiffuse.acquisition import damage_mask, local_repair, screening
+from emdiffuse.acquisition import damage_mask, local_repair
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.screening import screened
@@ -163,10 +163,3 @@ def test_damage_mask_may_be_a_path_or_an_array(folded, tmp_path):
         np.testing.assert_array_equal(tifffile.imread(tmp_path / "out.tif")[::2], expected)
     other = emdiffuse.restore(path, "linear", factor=2, damage_mask=np.roll(mask, 40, 1))
     np.testing.assert_array_equal(other[4][FOLD[1]], folded[FOLD])
-
-
-def test_large_stack_with_a_mask_still_reports_odd_slices(folded, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(screening, "MAX_SLICES", 2)
-    reading = Reading(damage_mask=saved(tmp_path / "mask.tif", np.roll(fold_mask(folded), 60, 1)))
-    acquire(saved(tmp_path / "a.tif", folded), (40, 10, 10), tmp_path / "a.ome.zarr", "a", reading=reading)
-    assert "debris in slice 2 " in caplog.text

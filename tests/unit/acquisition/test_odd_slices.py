@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import emdiffuse
-from emdiffuse.acquisition import screening
+from emdiffuse.acquisition import on_demand, repair, screening
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.odd_slices import OddSlices
 from emdiffuse.config.reading import Reading
@@ -130,18 +130,45 @@ def test_lazy_and_stored_restorations_agree(damaged, intact, small_model, tmp_pa
     assert "not aligned" not in caplog.text
 
 
-def test_large_stack_is_corrected_on_request(damaged, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr(screening, "MAX_SLICES", 9)
-    assert acquired(tmp_path, damaged, odd_slices="keep").facts.missing == ()
-    assert "inverted" not in caplog.text
-    np.testing.assert_array_equal(acquired(tmp_path, damaged).array[:, :, :], tifffile.imread(damaged))
-    assert "slices 7-9 are inverted" in caplog.text and "corrected only with" in caplog.text
-    assert acquired(tmp_path, damaged, odd_slices="correct").facts.missing == (2,)
+class Counted(ArraySource):
+    def _read(self, z0, z1, y, x):
+        self.seen.update(range(z0, z1))
+        return super()._read(z0, z1, y, x)
 
 
-@pytest.mark.parametrize("limit", [0, 100], ids=["uncorrected", "corrected"])
-def test_existing_store_is_not_screened_again(damaged, tmp_path, monkeypatch, limit):
-    monkeypatch.setattr(screening, "MAX_SLICES", limit)
+@pytest.fixture
+def long_stack(specimen, monkeypatch):
+    """A stack that counts as large, and runs back and forth through the specimen."""
+    monkeypatch.setattr(repair, "MAX_SLICES", 9)
+    monkeypatch.setattr(on_demand, "PART", 8)
+    return np.stack([specimen[abs(z % 120 - 60), z // 2 :, :64][:64] for z in range(0, 240, 2)])
+
+
+def test_large_stack_is_corrected_alike_when_stored_and_when_read_in_part(long_stack, tmp_path):
+    stack = long_stack.copy()
+    stack[14:17], stack[20, 24:] = 255 - stack[14:17], 0
+    stored = acquired(tmp_path, saved(tmp_path, stack))
+    np.testing.assert_array_equal(stored.array[:20, :, :], long_stack[:20])
+    source = Counted(stack)
+    source.seen = set()
+    part = on_demand.SourceVolume(source, (2, 1, 1), stored.made).measured_around(14, 21)
+    assert part.facts.missing == stored.facts.missing == (20,)
+    np.testing.assert_array_equal(part.array[14:22, :, :], stored.array[14:22, :, :])
+    assert part.intensity.lows[14:22] == stored.intensity.lows[14:22]
+    assert len(source.seen) < 0.7 * len(stack)
+
+
+def test_part_of_a_stack_does_not_invert_what_may_be_the_majority(long_stack):
+    long_stack[80:] = 255 - long_stack[80:]
+    source = ArraySource(long_stack)
+    assert screening.classify(source)[0].inverted == tuple(range(80, 120))
+    assert not screening.classify(source, among=range(80, 88))[0].inverted
+
+
+@pytest.mark.parametrize("corrected", [False, True])
+def test_existing_store_is_not_screened_again(damaged, tmp_path, monkeypatch, corrected):
+    if not corrected:  # as earlier versions left a large stack
+        monkeypatch.setattr(screening, "screened", lambda source, **_: source)
     before = acquired(tmp_path, damaged).made.hash
     monkeypatch.undo()
     monkeypatch.delattr(screening, "classify")

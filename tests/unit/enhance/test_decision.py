@@ -7,7 +7,8 @@ import pytest
 
 from emdiffuse.config.shipped import model_folder, name_of
 from emdiffuse.enhance.decision import decide
-from emdiffuse.enhance.settings import CHAIN, Enhancement, with_settings
+from emdiffuse.enhance.request import CHAIN
+from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.enhance.survey import Survey
 from emdiffuse.runtime.errors import ConfigError
 
@@ -84,13 +85,13 @@ def test_steps(options, survey, expected):
 
 
 OPTIONS = {
-    "without": ("3", lambda d: d.reading.without and d.step("fill")),
-    "positions": ("0,9,20", lambda d: d.reading.positions and d.step("fill")),
-    "crop": ({"y": (0, 32)}, lambda d: d.reading.crop),
+    "without": ("3", lambda d: d.request.reading.without and d.step("fill")),
+    "positions": ("0,9,20", lambda d: d.request.reading.positions and d.step("fill")),
+    "crop": ({"y": (0, 32)}, lambda d: d.request.reading.crop),
     "tissue_mask": ("mask.tif", lambda d: d.request.tissue_mask),
-    "damage_mask": ("mask.tif", lambda d: d.reading.damage_mask and not d.images),
+    "damage_mask": ("mask.tif", lambda d: d.request.reading.damage_mask and not d.images),
     "repair": (True, lambda d: not d.images),
-    "odd_slices": ("keep", lambda d: d.reading.odd_slices == "keep"),
+    "odd_slices": ("keep", lambda d: d.request.reading.odd_slices == "keep"),
     "particles": ("restore", lambda d: d.images),
     "align": (True, lambda d: d.alignment == "elastic"),
     "thickness": (0.5, lambda d: d.step("fill")),
@@ -146,7 +147,6 @@ def test_earlier_work_keeps_its_steps():
     earlier = replace(now, default_switches=tuple(set(now.default_switches) - {CHAIN}))
     assert summary(decide(earlier, stack(4))) == "correct align denoise vemdiffuse"
     assert summary(decide(earlier, stack(1))) == "align emdiffuse-n+"
-    assert [decide(each, stack(4)).reading.odd_slices for each in (earlier, now)] == ["auto", "correct"]
 
 
 def test_denoiser_must_denoise():

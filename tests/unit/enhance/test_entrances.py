@@ -83,7 +83,8 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     )
     options = ["--instrument", instrument]
     run("export", tmp_path / "raw.tif", path := tmp_path / name)
-    monkeypatch.setattr("emdiffuse.acquisition.screening.MAX_SLICES", 4)  # as for a large volume
+    monkeypatch.setattr("emdiffuse.acquisition.repair.MAX_SLICES", 4)  # as for a large volume
+    monkeypatch.setattr("emdiffuse.acquisition.on_demand.PART", 4)
     monkeypatch.setattr(machine, "partitions", list)
     requests = []
     monkeypatch.setattr("emdiffuse.viewing.view", lambda *arguments: requests.append(arguments[-1]))
