@@ -130,7 +130,8 @@ def pairs_in(folder: Path, roles: Roles | None = None, reading: Reading = AS_STO
     if not roles and (not folder.is_dir() or parse_source(str(folder)).kind != "image"):
         return None
     names = [path.name for path in folder.glob("*") if is_slice(path)]
-    if not roles and len(names) > 1 and _are_slices(names) and not PUBLISHED.search(Path(names[0]).stem):
+    numbered = len(names) > 1 and _are_slices(names) and not PUBLISHED.search(Path(names[0]).stem)
+    if numbered and not roles and (len(names) > 2 or _depth(folder / names[0], reading) == 1):
         return None
     try:
         return find_pairs(folder, roles=roles, reading=reading)
@@ -185,7 +186,7 @@ def find_pairs(
     elif roles:
         listing = _by_roles(folder, files, roles)
         if not listing.pairs:
-            raise DataError(
+            raise NoPairsError(
                 f"{folder}: no two names differ only in '{roles[0]}' and '{roles[1]}' (the first is "
                 f"{files[0]}); correct `roles`"
             )
@@ -283,16 +284,22 @@ def _by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
     )
 
 
-def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
-    """Replace each pair of stacks by the pairs of its pages."""
+def _depth(path: Path, reading: Reading) -> int:
+    """Return the number of pages of a file; 1 if it is unreadable, which is reported when it is read."""
     from emdiffuse.acquisition.frames.sources import open_side
 
+    try:
+        return open_side(path, reading).shape[0]
+    except DataError:
+        return 1
+
+
+def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
+    """Replace each pair of stacks by the pairs of its pages."""
+
     def pages(pair: Pair) -> list[Pair]:
-        try:
-            depth, other = (open_side(path, reading).shape[0] for path in (pair.moving, pair.fixed))
-        except DataError:
-            return [pair]  # reported when it is read
-        if depth == 1 or depth != other:
+        depth = _depth(pair.moving, reading)
+        if depth == 1 or depth != _depth(pair.fixed, reading):
             return [pair]
         chosen = range(depth)[slice(*(reading.crop and reading.crop.z) or (0, depth))]
         if not (kept := [z for z in chosen if z not in reading.without]):

@@ -10,7 +10,10 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import combinations
+from pathlib import Path
 from posixpath import dirname, splitext
+
+import numpy as np
 
 Roles = tuple[str, str]
 WORD = re.compile(r"[^\W\d_]+|\d+")
@@ -34,18 +37,32 @@ def possible_roles(files: Sequence[str]) -> list[Roles]:
 
 
 def files_by_field(files: Sequence[str], roles: Roles) -> list[dict[str, str]]:
-    """Return the files of each role by their field. Two folders without common names are paired in order."""
+    """Return the files of each role by their field. Two folders need not have names in common."""
     sides: list[dict[str, str]] = [{}, {}]
     for file in files:
         if found := set(roles) & {dirname(file) or "/", *_roles_in(file)}:
             role = max(found, key=lambda role: (f"/{role}/" in f"/{file}", len(role), role))
             sides[roles.index(role)][_field(file, role)] = file
-    first, second = ([file for file in files if role and dirname(file) == role] for role in roles)
-    if sides[0].keys() & sides[1].keys() or not first or len(first) != len(second):
-        return sides
-    first, second = (sorted(side, key=_natural_order) for side in (first, second))
-    names = [splitext(file)[0] for file in min(first, second)]
-    return [dict(zip(names, side, strict=True)) for side in (first, second)]
+    folders = [
+        sorted((f for f in files if role and dirname(f) == role), key=_natural_order) for role in roles
+    ]
+    return sides if sides[0].keys() & sides[1].keys() or not all(folders) else _by_number(folders) or sides
+
+
+def _by_number(folders: Sequence[Sequence[str]]) -> list[dict[str, str]] | None:
+    """Pair the sorted files of two folders in order, or by their last numbers if one of these is missing."""
+    numbers = [[int(re.findall(r"\d+", f"0 {Path(file).stem}")[-1]) for file in files] for files in folders]
+    unique = all(len(set(side)) == len(side) for side in numbers)
+    shifted = np.array_equal(*map(np.diff, numbers))
+    if unique and not shifted and set(numbers[0]) & set(numbers[1]):
+        return [
+            dict(zip(map(str, keys), files, strict=True))
+            for keys, files in zip(numbers, folders, strict=True)
+        ]
+    if len(folders[0]) != len(folders[1]):
+        return None
+    names = [splitext(file)[0] for file in min(map(list, folders))]
+    return [dict(zip(names, files, strict=True)) for files in folders]
 
 
 def _natural_order(name: str) -> str:

@@ -7,9 +7,9 @@ import typer
 
 from emdiffuse.cli.app import TOOLS, Overwrite, app
 from emdiffuse.cli.groups import with_options
-from emdiffuse.cli.options import volume_options
+from emdiffuse.cli.options import PairRoles, volume_options
+from emdiffuse.cli.values import parse_roles
 from emdiffuse.config.sources import source_text
-from emdiffuse.runtime.errors import ConfigError
 
 if TYPE_CHECKING:
     from emdiffuse.enhance.one_file import Enhancement
@@ -33,14 +33,7 @@ def adapt(
         float, typer.Option(min=0.01, help="Training time; a restart resumes with the remaining time.")
     ] = 10,
     seed: Annotated[int, typer.Option(min=0, help="Random seed of the training.")] = 0,
-    roles: Annotated[
-        str | None,
-        typer.Option(
-            metavar="INPUT,TARGET",
-            help="The folders or words that mark the two sides of pairs, such as fast,slow. By default, the "
-            "noisier or coarser images are the inputs.",
-        ),
-    ] = None,
+    roles: PairRoles = None,
     overwrite: Overwrite = False,
 ) -> None:
     """Fine-tune a model on your own image pairs, or on a volume without ground truth.
@@ -50,10 +43,5 @@ def adapt(
     from emdiffuse.enhance.adapt import adapt as run
     from emdiffuse.runtime.allocator import keep_freed_memory
 
-    first, comma, second = (part.strip(" /") for part in (roles or "").partition(","))
-    if roles is not None and not comma:
-        raise ConfigError(
-            f"--roles: '{roles}' does not name an input and a target; write them like fast,slow"
-        )
     keep_freed_memory()
-    run(volume, out, settings, minutes, seed, overwrite, (first, second) if roles else None)
+    run(volume, out, settings, minutes, seed, overwrite, parse_roles(roles))

@@ -123,6 +123,14 @@ VoxelSize = Annotated[
         metavar="Z,Y,X",
     ),
 ]
+PairRoles = Annotated[
+    str | None,
+    typer.Option(
+        metavar="INPUT,TARGET",
+        help="The folders or words that mark the two sides of pairs, such as fast,slow. By default, the "
+        "noisier or coarser images are the inputs.",
+    ),
+]
 InstrumentName = Annotated[
     Instrument | None,
     typer.Option(

@@ -15,7 +15,8 @@ import typer
 
 from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app
 from emdiffuse.cli.groups import typed_words
-from emdiffuse.cli.options import InstrumentName
+from emdiffuse.cli.options import InstrumentName, PairRoles
+from emdiffuse.cli.values import parse_roles
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
@@ -74,6 +75,7 @@ def init(
         bool,
         typer.Option("--train", help="Train a model on the data, even if a shipped one could restore them."),
     ] = False,
+    roles: PairRoles = None,
     sheet: Annotated[bool, typer.Option("--sheet", help="List the data in datasets.tsv.")] = False,
     partition: Annotated[str | None, typer.Option(help="SLURM partition for jobs without a GPU.")] = None,
     gpu_partition: Annotated[str | None, typer.Option(help="SLURM partition for jobs with a GPU.")] = None,
@@ -93,6 +95,7 @@ def init(
         model=_named_model(model, folder),
         denoiser=_named_model(denoiser, folder),
         train=train,
+        roles=parse_roles(roles),
         sheet=sheet,
         cluster=Cluster(partition, gpu_partition, account),
         thickness=thickness,

@@ -69,6 +69,16 @@ def parse_range(text: str) -> tuple[float, float]:
     return low, high
 
 
+def parse_roles(text: str | None) -> tuple[str, str] | None:
+    """Parse the marks of the inputs and the targets of pairs, such as ``fast,slow``."""
+    if text is None:
+        return None
+    first, comma, second = (part.strip(" /") for part in text.partition(","))
+    if not comma or first == second:
+        raise ConfigError(f"--roles: '{text}' does not name an input and a target; write them like fast,slow")
+    return first, second
+
+
 def parse_crop(text: str) -> dict[str, tuple[int, int]]:
     """Parse ``z=10:50,y=0:884`` into the keys of `Crop`."""
     matches = [re.fullmatch(r"([zyx])=(\d{1,18}):(\d{1,18})", part.strip()) for part in text.split(",")]

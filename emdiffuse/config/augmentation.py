@@ -21,6 +21,13 @@ class ScanNoise(Section):
     correlated: float = Field(
         0.5, ge=0, le=1, description="Fraction of examples whose noise is correlated between pixels."
     )
+    share: float = added_field(
+        0.0,
+        ge=0,
+        le=1,
+        description="Fraction of the examples whose noisy image is replaced by its clean partner with such "
+        "noise. This keeps a fine-tuned denoiser from forgetting other kinds of noise.",
+    )
 
     @model_validator(mode="after")
     def _check_order(self) -> ScanNoise:
@@ -71,5 +78,5 @@ class Augmentation(Section):
     scan_noise: ScanNoise | None = added_field(
         None,
         description="Realistic scan noise, which is drawn anew for every example. It applies to pairs that "
-        "consist of the same clean image twice.",
+        "consist of the same clean image twice, and to a `share` of the others.",
     )

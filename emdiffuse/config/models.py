@@ -331,6 +331,9 @@ class Model(Section):
             raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
         if self.patches.context and self.task != "emdiffuse-n":
             raise ValueError("`patches.context` is for emdiffuse-n; remove it")
+        noise = self.augmentation.scan_noise
+        if noise and noise.share and (self.task != "emdiffuse-n" or self.patches.context):
+            raise ValueError("`augmentation.scan_noise.share` is for denoisers of single images; remove it")
         if self.training.blind_spot and self.task != "emdiffuse-n":
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
         if self.network.mean and (TASKS[self.task].volumetric or self.patches.context):

@@ -28,11 +28,7 @@ from typing import Any
 from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
 from emdiffuse.acquisition.layouts import PairListing, pairs_in
 from emdiffuse.compat.unrecorded import first_version
-from emdiffuse.config import (
-    Alignment,
-    Model,
-    anisotropy_factor,
-)
+from emdiffuse.config import Alignment, Augmentation, Model, anisotropy_factor
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
@@ -57,12 +53,7 @@ from emdiffuse.models.description import (
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import require_model_folder
-from emdiffuse.models.specs import (
-    FirstNativeSpec,
-    LinearSpec,
-    NativeSpec,
-    PluginSpec,
-)
+from emdiffuse.models.specs import FirstNativeSpec, LinearSpec, NativeSpec, PluginSpec
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.readers.tissue import masked
 from emdiffuse.registration.register import register
@@ -140,6 +131,8 @@ def _adapt_to_pairs(
         requested = replace(requested, model=model_folder(task))
     settings = resumed_adaptation(requested, out)
     model = settings_for_pairs(task, settings, min(target.shape), minutes, seed)
+    if model.augmentation.scan_noise and _began_without("other_noise", out):
+        model = model.model_copy(update={"augmentation": Augmentation(transposition=False)})
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
     with _adapting(out, ResolvedSettings.of(requested, settings), model, settings.device, overwrite) as job:
@@ -181,7 +174,7 @@ def _adapt_to_volume(
             "for separate images, train a model (`task: emdiffuse-n` in a configuration)"
         )
     factor = anisotropy_factor(data.size, str(source)) if TASKS[description.task].volumetric else None
-    if factor and type(description.network) is NativeSpec and not _began_on_interpolated_planes(out):
+    if factor and type(description.network) is NativeSpec and not _began_without("restored_planes", out):
         model = settings_for_planes(voxels_of(data.source), factor, settings, minutes, seed)
     else:
         model = settings_for(description, factor, data.source.shape, settings, minutes, seed)
@@ -202,8 +195,12 @@ def _adapting(
 ) -> Iterator[TrainingJob]:
     """Yield a training job in the work folder, and afterwards move its model into place."""
     with resumed(out, "adapting") as work:
-        planes = {"restored_planes": True} if model.patches.restored_planes else {}
-        write_json(work / STATE, numbered("adaptation", {"settings": record.as_json(), **planes}))
+        parts = {
+            "restored_planes": model.patches.restored_planes,
+            "other_noise": model.augmentation.scan_noise,
+        }
+        used = {name: True for name, part in parts.items() if part}
+        write_json(work / STATE, numbered("adaptation", {"settings": record.as_json(), **used}))
         yield TrainingJob(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", device
         )
@@ -227,10 +224,10 @@ def _data_of(model: Path) -> list[str]:
     return []
 
 
-def _began_on_interpolated_planes(out: Path) -> bool:
-    """Return whether an earlier version began this adaptation, which then keeps its recipe."""
+def _began_without(part: str, out: Path) -> bool:
+    """Return whether an earlier version began this adaptation without a part of today's recipe."""
     recorded = _interrupted(out)
-    return recorded is not None and "restored_planes" not in recorded
+    return recorded is not None and part not in recorded
 
 
 def _interrupted(out: Path) -> dict[str, Any] | None:

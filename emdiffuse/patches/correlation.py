@@ -19,6 +19,7 @@ from collections.abc import Iterable
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.stores.facts import NoiseCorrelation
 
 LAGS = 8
@@ -52,6 +53,17 @@ def reach(correlation: tuple[float, ...]) -> int:
     while count < len(correlation) and correlation[count] >= MIN_CORRELATION:
         count += 1
     return count
+
+
+def noise_like(image: NDArray[np.float32], correlation: NoiseCorrelation, seed: int) -> NDArray[np.float32]:
+    """Return Gaussian noise with a correlation, as strong as that of an image in the finest detail."""
+    spectrum = np.fft.fft2(np.random.default_rng(seed).standard_normal(image.shape))
+    for axis, values in enumerate((correlation.y, correlation.x)):
+        lags = np.arange(1, reach(values) + 1)
+        waves = np.cos(2 * np.pi * np.outer(np.fft.fftfreq(image.shape[axis]), lags))
+        spectrum *= np.expand_dims(np.sqrt(np.maximum(1 + 2 * waves @ values[: len(lags)], 0.01)), 1 - axis)
+    noise = np.fft.ifft2(spectrum).real
+    return np.asarray(noise * haar_noise(image) / haar_noise(noise), np.float32)
 
 
 def _flat_blocks(image: NDArray[np.float32]) -> NDArray[np.float32]:

@@ -12,6 +12,8 @@ Conventions
 * Restored lateral planes are thinned like an isotropic region. The result is averaged along z as the
   microscope did, and scored against the measured slices, because the planes themselves would reward a model
   for imitating the one that restored them. What the slices add to them is taken for noise.
+* A model of another zoom is followed by cubic interpolation.
+* Denoisers that see neighbouring slices, or that have no clean images, are compared on patches instead.
 * Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
 """
 
@@ -26,24 +28,33 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
+import torch
 from numpy.typing import NDArray
-from scipy.ndimage import zoom
+from scipy.ndimage import gaussian_filter, zoom
 from scipy.special import stdtrit
 
 from emdiffuse.acquisition.acquire import keep_every
-from emdiffuse.config import Model, Restoration, Sampler, Tiling
+from emdiffuse.config import Augmentation, Model, Restoration, Sampler, Tiling
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.core.batch import Batch
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.slabs import window
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.neighbours.risk import PROBE
+from emdiffuse.patches.correlation import noise_like
+from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import Region
+from emdiffuse.restoration.corrections.denoising import fuse_tensors
 from emdiffuse.restoration.output.assembly import assemble, blend
 from emdiffuse.restoration.planning.planner import prepare, with_noise
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.training.feed import read_batch
 from emdiffuse.training.recipes import TYPICAL_SECTIONS
+from emdiffuse.training.validation import validation_rows
 
 Errors = NDArray[np.float64]
 
@@ -56,6 +67,10 @@ SAMPLED_REGIONS = 1
 """Number of regions in which samples are drawn, which takes 16 times as long as the mean."""
 WIDEST_GAP = 12
 """Largest factor of the gaps around a left-out slice; wider ones are presented to a model as this."""
+MOST_NOISE = 0.9
+"""Largest part of an error against noisy pixels that is put down to their noise, whose level is uncertain."""
+SIGMAS = np.arange(0, 1.3, 0.1)
+"""Gaussians that are tried after cubic interpolation, in pixels of the input."""
 
 
 class Improvement(NamedTuple):
@@ -116,7 +131,7 @@ class Trial:
         parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))
         sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
         restored = assemble(plan, volume, sums, "restored", box)[: self.weights.shape[1]]
-        if plan.scale > 1 and (rest := self.truth.shape[2] / restored.shape[2]) != 1:  # of another zoom
+        if plan.images and (rest := self.truth.shape[2] / restored.shape[2]) != 1:  # of another zoom
             restored = zoom(restored, (1, rest, rest), np.float32, mode="reflect", grid_mode=True)
         estimate = np.tensordot(self.weights, restored, 1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
@@ -157,6 +172,46 @@ def scores_of(model: RestorationModel, trials: Sequence[Trial]) -> Scores:
         errors.append(trial.in_blocks(squares))
         noise.append(trial.in_blocks(squares - without_noise))
     return Scores(np.concatenate(errors), np.concatenate(noise))
+
+
+def interpolation_scores(trials: Sequence[Trial]) -> Scores:
+    """Return the scores of cubic interpolation with the smoothing that suits the trials best."""
+
+    def errors(trial: Trial, sigma: float) -> Errors:
+        scale = trial.truth.shape[2] // trial.input.array.shape[2]
+        estimate = gaussian_filter(enlarge(trial.input.array[:, :, :], scale), scale * sigma, axes=(1, 2))
+        return trial.in_blocks(np.square((estimate - trial.truth) / trial.input.intensity.span))
+
+    return Scores(min((np.concatenate([errors(t, sigma) for t in trials]) for sigma in SIGMAS), key=np.mean))
+
+
+def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation: Augmentation) -> Scores:
+    """Return the score of a denoiser on the validation patches.
+
+    Without clean images it is Stein's estimate (see `neighbours.risk`), for noise with the measured
+    correlation. Hidden pixels would not do, because the shipped model relies on the pixel itself.
+    """
+    errors, variances = [], []
+    for row in validation_rows(patches):
+        batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
+        stack, denoised = batch.condition[0], _denoised(model, batch.condition[0])
+        errors.append(float((denoised - target[0, 0]).square().mean()))
+        if patches.facts.noise and not patches.facts.measured:
+            noise = torch.from_numpy(noise_like(target[0, 0].numpy(), patches.facts.noise, row))
+            stack[len(stack) // 2] += PROBE * noise
+            errors[-1] += 2 * float((noise * (_denoised(model, stack) - denoised)).mean()) / PROBE
+            variances.append(float(noise.square().mean()))
+    error = np.mean(errors, keepdims=True)
+    return Scores(error, np.minimum(np.mean(variances or [0]), MOST_NOISE * error))
+
+
+def _denoised(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
+    """Denoise the middle of one or three slices (n, y, x); the outer ones may be the same."""
+    if model.description.context:
+        batch = Batch.of_images(stack[None])
+        return model.restore(batch, Sampler(steps=1), lambda sample, step: torch.empty(0))[0][0, 0].cpu()
+    order = [0] if len(stack) == 1 else [1, 0] if stack[0].equal(stack[2]) else [1, 0, 2]
+    return fuse_tensors(model, stack[order].to(model.working_device)).denoised.cpu()
 
 
 def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:

@@ -41,8 +41,8 @@ MAX_WORKERS = 16
 DIFFUSION, AUGMENTATION, DROPOUT, VALIDATION, ADDED_NOISE, MASKING, MICROSCOPE = 1, 5, 3, 2, 4, 6, 7
 """Streams of random numbers: levels and noise, augmentation, dropout, validation samples,
 augmentation noise, hidden pixels, and what a microscope adds."""
-EXAMPLES = 20
-"""The stream of `training.examples`."""
+EXAMPLES, OTHER_NOISE = 20, 21
+"""The streams of `training.examples`, and of the pairs that get simulated noise."""
 TRANSFER_SIZE = 256
 """Number of patches copied to a device at once."""
 RESIDENT = 0.5
@@ -115,6 +115,9 @@ def draw_batch(
     if (spot := blind_spot_of(patches, training)) is not None:
         hiding = Draws(seed_of(training.seed, step, MASKING), training.batch, indices, device)
         condition, target = hide(condition, target, spot, hiding.uniform)
+    elif (scan_noise := model.augmentation.scan_noise) and scan_noise.share and not patches.facts.noisy:
+        chosen = Draws(seed_of(training.seed, step, OTHER_NOISE), training.batch, indices, device)
+        condition = torch.where(chosen.uniform(1, 1, 1) < scan_noise.share, target, condition)
     settings, clean = preserve_scan_axes(model.augmentation, patches, training), _is_target(condition, target)
     if axis := slice_axis(patches, model, step):
         settings = settings.model_copy(update={"transposition": False})

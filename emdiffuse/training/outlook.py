@@ -41,7 +41,7 @@ TIMED_SECONDS = 10.0
 
 
 class Choice(NamedTuple):
-    """Whether the `trained` weights replace the starting model, and their gain in dB on some `data`.
+    """Whether the `trained` weights are kept, and their gain in dB over a `rival` on some `data`.
 
     The `objection` says why they do not, despite a clear gain.
     """
@@ -51,6 +51,7 @@ class Choice(NamedTuple):
     error: float
     data: str
     objection: str = ""
+    rival: str = "the starting model"
 
 
 class Outlook(Record):
@@ -58,7 +59,7 @@ class Outlook(Record):
 
     * ended: why the training stopped.
     * kept_step: step of the saved weights; 0 is the starting model.
-    * gain: gain of the saved weights over the starting model, in dB.
+    * gain: gain of the saved weights over the starting model or, at another zoom, the best rival, in dB.
     * choice: the comparison on which that rests.
     * rise, error: rise of the last third of the curve in dB, and its standard error.
     """
@@ -88,7 +89,7 @@ class Outlook(Record):
         direction = "better" if choice.gain > 0 else "worse"
         measured = f"{abs(choice.gain):.2f} ± {choice.error:.2f} dB {direction}"
         if choice.trained:
-            return f"kept: step {self.kept_step}, {measured} than the starting model on {choice.data}"
+            return f"kept: step {self.kept_step}, {measured} than {choice.rival} on {choice.data}"
         reason = f"but {choice.objection}" if choice.objection else "which is no clear gain"
         return f"kept: the starting model, unchanged; the best step was {measured} on {choice.data}, {reason}"
 

@@ -49,9 +49,14 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
         network = {**network, "mean": {**network, "blocks": 2}}
     if task == "vemdiffuse-a" and fine_tuning:  # it has little to learn, and much to forget
         training["learning_rate"] = 4e-4
+    augmentation: dict[str, Any] = (
+        {} if volumetric else {"transposition": False}
+    )  # scan noise has a direction
+    if task == "emdiffuse-n" and fine_tuning:  # or it forgets all other noise
+        augmentation["scan_noise"] = {"share": 0.25, "level": [0.01, 0.12]}
     return {
         "patches": {"size": size, **_patches(task, fine_tuning, device)},
-        "augmentation": {} if volumetric else {"transposition": False},  # scan noise has a direction
+        "augmentation": augmentation,
         "network": network,
         "training": {**({"init_from": init_from} if init_from else {}), **training, "optimizer": "muon"},
     }

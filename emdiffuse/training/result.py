@@ -1,13 +1,15 @@
 """The model that a training run leaves: its best state, or the starting model unless that is beaten.
 
 New weights are kept only if their gain exceeds its own uncertainty (`comparison`). If the sampler was trained
-too, its samples must not be clearly worse than those of the starting model. A model that loses to the
-shipped one records by how much, and warns whenever it is used.
+too, its samples must not be clearly worse than those of the starting model. A starting model of another zoom
+cannot be kept, so the gain is then stated over the best that the user could have done without training.
+A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -35,9 +37,7 @@ from emdiffuse.models.description import (
 )
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import (
-    PluginSpec,
-)
+from emdiffuse.models.specs import PluginSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.lateral import RESTORER
@@ -53,6 +53,8 @@ from emdiffuse.training.comparison import (
     SMALLEST_GAIN,
     Improvement,
     Scores,
+    denoising_scores,
+    interpolation_scores,
     sample_errors,
     scores_of,
     trials_of,
@@ -68,6 +70,9 @@ NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
 
 FILTER_COST = 0.1
 """Loss in dB from which a denoiser gives up the filter that keeps lattices."""
+
+ESTIMATE_ERROR = 2.0
+"""Largest error in dB that we saw when two denoisers were compared without clean images."""
 
 NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
 """Number of training images whose noise is measured, and the quantile that the model records."""
@@ -96,12 +101,11 @@ def finish(
     remove(work)  # of a run that was killed here
     with filtered(lambda record: False):  # the messages would be about temporary files
         if start:
-            start = _at_zoom(start, description.zoom, work / "start")
             description, choice = _Comparison(start, model, patches, work).choose(network, description)
             if not choice.trained:
                 network, description = start.network, _as_starting_model(description, start.description)
         same = start is not None and model_link(start.directory).hash == model_link(shipped).hash
-        if not same and _shipped_applies(model, patches):
+        if not same or description.zoom:
             rival = _Comparison(
                 RestorationModel.load(shipped, str(device)), model, patches, work / "shipped", 3
             )
@@ -149,15 +153,35 @@ class _Comparison:
             filtered_scores = self._scores(filtered)
             if (cost := scores.gain_over(filtered_scores)).decibels - cost.error < FILTER_COST:
                 trained, scores = filtered, filtered_scores
+        if description.scale != self.start.description.scale:
+            rival, gain = self._least_gain(scores)
+            return trained.description, Choice(True, *gain, self._data, rival=rival)
         gain = scores.gain_over(self._scores(self.start))
         objection = self._objection(trained) if gain.clear else ""
         return trained.description, Choice(gain.clear and not objection, *gain, self._data, objection)
 
     def shortfall(self, network: nn.Module, description: Description) -> float | None:
-        """Return by how many dB a network is worse than the other model, or None if it is not."""
-        trained = self._scores(self._loaded(network, description, "trained"))
-        loss = self._scores(self.start).gain_over(trained).decibels
-        return round(loss, 2) if loss > SMALLEST_GAIN else None
+        """Return by how many dB a network is worse than the other model, 0 if unclear, or else None."""
+        score = self._scores
+        if not self.trials and (description.context or description.learned_from == "hidden pixels"):
+            score = partial(denoising_scores, patches=self.patches, augmentation=self.model.augmentation)
+        loss = score(self.start).gain_over(score(self._loaded(network, description, "trained"))).decibels
+        if loss > SMALLEST_GAIN:
+            return round(loss, 2)
+        estimated = description.learned_from == "hidden pixels" and not self.patches.facts.measured
+        return 0 if estimated and loss > -ESTIMATE_ERROR else None
+
+    def _least_gain(self, scores: Scores) -> tuple[str, Improvement]:
+        """Return the strongest rival of a model with another zoom than its start, and the gain over it."""
+        start = self._scores(self.start)
+        if not self.trials:
+            return "the starting weights", scores.gain_over(start)
+        rivals = {
+            "the starting model followed by interpolation": start,
+            "smoothed cubic interpolation": interpolation_scores(self.trials),
+        }
+        rival = min(rivals, key=lambda name: rivals[name].errors.mean())
+        return rival, scores.gain_over(rivals[rival])
 
     @property
     def _data(self) -> str:
@@ -193,20 +217,6 @@ class _Comparison:
         return Improvement.of(
             sample_errors(self.start, self.trials), sample_errors(trained, self.trials)
         ).clear
-
-
-def _shipped_applies(model: Model, patches: PatchStore) -> bool:
-    """Return whether the shipped model can be scored; it takes no neighbours, and hides no noisy pixels."""
-    return not model.patches.context and (patches.facts.measured or patches.facts.noisy == "second scan")
-
-
-def _at_zoom(model: RestorationModel, zoom: int | None, folder: Path) -> RestorationModel:
-    """Return a model that applies the same weights to images which are enlarged by another factor."""
-    if model.description.zoom == zoom:
-        return model
-    update = {"task": "emdiffuse-r", "zoom": zoom, "untrained_sampler": model.description.native}
-    save_model(folder, model.network, model.description.model_copy(update=update))
-    return RestorationModel.load(folder, str(model.device), model.precision)
 
 
 def _with_periodic_filter(trained: Description, start: Description) -> Description | None:
@@ -268,8 +278,9 @@ def _has_sampler(training: Training, state: TrainingState, zoom: int | None) -> 
 
 
 def _is_specialised(model: Model) -> bool:
-    """Return whether a model of images sees only its recorded scans, and so forgets other kinds."""
-    simulated = model.augmentation.scan_noise or (model.examples and model.examples.simulated)
+    """Return whether a model of images is trained for its recorded scans, rather than for all kinds."""
+    noise = model.augmentation.scan_noise
+    simulated = (noise and not noise.share) or (model.examples and model.examples.simulated)
     return not (TASKS[model.task].volumetric or simulated)
 
 

@@ -122,7 +122,7 @@ class Run:
     def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """Yield the examples of each remaining step, and the fraction of its round that has passed."""
         state = self.state
-        if state.start and state.step == 0:
+        if state.start and state.start.description.zoom == self.patches.facts.zoom and state.step == 0:
             state.history.clear()
             self.validate()
         for number in range(self.round, len(self.rounds)):

@@ -114,7 +114,7 @@ def restored_patches(
     count = PATCHES // (PUBLISHED_SAMPLER.steps if few else steps)
     spot = process.blind_spot if isinstance(process, NativeProcess) else None
     device = next(network.parameters()).device
-    for row in patches.validation[:: max(len(patches.validation) // count, 1)][:count].tolist():
+    for row in validation_rows(patches, count):
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
         if spot is not None and not patches.facts.measured:
             condition, target = hide(
@@ -130,6 +130,11 @@ def restored_patches(
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
         images = (image[0, present].numpy() for image in (*estimates, target))
         yield Restored(batch.condition[0, batch.condition.shape[1] // 2].numpy(), *images)
+
+
+def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:
+    """Return an even choice of the validation patches."""
+    return list(map(int, patches.validation[:: max(len(patches.validation) // count, 1)][:count]))
 
 
 def _noise(row: int, batch: Batch, device: torch.device, step: int) -> Tensor:

@@ -71,6 +71,7 @@ class InitOptions:
     instrument: Instrument | None = None
     command: tuple[str, ...] = ()
     denoiser: GivenModel | None = None
+    roles: tuple[str, str] | None = None
 
 
 def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
@@ -162,6 +163,8 @@ def _log_hint(folder: Path, options: InitOptions, proposal: Proposal) -> None:
 def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
     if options.train and options.model:
         warn_no_effect(["train"], "a model is given")
+    if options.roles and not any(data.roles == options.roles for data in datasets):
+        warn_no_effect(["roles"], "no pairs in these data are named like that")
     if options.instrument and not any(data.instrument for data in datasets):
         warn_no_effect(["instrument"], "there is no volume in these data")
     if options.thickness and not any(data.thickness for data in datasets):
@@ -178,7 +181,7 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
     sizes = options.sizes * len(options.raw) if len(options.sizes) == 1 else options.sizes
     datasets = []
     for path, size in zip_longest(options.raw, sizes):
-        inspected = survey(path, folder, separate=_may_be_separate(options, size))
+        inspected = survey(path, folder, _may_be_separate(options, size), options.roles)
         datasets += [replace(data, size=size or data.size) for data in inspected]
     return with_unique_names(datasets)
 

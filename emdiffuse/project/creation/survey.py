@@ -20,7 +20,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
-from emdiffuse.acquisition.layouts import Pair, pairs_in
+from emdiffuse.acquisition.layouts import NoPairsError, Pair, pairs_in
+from emdiffuse.acquisition.pair_names import Roles
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.sources import is_slice, parse_source
@@ -105,15 +106,18 @@ class RawData:
         return f"{self.typed_path}: {description} {y} x {x} pixels, {self.dtype}{size}"
 
 
-def survey(path: str, folder: Path, separate: bool | None = None) -> list[RawData]:
+def survey(
+    path: str, folder: Path, separate: bool | None = None, roles: Roles | None = None
+) -> list[RawData]:
     """Inspect a file, folder, pattern or URL; sources are made relative to the workflow `folder`.
 
-    `separate` says whether numbered files of equal size are datasets of their own; None looks at them.
+    `separate` says whether numbered files of equal size are datasets of their own; None looks at them. The
+    `roles` of pairs apply if the folder has such names.
     """
     directory = Path(path)
     if not directory.is_dir() or parse_source(path).kind != "image":
         return [_inspect_source(path, folder)]
-    if pairs := _inspect_pairs(directory, folder):
+    if pairs := _inspect_pairs(directory, folder, roles):
         return [pairs]
     parts = [str(part) for part in without_own_files(sorted(filter(_is_data, directory.iterdir())))]
     try:
@@ -170,9 +174,13 @@ def _inspect_source(path: str, folder: Path) -> RawData:
     )
 
 
-def _inspect_pairs(directory: Path, folder: Path) -> RawData | None:
+def _inspect_pairs(directory: Path, folder: Path, roles: Roles | None) -> RawData | None:
     """Look for image pairs: one noisy or coarse, the other clean."""
-    if (listing := pairs_in(directory)) is None:
+    try:
+        listing = pairs_in(directory, roles)
+    except NoPairsError:
+        listing = pairs_in(directory)
+    if listing is None:
         return None
     typical = typical_pair(listing)
     log_partners(str(directory), listing.pairs)

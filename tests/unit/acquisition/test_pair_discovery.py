@@ -1,5 +1,7 @@
 """Pairs as people keep them are recognised by their images, and other folders are not taken for pairs."""
 
+from itertools import product
+
 import numpy as np
 import pytest
 import tifffile
@@ -12,6 +14,7 @@ from emdiffuse.config import Model
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.imaging.matching import resized
 from emdiffuse.patches.images import PairSource
+from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.pairs import open_pairs
 
@@ -85,6 +88,27 @@ def test_missing_file_shifts_no_partner(tmp_path):
     assert all(pair.moving.name == pair.fixed.name for pair in listing.pairs)
 
 
+@pytest.mark.parametrize("missing", [["fast/scan1"], ["fast/scan1", "slow/ref4"]])
+def test_missing_file_shifts_no_partner_of_another_name(tmp_path, missing):
+    for number in range(5):
+        save(tmp_path / f"fast/scan{number}.tif", noisy(image := 0.7 * field(9) + 0.3 * field(number)))
+        save(tmp_path / f"slow/ref{number}.tif", image)
+    for name in missing:
+        (tmp_path / f"{name}.tif").unlink()
+    pairs = pairs_in(tmp_path).pairs
+    assert len(pairs) == 5 - len(missing) and all(p.moving.stem[-1] == p.fixed.stem[-1] for p in pairs)
+
+
+def test_two_numbered_stacks_are_pairs_if_they_show_the_same_fields(tmp_path):
+    save(tmp_path / "1us.tif", noisy(np.stack([field(0), field(1)])))
+    save(tmp_path / "30us.tif", [field(0), field(1)])
+    assert [(pair.moving.name, pair.page) for pair in pairs_in(tmp_path).pairs] == [
+        ("1us.tif", z) for z in (0, 1)
+    ]
+    save(tmp_path / "30us.tif", [field(2), field(3)])
+    assert pairs_in(tmp_path) is None
+
+
 @pytest.mark.parametrize("count", [2, 4, 30])
 def test_numbered_slices_are_no_pairs(tmp_path, specimen, count):
     for z in range(count):
@@ -113,6 +137,14 @@ def test_ambiguous_sides_must_be_named(tmp_path, noises):
     with pytest.raises(DataError, match="`roles"):
         pairs_in(tmp_path)
     assert pairs_in(tmp_path, ("b", "a")).pairs[0].moving == tmp_path / "b/1.tif"
+
+
+def test_init_takes_the_roles_of_the_folders_that_have_them(tmp_path):
+    for name, number in product(("pairs/a", "pairs/b", "scans"), range(2)):
+        save(tmp_path / name / f"{number}.tif", noisy(field(number) + len(name) + ord(name[-1]) % 2))
+    raw = (str(tmp_path / "pairs"), str(tmp_path / "scans"))
+    proposal = initialise(tmp_path / "project", InitOptions(raw, images=True, roles=("b", "a")))
+    assert proposal.training[0].roles == ("b", "a") and proposal.restored
 
 
 @pytest.mark.parametrize(("ratio", "scale"), [(1, 1), (1.5, 2), (2.6, 3), (3, 3), (4, 4)])

@@ -1,5 +1,6 @@
 """A model from pairs has their zoom, knows what it was trained for, and never erases another model."""
 
+import json
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -7,23 +8,31 @@ import numpy as np
 import pytest
 import tifffile
 from helpers import write_pairs
+from matplotlib.figure import Figure
 from scipy.ndimage import gaussian_filter
+from scipy.ndimage import zoom as ndimage_zoom
 
 import emdiffuse
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Alignment, Model
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
+from emdiffuse.enhance.check_files import check_files
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.comparison import compare
 from emdiffuse.imaging.matching import resized
+from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import read_description, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.readers import open_source
+from emdiffuse.registration.align_stack import StackOptions, align_stack
+from emdiffuse.registration.pairs.align_pair import align
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.work_folders import mark
 from emdiffuse.training.train import train
 
 pytestmark = pytest.mark.slow
@@ -69,6 +78,42 @@ def test_adapt_learns_the_zoom_and_keeps_a_model_of_other_data(tmp_path, monkeyp
     assert read_description(out).mean_only  # the shipped sampler is for zoom 2
 
 
+def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):
+    store = write_pairs(tmp_path / "a.zarr", [pair(n, 3, side=48) for n in range(2)], scale=3)
+    training = {"init_from": "emdiffuse-r", "steps": 2, "batch": 2, "mean_share": 1}
+    model = Model(task="emdiffuse-r", datasets=["a"], patches={"size": 48}, training=training)
+    cut_patches([store], model, tmp_path / "patches.zarr")
+    train(tmp_path / "patches.zarr", model, "mine", tmp_path, "cpu")
+    scan, truth = pair(1, 3, side=48)
+    shipped = np.asarray(emdiffuse.restore(scan, "emdiffuse-r"), float)
+    rivals = [gaussian_filter(enlarge(scan, 3), sigma) for sigma in np.arange(0, 4, 0.3)]
+    rivals.append(ndimage_zoom(shipped, 1.5, mode="reflect", grid_mode=True))
+    mine = np.asarray(emdiffuse.restore(scan, tmp_path / "best"), float)
+    gain = 10 * np.log10(min(np.mean((each - truth) ** 2) for each in rivals) / np.mean((mine - truth) ** 2))
+    outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
+    assert outlook["gain"] == pytest.approx(gain, abs=0.15)
+
+
+@pytest.mark.parametrize("began", [None, {}, {"other_noise": True}], ids=["new", "earlier", "resumed"])
+def test_only_work_of_an_earlier_version_sees_no_other_noise(tmp_path, monkeypatch, began):
+    def stop(stores, model, *more):
+        raise StopIteration(model)
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt.register", lambda *arguments: None)
+    monkeypatch.setattr("emdiffuse.enhance.adapt.cut_patches", stop)
+    if began is not None:
+        (tmp_path / ".mine.adapting").mkdir()
+        mark(tmp_path / ".mine.adapting")
+        (tmp_path / ".mine.adapting/adapting.json").write_text(json.dumps(began))
+    with pytest.raises(StopIteration) as stopped:
+        adapt(
+            write_stacks(tmp_path / "raw", (0, 1)),
+            tmp_path / "mine",
+            Enhancement(model_folder("emdiffuse-n")),
+        )
+    assert (stopped.value.value.augmentation.scan_noise is None) == (began == {})
+
+
 def test_evaluation_at_zoom_three_refuses_only_the_pages_that_were_trained_on(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_stacks(Path("raw"), range(3), 3)
@@ -100,6 +145,24 @@ def test_model_warns_of_other_noise_and_of_losing_to_the_shipped_one(tmp_path, c
         np.asarray(emdiffuse.restore(pair(9, noise=noise)[0], model))
         assert ("noise than" in caplog.text) == (noise != 12)
         assert read_description(model).shortfall_warning in caplog.text
+
+
+@pytest.mark.parametrize("command", ["check", "align a pair", "align a stack"])
+def test_figure_that_names_no_input_is_set_aside(tmp_path, command):
+    scan, clean, figure = (tmp_path / name for name in ("scan.tif", "clean.tif", "out.png"))
+    for path, image in zip((scan, clean), pair(0, side=128), strict=True):
+        stack = command == "align a stack"
+        tifffile.imwrite(path, np.stack([image] * 5) if stack else image)
+    Figure().savefig(figure, metadata={"Software": PROGRAM})
+    earlier = figure.read_bytes()
+    for _ in range(2):  # the second run replaces only its own figure
+        if command == "check":
+            check_files([str(scan)], Enhancement(model_folder("emdiffuse-n")), print, figure)
+        elif command == "align a pair":
+            align(scan, clean, tmp_path / "out.tif")
+        else:
+            align_stack(str(scan), tmp_path / "out.tif", StackOptions("shift", spacing=1))
+    assert [path.read_bytes() for path in tmp_path.glob("*earlier*")] == [earlier] != [figure.read_bytes()]
 
 
 def test_import_and_export_keep_another_model(tmp_path):

@@ -89,6 +89,7 @@ def test_adapting_to_displaced_pairs_states_the_gain_on_new_scans(specimen, tmp_
     gain = 10 * np.log10(before / after)
     assert gain > 1 and stated_gain(tmp_path / "mine") == pytest.approx(gain, rel=1 / 3)
     assert not read_description(tmp_path / "mine").network.mean.keep_periodic
+    assert read_description(tmp_path / "mine").input_noise  # although it saw other noise too
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ from emdiffuse.core.batch import cross, surroundings
 from emdiffuse.core.process import Draws
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import NativeSpec
-from emdiffuse.patches.correlation import noise_correlation, reach
+from emdiffuse.patches.correlation import noise_correlation, noise_like, reach
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.training.blind_spot import blind_spot_of, hide
@@ -129,6 +129,28 @@ def test_denoiser_trains_on_noisy_images_alone(specimen, tmp_path):
         description.resolve(Sampler(samples=2))
     assert description.resolve(Sampler()).steps == 1
     assert description.samples_drawn(Sampler()) == 0
+    assert description.shortfall is not None and description.shortfall_warning in card
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("clean", [False, True])
+def test_denoiser_with_context_is_compared_with_the_shipped_one(specimen, tmp_path, clean):
+    tissue, store = specimen[:12, :64, :64], tmp_path / "a.ome.zarr"
+    if clean:
+        write_pairs(store, list(zip(noisy(tissue), tissue, strict=True)), degraded={"every": 1})
+    else:
+        write_volume(store, noisy(tissue), (10, 10, 10))
+    model = settings(patches={"context": 1}, steps=1)
+    train(cut(tmp_path, [store], model).path, model, "mine", tmp_path / "e", "cpu")
+    assert read_description(tmp_path / "e" / "best").shortfall > 0.5
+
+
+@pytest.mark.parametrize("correlation", [0, 0.6])
+def test_simulated_noise_is_like_that_of_the_image(correlation):
+    image = noisy(np.full((1, 192, 192), 128.0), 20, correlation)[0].astype(np.float32)
+    noise = noise_like(image, noise_correlation([image]), seed=0)
+    assert noise.std() == pytest.approx(20, rel=0.1)
+    assert noise_correlation([noise]).x[0] == pytest.approx(correlation, abs=0.1)
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from helpers import write_pairs
 from torch.utils.flop_counter import FlopCounterMode
 
 from emdiffuse.config import Model
@@ -13,6 +14,8 @@ from emdiffuse.core.process import Draws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import new_process
+from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.recipes import disturbances_of, recipe
 from emdiffuse.training.state import network_spec
 
@@ -46,6 +49,16 @@ def test_step_on_a_gpu_has_half_a_teraflop(task, side):
 def test_precision_suits_the_device(device, precision):
     model = Model(task="emdiffuse-n", datasets=("a",), **recipe("emdiffuse-n", None, device))
     assert model.training.precision == precision
+
+
+def test_fine_tuned_denoiser_sees_simulated_noise_in_some_examples(specimen, tmp_path):
+    clean = specimen[:16:8, :64, :64]
+    store = write_pairs(tmp_path / "a.zarr", [(image + np.float32(40), image) for image in clean])
+    model = Model(task="emdiffuse-n", datasets=("a",), **recipe("emdiffuse-n", "emdiffuse-n", "cpu"))
+    cut_patches([store], model, tmp_path / "p.zarr")
+    examples = [draw_batch(PatchStore(tmp_path / "p.zarr"), model, step, np.arange(4)) for step in range(20)]
+    noise = torch.cat([(batch.condition - target).std((1, 2, 3)) for batch, target in examples])
+    assert 0.1 < (noise > 0.01).float().mean() < 0.4  # the recorded inputs are only brighter
 
 
 def test_thin_training_slices_get_only_the_noise_that_they_lack(specimen):
