@@ -119,7 +119,7 @@ def emdiffuse_fields(slices: NDArray[np.uint8], spacing: int) -> Fields:
     estimated = estimate(ArraySource(slices), spacing).transforms
     size = slices.shape[1:]
     whole = slice(0, size[0]), slice(0, size[1])
-    return np.stack([estimated.origins(z, *whole) - identity(size) for z in range(len(slices))])
+    return np.array([estimated.origins(z, *whole) - identity(size) for z in range(len(slices))], np.float64)
 
 
 def stackreg(slices: NDArray[np.uint8], spacing: int) -> Fields:

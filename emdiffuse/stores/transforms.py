@@ -22,9 +22,10 @@ from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy.sparse import csr_array
 
 from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.imaging.warping import Map, Matrix, identity, mapped, warp
+from emdiffuse.imaging.warping import Map, Matrix, mapped, warp
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
@@ -38,6 +39,8 @@ BEND_STEP = 1 / 16
 """Precision of the bends in a placement, in pixels."""
 INVERSION_ROUNDS = 6
 MAX_PACKED = 2**30
+Lines = slice | NDArray[Any]
+"""Rows or columns: a range, or their positions in pixels."""
 
 
 @dataclass(frozen=True)
@@ -60,10 +63,21 @@ class Transforms:
         bends = np.zeros((depth, 2, 2, 2), np.float32)
         return cls(size, np.tile(np.eye(3), (depth, 1, 1)), bends, tuple(range(depth)))
 
-    def origins(self, z: int, rows: slice, columns: slice) -> NDArray[np.float64]:
-        """Return the source positions (2, rows, columns) of a region of an aligned slice."""
-        corner = np.array([rows.start, columns.start], np.float64)[:, None, None]
-        return self.origin(z, identity((rows.stop - rows.start, columns.stop - columns.start)) + corner)
+    def origins(self, z: int, rows: Lines, columns: Lines) -> Map:
+        """Return `origin` for each pixel (2, rows, columns) of some rows and columns of an aligned slice.
+
+        It is a sum of a few products of a function of y and a function of x. A sparse product adds these in
+        a fixed order, so that, unlike with BLAS, a position does not depend on the size of the region.
+        """
+        y, x, bend = np.r_[rows], np.r_[columns], self.bends[z]
+        down, across = map(_node_weights, bend.shape[1:], self.size, (y, x))
+        bend_y, bend_x = ((csr_array(across) @ part.T.astype(np.float64)).T for part in bend)
+        of_y = csr_array(np.column_stack([np.ones(len(y)), y, down * bend.any()]))
+        of_x = (
+            np.vstack([per_x * x + shift, np.full(len(x), per_y), per_x * bend_x + per_y * bend_y])
+            for per_x, per_y, shift in self.matrices[z, 1::-1]
+        )
+        return np.stack([of_y @ terms for terms in of_x], dtype=np.float32)
 
     def origin(self, z: int, positions: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in an aligned slice to the stored slice."""
@@ -169,6 +183,12 @@ def bend_at(grid: Map, size: tuple[int, int], positions: NDArray[np.floating]) -
     scale = [(k - 1) / max(n - 1, 1) for k, n in zip(grid.shape[1:], size, strict=True)]
     points = np.stack([positions[0] * scale[0], positions[1] * scale[1]]).astype(np.float32)
     return np.stack([warp(part, points) for part in grid])
+
+
+def _node_weights(nodes: int, length: int, positions: NDArray[Any]) -> NDArray[np.float32]:
+    """Return the weights (positions, nodes) with which `bend_at` interpolates along one axis."""
+    points = np.meshgrid(positions * ((nodes - 1) / max(length - 1, 1)), np.arange(nodes), indexing="ij")
+    return warp(np.eye(nodes), np.stack(points, dtype=np.float32))
 
 
 def matrix_of(size: tuple[int, int], shift: Any = (0, 0), degrees: float = 0.0) -> Matrix:

@@ -7,15 +7,14 @@ pixels are 0, or NaN in a masked source. Labels take the value of the nearest pi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import product
+from functools import cache
 from typing import Any
 
 import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.warping import binned, identity, resample
+from emdiffuse.imaging.warping import Image, Map, binned, resample, warp
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import EDGE_MARGIN
 from emdiffuse.readers.corrected import SourceView
@@ -42,7 +41,8 @@ class Aligned(SourceView):
         aligned_index = {stored: z for z, stored in enumerate(transforms.order)}
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))
         self.altered = f"{source.altered}aligned {transforms.identity}"
-        if any(map(transforms.moves, range(source.shape[0]))):
+        self._moves = cache(transforms.moves)
+        if any(map(self._moves, range(source.shape[0]))):
             from_top = transforms if source.upright else transforms.flipped()
             self.placement = source.placement.then(Step(shape=source.shape, alignment=from_top.packed()))
 
@@ -50,7 +50,7 @@ class Aligned(SourceView):
         return self._source.where(self.transforms.order[z])
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
-        moved = [self.transforms.moves(z) for z in range(z0, z1)]
+        moved = [self._moves(z) for z in range(z0, z1)]
         if not any(moved):
             return self._source.read(z0, z1, y, x)
         out = np.empty((z1 - z0, y.stop - y.start, x.stop - x.start), self.dtype)
@@ -68,59 +68,56 @@ class Aligned(SourceView):
                     plane[part] = self._tile(z, rows, columns)
         return out
 
-    def thumbnails(self, zs: Sequence[int], binning: int) -> list[NDArray[np.float32]]:
-        """Return binned slices; binning before warping is faster and nearly as accurate."""
-        step, order = max(TILE // binning, 1), self.transforms.order
-        rows, columns = (n // binning for n in self.transforms.size)
-        images = np.empty((len(zs), rows, columns), np.float32)
-        for y, x in product(range(0, rows, step), range(0, columns, step)):
-            parts = images[:, y : y + step, x : x + step]
-            box = [
-                slice(a * binning, (a + n) * binning) for a, n in zip((y, x), parts.shape[1:], strict=True)
-            ]
-            for z, part in zip(zs, parts, strict=True):
-                part[:] = binned(self._source.read(order[z], order[z] + 1, *box)[0], binning)
-        return [self._warp_binned(z, image, binning) for z, image in zip(zs, images, strict=True)]
+    def preview(self, z: int, rows: NDArray[np.int64], columns: NDArray[np.int64], binning: int) -> Image:
+        """Return some rows and columns of a binned slice, for measurements that smooth it anyway.
 
-    def _warp_binned(self, z: int, image: NDArray[np.float32], binning: int) -> NDArray[np.float32]:
-        if not self.transforms.moves(z):
-            return image
-        positions = (identity(image.shape).astype(np.float64) + 0.5) * binning - 0.5
-        origins = self.transforms.origin(z, positions)
-        beyond = (origins < -EDGE_MARGIN) | (
-            origins > np.array(self.transforms.size)[:, None, None] + EDGE_MARGIN
-        )
-        return np.where(beyond.any(0), np.float32(0), resampled(image, (origins + 0.5) / binning - 0.5))
+        The stored slice is binned first and then interpolated linearly, which is much faster than `read`.
+        """
+        origins = self.transforms.origins(z, *((lines + 0.5) * binning - 0.5 for lines in (rows, columns)))
+        positions = (origins + 0.5) / binning - 0.5
+        values, corner = self._stored_around(z, positions, binning)
+        image = warp(binned(values, binning), positions - corner, cubic=False)
+        image[self._unknown(origins)] = 0
+        return image
 
     def _tile(self, z: int, rows: slice, columns: slice) -> NDArray[Any]:
         """Resample one tile of a moved slice."""
         origins = self.transforms.origins(z, rows, columns)
-        size = np.array(self.transforms.size)[:, None, None]
-        beyond = np.maximum(np.maximum(-origins, origins - (size - 1)), 0).max(0)
-        unknown = beyond > EDGE_MARGIN
+        unknown = self._unknown(origins)
         fill_value = np.nan if self.masked and self.dtype.kind == "f" else 0
         if unknown.all():
             return np.full(unknown.shape, fill_value, self.dtype)
-        low = np.clip(np.floor(origins.min((1, 2))) - TAPS, 0, size[:, 0, 0] - 1).astype(int)
-        high = np.clip(np.ceil(origins.max((1, 2))) + TAPS + 1, low + 1, size[:, 0, 0]).astype(int)
-        stored = self.transforms.order[z]
-        values = self._source.read(stored, stored + 1, slice(low[0], high[0]), slice(low[1], high[1]))[0]
+        values, corner = self._stored_around(z, origins)
         if self.labels:
-            y, x = np.clip(np.rint(origins).astype(int), 0, size - 1) - low[:, None, None]
-            return np.where(unknown, 0, values[y, x])
-        # rounded before the corner is subtracted, so that the positions do not depend on the region
-        result = resampled(values, origins.astype(np.float32) - low[:, None, None])
-        return np.where(unknown, np.asarray(fill_value, self.dtype), cast_to(result, self.dtype))
+            nearest = (np.rint(origins) - corner).astype(int)
+            tile: NDArray[Any] = values[*np.clip(nearest, 0, np.array(values.shape)[:, None, None] - 1)]
+        else:
+            origins -= corner  # exact, so that the positions do not depend on the region
+            tile = resampled(values, origins)
+        tile[unknown] = fill_value
+        return tile
+
+    def _unknown(self, origins: Map) -> NDArray[np.bool_]:
+        """Return which positions (2, y, x) lie beyond the margin of a stored slice."""
+        last = np.array(self.transforms.size, np.float32)[:, None, None] - 1
+        return np.asarray(((origins < -EDGE_MARGIN) | (origins > last + EDGE_MARGIN)).any(0))
+
+    def _stored_around(self, z: int, positions: Map, binning: int = 1) -> tuple[NDArray[Any], Map]:
+        """Read the part of a slice that positions (2, y, x) in binned pixels need; also return its corner."""
+        size, stored = np.array(self.transforms.size) // binning, self.transforms.order[z]
+        low = np.clip(np.floor(positions.min((1, 2))) - TAPS, 0, size - 1).astype(int)
+        high = np.clip(np.ceil(positions.max((1, 2))) + TAPS + 1, low + 1, size).astype(int)
+        values = self._source.read(stored, stored + 1, *map(slice, low * binning, high * binning))[0]
+        return values, low[:, None, None].astype(np.float32)
 
 
-def resampled(values: NDArray[Any], positions: NDArray[np.float64]) -> NDArray[np.float32]:
-    """Sample an image at positions (2, ...) by Lanczos interpolation; integer shifts are exact."""
-    masked = np.isnan(values)
-    if not masked.any():
-        return resample(values, positions.astype(np.float32))
-    y, x = points = positions.astype(np.float32)
-    touches_mask = (
-        cv2.remap(masked.astype(np.float32), x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) > 0
-    )
-    known_weight = np.where(touches_mask, np.float32(np.nan), 1 - resample(masked, points))
-    return (resample(np.where(masked, 0, values), points) / known_weight).astype(np.float32)
+def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
+    """Sample an image at positions (2, ...) by Lanczos interpolation, in its type; whole shifts are exact."""
+    if values.dtype == np.uint8:  # faster than by way of floats
+        y, x = positions
+        return cv2.remap(values, x, y, cv2.INTER_LANCZOS4, borderMode=cv2.BORDER_REPLICATE)
+    if values.dtype.kind != "f" or not (masked := np.isnan(values)).any():
+        return cast_to(resample(values, positions), values.dtype)
+    touches_mask = warp(masked.astype(np.float32), positions, cubic=False) > 0
+    known_weight = np.where(touches_mask, np.float32(np.nan), 1 - resample(masked, positions))
+    return (resample(np.where(masked, 0, values), positions) / known_weight).astype(np.float32)

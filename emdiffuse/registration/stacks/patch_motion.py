@@ -12,11 +12,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain, groupby, product
+from itertools import chain, groupby, pairwise, product, starmap
+from math import prod
 from typing import NamedTuple
 
-import cv2
 import numpy as np
+import scipy.fft
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.phase_correlation import peaks
@@ -33,10 +34,10 @@ SIGMA = 1.0
 """Sigma of the Gaussian that suppresses noise, in binned pixels."""
 MAX_OVERLAPPING, MAX_PATCHES = 16, 32
 """Maximum number of patches along a side if they overlap, and if they do not."""
-MAX_PIXELS = 2**20
-"""Slices of up to this many binned pixels are read whole, larger ones patch by patch."""
-BIN_FIRST = 8
-"""At this binning or above, slices are binned before they are warped."""
+SMALL_SLICE = 2**20
+"""Slices of up to this many pixels are warped in full, larger ones only where they are measured."""
+REGION = 1024
+"""Side of the regions in which larger slices are read, in pixels."""
 READERS = 4
 """Largest number of threads that read slices."""
 SLAB = 16
@@ -96,17 +97,16 @@ class PatchGrid:
 
     def extract(self, stack: Aligned, zs: Sequence[int]) -> list[NDArray[np.float32]]:
         """Return the search areas (patches, rows, columns) of slices."""
-        corners = list(product(*self.corners))
-        side, binning = self.side + 2 * SEARCH_RADIUS, self.binning
-        if self.size[0] // binning * (self.size[1] // binning) <= MAX_PIXELS:
-            images = (smoothed(image, SIGMA) for image in thumbnails(stack, zs, binning))
-            return [np.stack([image[y : y + side, x : x + side] for y, x in corners]) for image in images]
-        areas: list[list[NDArray[np.float32]]] = [[] for _ in zs]
-        for y, x in corners:
-            box = slice(y * binning, (y + side) * binning), slice(x * binning, (x + side) * binning)
-            for z, patches in zip(zs, areas, strict=True):
-                patches.append(smoothed(binned(stack.read(z, z + 1, *box)[0], binning), SIGMA))
-        return [np.stack(areas.pop(0)) for _ in zs]
+        side = self.side + 2 * SEARCH_RADIUS
+        rows, columns = (corners[:, None] + np.arange(side) for corners in self.corners)
+        if prod(self.size) <= SMALL_SLICE:
+            images = thumbnails(stack, zs, self.binning)
+        else:  # of a mosaic of the search areas
+            images = _previews(stack, zs, np.unique(rows), np.unique(columns), self.binning)
+            rows, columns = (np.searchsorted(np.unique(lines), lines) for lines in (rows, columns))
+        corners = list(product(rows[:, 0], columns[:, 0]))
+        smooth = (smoothed(images.pop(0), SIGMA) for _ in zs)
+        return [np.stack([image[y : y + side, x : x + side] for y, x in corners]) for image in smooth]
 
 
 def read_ahead(
@@ -128,14 +128,23 @@ def read_ahead(
 
 
 def thumbnails(stack: Aligned, zs: Sequence[int], binning: int) -> list[NDArray[np.float32]]:
-    """Return binned slices, read in bands to bound memory."""
-    if binning >= BIN_FIRST:
-        return stack.thumbnails(zs, binning)
-    height, width = (n // binning * binning for n in stack.shape[1:])
-    band = max(MAX_PIXELS // width // binning, 1) * binning
-    boxes = [(slice(top, min(top + band, height)), slice(0, width)) for top in range(0, height, band)]
-    bands = [[binned(stack.read(z, z + 1, *box)[0], binning) for z in zs] for box in boxes]
-    return [np.concatenate(parts) for parts in zip(*bands, strict=True)]
+    """Return binned slices."""
+    rows, columns = (n // binning for n in stack.shape[1:])
+    if prod(stack.shape[1:]) > SMALL_SLICE:
+        return _previews(stack, zs, np.arange(rows), np.arange(columns), binning)
+    return [binned(stack.read(z, z + 1)[0, : rows * binning, : columns * binning], binning) for z in zs]
+
+
+def _previews(
+    stack: Aligned, zs: Sequence[int], rows: NDArray[np.int64], columns: NDArray[np.int64], binning: int
+) -> list[NDArray[np.float32]]:
+    """Return some rows and columns of binned slices, read region by region."""
+    images = [np.empty((len(rows), len(columns)), np.float32) for _ in zs]
+    starts = (np.unique(lines * binning // REGION, return_index=True)[1] for lines in (rows, columns))
+    for y, x in product(*(starmap(slice, pairwise([*each, None])) for each in starts)):
+        for z, image in zip(zs, images, strict=True):
+            image[y, x] = stack.preview(z, rows[y], columns[x], binning)
+    return images
 
 
 @dataclass(frozen=True)
@@ -199,17 +208,18 @@ def _fit_slices(
     stack: Aligned, patches: PatchGrid, basis: Values, stages: tuple[int, ...], zs: range
 ) -> Iterator[_Fits]:
     """Match slices with the preceding ones, and fit the modes to the motions of their patches."""
-    before: deque[NDArray[np.float32] | None] = deque(maxlen=MAX_LAG)
+    before: deque[_Patches | None] = deque(maxlen=MAX_LAG)
     motions: dict[tuple[int, int], tuple[Values, Values]] = {}
     needed = range(max(zs.start - 2 * MAX_LAG, 0), zs.stop)
-    for z, current in zip(needed, read_ahead(stack, partial(patches.extract, stack), needed), strict=True):
+    for z, areas in zip(needed, read_ahead(stack, partial(patches.extract, stack), needed), strict=True):
+        current = None if areas is None else _Patches(areas)
         fits = _Fits({}, {}, {}, np.zeros(len(stages)))
         for k, earlier in enumerate(reversed(before), 1):
             if earlier is None or current is None:
                 continue
-            shifts, heights = _match_patches(earlier, current)
+            shifts, heights = earlier.find_in(current)
             if patches.padded:
-                heights[_in_padding(earlier) | _in_padding(current)] = 0
+                heights[earlier.in_padding | current.in_padding] = 0
             motions[z - k, k] = shifts * patches.binning, np.maximum(heights, 1e-3) ** 2
             fits.similarity[k] = float(np.median(heights[heights != 0])) if heights.any() else 0.0
             fits.steps[k] = fit_modes(*motions[z - k, k], basis, stages)
@@ -225,23 +235,37 @@ def _fit_slices(
             yield fits
 
 
-def _match_patches(before: NDArray[np.float32], after: NDArray[np.float32]) -> tuple[Values, Values]:
-    """Return the shifts (patches, 2) of patches between two slices, and their peak correlations."""
-    surfaces = np.stack(
-        [
-            cv2.matchTemplate(search_area, np.ascontiguousarray(template), cv2.TM_CCOEFF_NORMED)
-            for template, search_area in zip(
-                before[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS], after, strict=True
-            )
-        ]
-    )
-    return peaks(np.nan_to_num(surfaces, posinf=0, neginf=0))
+class _Patches:
+    """The search areas (patches, rows, columns) of a slice, transformed once for all of its matches.
+
+    The patch is the centre of its area. One that is `in_padding` has an area with a side of equal values.
+    """
+
+    def __init__(self, areas: NDArray[np.float32]) -> None:
+        sides = np.concatenate([areas[:, [0, -1]], areas.swapaxes(1, 2)[:, [0, -1]]], axis=1)
+        self.in_padding = (np.ptp(sides, axis=2) == 0).any(1)
+        areas, side = _standardised(areas), areas.shape[1] - 2 * SEARCH_RADIUS
+        self.shape = (scipy.fft.next_fast_len(areas.shape[1], real=True),) * 2
+        patches = _standardised(areas[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS])
+        self.areas, self.patches = (scipy.fft.rfft2(each, self.shape) for each in (areas, patches))
+        shifts = (2 * SEARCH_RADIUS + 1, areas.shape[1])
+        windows = np.tri(*shifts, side - 1, np.float32) - np.tri(*shifts, -1, np.float32)
+        energy = windows @ areas**2 @ windows.T - (windows @ areas @ windows.T / side) ** 2
+        self.norms = np.sqrt(np.where(energy > FLAT, energy, np.inf))
+
+    def find_in(self, later: _Patches) -> tuple[Values, Values]:
+        """Return the shifts (patches, 2) of the patches in a later slice, and their peak correlations."""
+        count = 2 * SEARCH_RADIUS + 1
+        rows = scipy.fft.ifft(self.patches.conj() * later.areas, axis=1, overwrite_x=True)[:, :count]
+        return peaks(scipy.fft.irfft(rows, self.shape[1])[..., :count] / later.norms)
 
 
-def _in_padding(areas: NDArray[np.float32]) -> NDArray[np.bool_]:
-    """Return which search areas (patches, rows, columns) have a side of equal values."""
-    sides = np.concatenate([areas[:, [0, -1]], areas.swapaxes(1, 2)[:, [0, -1]]], axis=1)
-    return np.asarray((np.ptp(sides, axis=2) == 0).any(1))
+def _standardised(images: NDArray[np.float32]) -> NDArray[np.float32]:
+    """Scale each of some images (n, y, x) to a mean of 0 and a norm of 1; a uniform one becomes 0."""
+    centred = images - images[:, :1, :1]  # exact, unlike the mean
+    centred -= centred.mean((1, 2), keepdims=True)
+    norms = np.sqrt(np.einsum("nyx,nyx->n", centred, centred, dtype=np.float64)).astype(np.float32)
+    return np.asarray(centred / np.where(norms > 0, norms, np.inf)[:, None, None])
 
 
 def _patch_offsets(before: tuple[Values, Values], after: tuple[Values, Values]) -> tuple[Values, Values]:
