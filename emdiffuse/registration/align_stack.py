@@ -19,6 +19,7 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.stacks.alignment_check import describe_unrelated
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
 from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.registration.stacks.spacing import spacing_of
@@ -153,6 +154,8 @@ def aligned(
         alignment = estimate(source, spacing, method, tolerance, journal)
         if saved:
             alignment.save(saved, key)
+    if alignment.unrelated:
+        logger.warning("%s: %s", source.name, describe_unrelated(alignment.unrelated))
     return Aligned(source, alignment.transforms), alignment
 
 

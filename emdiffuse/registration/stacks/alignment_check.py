@@ -18,6 +18,8 @@
   40 more (184 pixels if slices are 6 pixels apart). Slices of smaller fields are assumed to be aligned.
 * Plain resin has nothing to align. A patch shows tissue if its spectrum is not flat like that of noise, or
   if it matches the next slice. Slices with too few such patches are not judged.
+* Two slices are *unrelated* if both show tissue, but no common shift makes their patches match better than by
+  chance. Sections were lost or are in a wrong order, or one is displaced too far to be found.
 * Correlations are phase correlations (Kuglin & Hines 1975) of Hann-windowed patches, band-passed and
   whitened only by the square root of the power, which is robust to the noise of EM; peaks are refined by
   parabolas.
@@ -27,6 +29,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+from collections.abc import Sequence
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
@@ -35,6 +38,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Alignment
+from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.figures import save_figure
 from emdiffuse.imaging.fill import fill
@@ -56,6 +60,9 @@ TISSUE_SPECTRUM, TISSUE_MATCH = 3.5, 0.3
 """Ratio of coarse to fine power, and correlation with the next slice, that noise rarely reaches."""
 MIN_PATCHES = 16
 """Number of patches that must show tissue; in a small field, half of all are enough."""
+CHANCE, CHANCE_SIDES = 18.0, (96, 450)
+"""Unrelated tissue matches by less than this, divided by the side of the field in pixels. Smaller fields are
+not judged, and larger ones count as the largest."""
 
 logger = logging.getLogger(__name__)
 
@@ -76,6 +83,7 @@ class MeasuredAlignment:
     * jitter: offset (y, x) in pixels from the line between the neighbours.
     * blank: blank or missing slices, which are skipped.
     * empty: slices z that have too little tissue in common with z + 1, so that their shift means nothing.
+    * unrelated: slices z that show other tissue than z + 1.
     """
 
     field: tuple[int, int]
@@ -84,6 +92,7 @@ class MeasuredAlignment:
     jitter: dict[int, NDArray[np.float64]]
     blank: list[int]
     empty: list[int] = dataclasses.field(default_factory=list)
+    unrelated: list[int] = dataclasses.field(default_factory=list)
 
 
 def check_alignment(
@@ -96,6 +105,9 @@ def check_alignment(
     opened = open_volume(volume)
     measured = measure(opened)
     report = report_of(opened, measured, alignment.tolerance)
+    if measured.unrelated:
+        logger.warning("%s: %s", report["dataset"], describe_unrelated(measured.unrelated))
+        report["conclusion"] += f" However, {describe_unrelated(measured.unrelated)}."
     write_json(quality, report)
     _draw(measured, report, figure)
     if not report["aligned"]:
@@ -105,6 +117,14 @@ def check_alignment(
             report["reason"],
         )
     link_registered(opened, report, out, provenance)
+
+
+def describe_unrelated(zs: Sequence[int]) -> str:
+    """Return the warning for slices that show other tissue than the next one."""
+    return (
+        f"the tissue does not continue after {in_words(zs)} (counted from 0), so whatever is restored there "
+        "is invented; check whether sections were lost or are in a wrong order"
+    )
 
 
 def report_of(volume: Volume, measured: MeasuredAlignment, tolerance: float) -> dict[str, Any]:
@@ -133,8 +153,8 @@ def link_registered(
         write_image(partial, name, volume.voxel_size, facts, volume.translation)
 
 
-def measure(volume: Volume, pairs: int = PAIRS) -> MeasuredAlignment:
-    """Measure shifts and jitter for at most `pairs` pairs of neighbouring slices."""
+def measure(volume: Volume, pairs: int | Sequence[int] = PAIRS) -> MeasuredAlignment:
+    """Measure shifts and jitter in at most so many `pairs` of slices, or in those with these first slices."""
     depth, middle = volume.array.shape[0], tissue_field(volume.array, FIELD)
     height, width = shape_of(middle)
     blank = set(volume.facts.missing)
@@ -155,7 +175,7 @@ def measure(volume: Volume, pairs: int = PAIRS) -> MeasuredAlignment:
         return np.asarray(structured | (surfaces(z).max((1, 2)) > TISSUE_MATCH))
 
     measured = MeasuredAlignment((height, width), {}, {}, {}, [])
-    chosen = _chosen_pairs(depth, pairs)
+    chosen = _chosen_pairs(depth, pairs) if isinstance(pairs, int) else pairs
     for z in progress(chosen, len(chosen), "checking the alignment", "slice pair"):
         blank |= {n for n in (z, z + 1) if np.ptp(read_field(n)[0]) == 0}
         if blank & {z, z + 1}:
@@ -164,7 +184,11 @@ def measure(volume: Volume, pairs: int = PAIRS) -> MeasuredAlignment:
         measured.ncc[z] = float(np.corrcoef(read_field(z)[0].ravel(), read_field(z + 1)[0].ravel())[0, 1])
         if (patches := tissue(z)).sum() < min(MIN_PATCHES, len(patches) / 2):
             measured.empty.append(z)
-        elif z - 1 in measured.shifts and z - 1 not in measured.empty:
+            continue
+        side = min(np.sqrt(patches.mean() * height * width), CHANCE_SIDES[1])
+        if side >= CHANCE_SIDES[0] and surfaces(z)[patches].mean(0).max() < CHANCE / side:
+            measured.unrelated.append(z)
+        if z - 1 in measured.shifts and z - 1 not in measured.empty:
             measured.jitter[z] = _jitter(surfaces(z - 1), surfaces(z))
     if not measured.shifts:
         raise DataError(

@@ -15,14 +15,15 @@ significantly better.
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 from zipfile import BadZipFile
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.ndimage import label
+from scipy.ndimage import label, median_filter
 
 from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.phase_correlation import BAND
@@ -31,10 +32,11 @@ from emdiffuse.imaging.warping import binning_for, smoothed
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.registration.stacks.alignment_check import smallest_field
+from emdiffuse.registration.stacks.alignment_check import describe_unrelated, smallest_field
 from emdiffuse.registration.stacks.motion_modes import MODE_COUNTS, matrix_of_modes, mode_basis
 from emdiffuse.registration.stacks.patch_motion import SEARCH_RADIUS, PatchGrid, SliceMotions, measure_motions
 from emdiffuse.registration.stacks.poses import coarse_matrices
+from emdiffuse.registration.stacks.quick_check import measure_source
 from emdiffuse.registration.stacks.trajectory import TissueLimits, solve_displacements
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -58,7 +60,10 @@ NOTABLE_ANGLE = 5.0
 SIGNIFICANCE = 3.0
 """Standard errors by which a more flexible stage must improve held-out patches."""
 TOO_SMALL = "the field is too small to tell their displacements from the motion of tissue"
+SUSPECTS = 32
+"""Number of the least similar pairs of slices that are tested for unrelated tissue."""
 STAGES = ("shift", "rigid", "affine", "elastic")
+FINDINGS = ("freedom", "notes", "unrelated")
 
 SIGNIFICANCE_FEW, SIGNIFICANCE_ALL = 3.0, 4.5
 """Standard errors by which neighbours must correlate better; fitting every slice gains more by chance."""
@@ -66,16 +71,21 @@ SIGNIFICANCE_FEW, SIGNIFICANCE_ALL = 3.0, 4.5
 
 @dataclass(frozen=True)
 class StackAlignment:
-    """The transforms of a stack, the stage that each slice needed (`freedom`), and notes for the user."""
+    """The transforms of a stack, the stage that each slice needed (`freedom`), and notes for the user.
+
+    The `unrelated` slices show other tissue than the next one.
+    """
 
     transforms: Transforms
     freedom: list[str]
     notes: list[str]
+    unrelated: list[int] = field(default_factory=list)
 
     def save(self, path: Path, key: str) -> None:
         """Save the alignment without rounding, under a `key` that stands for its stack and settings."""
         with replaced_file(path) as temporary, temporary.open("wb") as file:
-            np.savez(file, made=key, freedom=self.freedom, notes=self.notes, **vars(self.transforms))
+            findings: dict[str, Any] = {name: getattr(self, name) for name in FINDINGS}
+            np.savez(file, made=key, **findings, **vars(self.transforms))
 
     @classmethod
     def load(cls, path: Path, key: str) -> StackAlignment | None:
@@ -85,12 +95,16 @@ class StackAlignment:
             if str(arrays["made"]) == key:
                 size, order = (tuple(arrays[name].tolist()) for name in ("size", "order"))
                 transforms = Transforms(size, arrays["matrices"], arrays["bends"], order)
-                return cls(transforms, arrays["freedom"].tolist(), arrays["notes"].tolist())
+                return cls(transforms, *(arrays[name].tolist() for name in FINDINGS if name in arrays))
         return None
 
     @property
     def sentence(self) -> str:
         """A summary for the user."""
+        return self._moves + (f" However, {describe_unrelated(self.unrelated)}." if self.unrelated else "")
+
+    @property
+    def _moves(self) -> str:
         depth = len(self.transforms.order)
         moved = [z for z in range(depth) if self.transforms.moves(z)]
         if not moved and self.notes:
@@ -137,9 +151,9 @@ def _estimate(
     still = Transforms.still(depth, size)
     base = coarse_matrices(Aligned(source, still), journal)
     frames, shifts = _split(base, size)
-    distance = max(spacing, 1.0)
+    limit = tolerance * max(spacing, 1.0)
     bend = 0.1 * min(FIELD / np.sqrt(size[0] * size[1]), 1.0)
-    tissue = TissueLimits(2 * tolerance * distance, tolerance * distance, bend * tolerance * distance)
+    tissue = TissueLimits(2 * limit, limit, bend * limit, tolerance)
     stages = STAGES[: STAGES.index(method) + 1]
     binnings = [
         max(2 if min(size) >= MIN_BINNED_SIDE else 1, binning_for(size, SIDE, shortest=2 * SEARCH_RADIUS + 8))
@@ -173,11 +187,22 @@ def _estimate(
     small = np.sqrt(size[0] * size[1]) < smallest_field(spacing)
     if small:
         transforms = fewest_moves(source, transforms)
+    freedom, notes = [stages[stage] for stage in stage_of_slice], _notes(transforms, measured.similarity)
     if not _exceeds_tolerance(transforms, tolerance):
-        return StackAlignment(still, [stages[0]] * depth, [TOO_SMALL] if small else [])
-    return StackAlignment(
-        transforms, [stages[stage] for stage in stage_of_slice], _notes(transforms, measured.similarity)
-    )
+        transforms, freedom, notes = still, [stages[0]] * depth, [TOO_SMALL] if small else []
+    unrelated = partial(_unrelated, Aligned(source, transforms), measured.similarity[0, :-1])
+    return StackAlignment(transforms, freedom, notes, list(journal.once("unrelated", unrelated)))
+
+
+def _unrelated(stack: Aligned, similarity: NDArray[np.float64]) -> tuple[int, ...]:
+    """Return the stored slices that show other tissue than the next one, given the similarity to it.
+
+    A patch finds something similar in any tissue, so a drop in similarity only marks the pairs to test.
+    """
+    drops = median_filter(similarity, 9, mode="mirror") - similarity
+    present = [z for z in np.argsort(-drops).tolist() if not {z, z + 1} & set(stack.missing)]
+    measured = measure_source(stack, sorted(present[:SUSPECTS]))
+    return tuple(sorted(stack.transforms.order[z] for z in measured.unrelated)) if measured else ()
 
 
 def _exceeds_tolerance(transforms: Transforms, tolerance: float) -> bool:

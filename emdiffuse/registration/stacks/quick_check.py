@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.readers.base import Source
-from emdiffuse.registration.stacks.alignment_check import judge, measure
+from emdiffuse.registration.stacks.alignment_check import (
+    PAIRS,
+    MeasuredAlignment,
+    describe_unrelated,
+    judge,
+    measure,
+)
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.volume import Volume
@@ -35,12 +42,20 @@ def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdi
     return verdict
 
 
-def _judged(source: Source, spacing: float, tolerance: float) -> Verdict:
+def measure_source(source: Source, pairs: int | Sequence[int] = PAIRS) -> MeasuredAlignment | None:
+    """Apply `measure` to a source; return None if no pair of slices shows anything."""
     facts = VolumeFacts(missing=tuple(source.missing))
     voxels: Any = voxels_of(source)
     try:
-        measured = measure(Volume(Path(source.name), voxels, (spacing, 1.0, 1.0), facts))
+        return measure(Volume(Path(source.name), voxels, (1.0, 1.0, 1.0), facts), pairs)
     except DataError:
+        return None
+
+
+def _judged(source: Source, spacing: float, tolerance: float) -> Verdict:
+    if (measured := measure_source(source)) is None:
         return Verdict("No two neighbouring slices show anything: alignment cannot be judged.", False)
     report = judge(measured, (spacing, 1.0, 1.0), tolerance, 0.0 if source.evenly_spaced else spacing)
+    if measured.unrelated and report["aligned"]:  # only an alignment can rule out a large displacement
+        return Verdict(f"The slices may be displaced: {describe_unrelated(measured.unrelated)}.", False)
     return Verdict(str(report["conclusion"]), not report["aligned"], report["conclusive"])

@@ -9,7 +9,7 @@
 * These measurements do not constrain the stack's position or slow trends. A prior keeps d small, with a width
   estimated from the measurements, so slow trends are kept as tissue.
 * A jump, after which all slices stay displaced, is too abrupt to be tissue. Jumps are detected first, in the
-  cumulative steps between slices.
+  cumulative steps between slices: large ones in any stack, and small ones between slices that are aligned.
 * All fits use Cauchy weights, so single measurements and slices may be arbitrarily wrong.
 """
 
@@ -28,6 +28,9 @@ JUMP_WINDOW, MIN_WINDOW = 8, 3
 """Maximum and minimum number of slices on each side of a jump that are fitted."""
 SIGNIFICANCE = 5.0
 """Significance threshold for a jump, in standard errors."""
+MARGIN = 3.0
+"""Standard errors of a step by which a motion must exceed the limits of tissue. Patches disagree about the
+motion of tissue, but not about that of a slice."""
 ITERATIONS = 25
 CAUCHY = 9.0
 """Squared standardised residual at which a measurement has half weight."""
@@ -41,12 +44,13 @@ class TissueLimits:
     """How far a whole field of tissue can move between two slices, in pixels.
 
     `jump` is the largest single step, `slope` the largest steady step, and `bend` the typical offset from the
-    line between neighbours.
+    line between neighbours. A jump below `tolerance` is never removed.
     """
 
     jump: float
     slope: float
     bend: float
+    tolerance: float = 1.0
 
 
 def solve_displacements(
@@ -58,7 +62,7 @@ def solve_displacements(
     Standard errors are infinite where nothing was measured.
     """
     offset_errors = np.hypot(offset_errors, tissue.bend * np.arange(1, MAX_LAG + 1)[:, None])
-    baseline = _baseline(_integrate(steps, step_errors), tissue)
+    baseline = _baseline(_integrate(steps, step_errors), step_errors, tissue)
     stencils = [np.array([-0.5, 1.0, -0.5])] * MAX_LAG
     scatter = _scatter(offsets[0], offset_errors[0])
     displacements = baseline
@@ -94,26 +98,30 @@ def _integrate(steps: Values, errors: Values) -> Values:
     return path - path.mean()
 
 
-def _baseline(path: Values, tissue: TissueLimits) -> Values:
+def _baseline(path: Values, step_errors: Values, tissue: TissueLimits) -> Values:
     """Return the jumps of a path (z,), and the part of its slope that is not tissue, with zero mean."""
     depth = len(path)
     baseline = np.zeros(depth)
     if depth < 3:
         return baseline
+    errors = step_errors[0, np.isfinite(step_errors[0])]
+    margin = MARGIN * np.median(errors) if len(errors) else 0.0
     residual = median_filter(path, 3, mode="nearest")  # a single displaced slice is not a jump
     for _ in range(depth if depth >= 2 * MIN_WINDOW else 0):
         jumps, errors = _jumps(residual)
-        significance = np.where(np.abs(jumps) > tissue.jump, np.abs(jumps) / errors, 0)
+        significance = np.where(np.abs(jumps) > tissue.jump + margin, np.abs(jumps) / errors, 0)
         z = int(significance.argmax())
         if significance[z] < SIGNIFICANCE:
             break
         baseline[z + 1 :] += jumps[z]
         residual[z + 1 :] -= jumps[z]
-    slope, start = np.polyfit(np.arange(depth), residual, 1)
+    small = _small_jumps(path - baseline, step_errors, tissue.tolerance).cumsum()
+    baseline += small
+    slope, start = np.polyfit(np.arange(depth), residual - small, 1)
     scatter = np.median(np.abs(path - baseline - start - slope * np.arange(depth))) / 0.67
     # random displacements produce a spurious slope; split the slope by the ratio of the variances
     slope_error, tissue_error = scatter * np.sqrt(12 / depth**3), tissue.slope / 3
-    share = 1.0 if abs(slope) > tissue.slope else slope_error**2 / (slope_error**2 + tissue_error**2)
+    share = 1.0 if abs(slope) > tissue.slope + margin else slope_error**2 / (slope_error**2 + tissue_error**2)
     baseline += share * slope * np.arange(depth)
     return baseline - baseline.mean()
 
@@ -134,6 +142,27 @@ def _jumps(path: Values) -> tuple[Values, Values]:
     variances = ((values - design @ fitted) ** 2).sum((1, 2)) / (inside.sum(1) - 3)
     jumps[zs], errors[zs] = fitted[:, 2, 0], np.sqrt(inverse[:, 2, 2] * variances) + 1e-3
     return jumps, errors
+
+
+def _small_jumps(path: Values, step_errors: Values, tolerance: float) -> Values:
+    """Return by how much a path (z,) jumps before each slice, where a step is unlike all those around it.
+
+    A line plus a step also fits the curved path of tissue, which spreads its turns over several slices.
+    """
+    jumps = np.zeros(len(path))
+    lags, firsts = np.nonzero(np.isfinite(step_errors))
+    zs = np.union1d(firsts, firsts + lags + 1)  # without missing slices
+    if len(zs) < 2 * MIN_WINDOW:
+        return jumps
+    gaps, window = np.diff(zs), 2 * JUMP_WINDOW + 1
+    usual = gaps * median_filter(np.diff(path[zs]) / gaps, 2 * MIN_WINDOW + 1, mode="mirror")
+    excess = np.diff(path[zs]) - usual
+    lasting = np.diff(median_filter(np.append(0, excess.cumsum()), 3, mode="mirror"))
+    jitter = median_filter(np.abs(excess), window, mode="mirror") / 0.67
+    errors = np.maximum(step_errors[gaps.clip(max=MAX_LAG) - 1, zs[:-1]], jitter)
+    abrupt = np.abs(excess) > np.maximum(SIGNIFICANCE * errors, tolerance)
+    jumps[zs[1:]] = excess * (abrupt & (lasting * excess > excess**2 / 2))
+    return jumps
 
 
 def _scatter(offsets: Values, errors: Values) -> float:

@@ -9,6 +9,7 @@ from helpers import write_volume
 
 from emdiffuse.config import Alignment
 from emdiffuse.readers import open_source
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
 from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.register import move_slices, register
@@ -119,6 +120,38 @@ def test_single_slice_that_jumps_in_an_aligned_stack_is_found(z):
     path = 20.0 * (np.arange(20) == z)
     result = solve_displacements(*measured(path, 0.05, np.random.default_rng(0)), TissueLimits(4, 2, 0.2))
     np.testing.assert_allclose(result - np.median(result), path, atol=0.5)
+
+
+@pytest.mark.parametrize("missing", [None, 11])
+@pytest.mark.parametrize("size", [0, -3, 7])
+def test_jump_within_the_reach_of_tissue_is_removed_but_a_turn_is_kept(size, missing):
+    jump = size * (np.arange(24) > 11.0)
+    turning = 4 * np.tanh((np.arange(24) - 6) / 4) - 1.5 * np.arange(24)
+    offsets, offset_errors, steps, step_errors = measured(jump + turning, 0.3, np.random.default_rng(0))
+    for k in range(1, MAX_LAG + 1) if missing else ():
+        step_errors[k - 1, [missing - k, missing]] = np.inf
+        offset_errors[k - 1, [missing - k, missing, missing + k]] = np.inf
+    result = solve_displacements(offsets, offset_errors, steps, step_errors, TissueLimits(14, 7, 0.6))
+    assert np.ptp((result - jump)[np.arange(24) != missing]) < 1
+
+
+@pytest.mark.slow
+def test_oblique_tissue_in_a_small_field_is_not_straightened(real_data):
+    values = tifffile.imread(real_data / "medulla_training2_250.tif", key=range(0, 37, 3))[:, :96, :96]
+    transforms = aligned(ArraySource(values), 1.5)[1].transforms
+    assert max(np.abs(transforms.displacement(z)).max() for z in range(13)) < 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["check", "if-needed", "shift"])
+@pytest.mark.parametrize("lost", [False, True])
+def test_lost_sections_are_named_in_a_warning(specimen, tmp_path, caplog, method, lost):
+    values = specimen[[0, 2, 4, 56, 58, 60] if lost else [0, 2, 4, 6, 8, 10], :128, :128]
+    volume = write_volume(tmp_path / "v.ome.zarr", values, (20, 10, 10))
+    report, _ = run(volume, tmp_path, method=method, tolerance=9)
+    warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert ["after slice 2 " in warning for warning in warnings] == [True] * lost
+    assert ("after slice 2 " in report["conclusion"]) == lost
 
 
 def test_transforms_can_be_given_by_hand_and_by_other_programs(tmp_path, specimen):
