@@ -38,6 +38,7 @@ from emdiffuse.acquisition.streaming import default_workers, shared_array, strea
 from emdiffuse.acquisition.stripes import Destriped, find_artefacts
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
+from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.imaging.slabs import slab_weights, window
@@ -49,6 +50,7 @@ from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.outputs import require_apart, require_own_folder
 from emdiffuse.runtime.journal import Journal, Share, partial_store
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
@@ -218,6 +220,9 @@ def _convert(
     else:
         missing = untrusted_slices(corrected, statistics.doubtful(corrected.missing))
         fill_untrusted(array, missing, journal)
+    if rescaled := [] if images else statistics.locally_changed(missing):
+        message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
+        announce(message, source.name, in_words(rescaled))
     rows, columns = source.valid
     facts = VolumeFacts(
         stage="acquire",
@@ -236,7 +241,7 @@ def _convert(
         display=display_of(source),
         placement=source.placement,
     )
-    return facts, corrections_to_record(corrected, statistics.doubtful(source.missing))
+    return facts, corrections_to_record(corrected, statistics.doubtful(source.missing), rescaled)
 
 
 def warn_of_lost_tilt_angles(volume: Path) -> None:

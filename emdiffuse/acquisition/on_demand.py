@@ -22,6 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.ranges import (
+    COMPARED,
     REACH,
     SliceStatistics,
     TypicalSlice,
@@ -54,7 +55,7 @@ PART = 32
 """Number of slices of a large stack that are screened at once."""
 SUPPORT = REACH + 3
 """Slices on each side that affect a slice: three for interpolated ranges, plus `REACH` for smoothing."""
-MARGIN = SUPPORT + 1
+MARGIN = SUPPORT + COMPARED + 1
 """Slices measured on each side at first; doubled until a trusted one is included."""
 
 
@@ -157,8 +158,8 @@ class SourceVolume:
                 slices = with_particles(slices, self.source.particles == "restore", self.source.name)
                 break
             known = trusted(slices, typical, indices)
-            before = begin == 0 or known[1 : max(first - SUPPORT - begin, 0) + 1].any()
-            if before and (end == count or known[last + SUPPORT - begin :].any()):
+            before = begin == 0 or known[COMPARED + 1 : max(first - SUPPORT - begin, 0) + 1].any()
+            if before and (end == count or known[last + SUPPORT - begin : -COMPARED].any()):
                 break
             margin *= 2
         ranges = np.pad(ranges_of(slices, typical, indices), ((0, 0), (begin, count - end)), mode="edge")

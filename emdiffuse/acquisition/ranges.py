@@ -2,7 +2,8 @@
 
 * A separate image has its own range, which ignores particles (gold, precipitates). In a volume, ranges are
   averaged over neighbours except across jumps (`smoothed`), which removes the microscope's drift but not
-  changes in the tissue. A faint slice takes the range of its neighbours.
+  changes in the tissue. A faint slice takes the range of its neighbours, and so does one whose range is
+  widened by a part of its field, as by charging (`locally_changed`).
 * A *doubtful* slice is identical to the previous one, uniform between slices that are not, or faint or
   saturated between slices that show the specimen. Elsewhere, such a slice may be plain resin or padding.
 * Results depend only on a slice, its neighbours and a fixed sample of the volume (`typical_slices`), so any
@@ -16,6 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.readers.reasons import warn_once
@@ -36,6 +38,9 @@ REACH, WIDTH = 8, 4.0
 """Slices on each side over which a range is averaged, and the standard deviation of their weights."""
 JUMP = 0.05
 """Ranges that differ by much more than this fraction of their width are not averaged."""
+LOPSIDED, COMPARED = 1.3, 3
+"""Factor by which one side of a range must grow beyond the other, and the slices on each side that a slice is
+compared with."""
 ENDS = "ends"
 """Key of the uniform slices before and after the specimen, which are kept."""
 MAX_NAMED = 20
@@ -51,6 +56,7 @@ class SliceStatistics:
     * lowest, highest: extremes of the sampled pixels; 0 if there are none.
     * clipped: the fraction of pixels at the more frequent extreme.
     * digest: a fingerprint of the values.
+    * median: that of the pixels that show specimen; NaN in a small field.
     """
 
     low: float
@@ -61,6 +67,7 @@ class SliceStatistics:
     digest: int
     tissue: tuple[float, float]
     extent: tuple[float, float]
+    median: float = np.nan
 
     @property
     def width(self) -> float:
@@ -135,7 +142,8 @@ def ranges_of(
     """Return the scaling range (2, N) of consecutive slices, or of separate images if `typical` is None.
 
     `missing` indexes into `slices`. For part of a volume, the result equals that of the whole more than
-    `REACH` slices from its ends, provided that a `trusted` slice lies in between.
+    `REACH` slices from its ends, provided that a `trusted` slice lies in between, and not among the outermost
+    `COMPARED` ones.
     """
     raw = raw_ranges(slices, typical is None)
     ends = np.array([(s.lowest, s.highest) for s in slices]).T
@@ -157,9 +165,34 @@ def trusted(
     slices: Sequence[SliceStatistics], typical: TypicalSlice, missing: Collection[int]
 ) -> NDArray[np.bool_]:
     """Return a mask (N,) of the slices whose ranges may be interpolated to their neighbours."""
+    return _has_contrast(slices, typical, missing) & ~locally_changed(slices, typical, missing)
+
+
+def _has_contrast(
+    slices: Sequence[SliceStatistics], typical: TypicalSlice, missing: Collection[int]
+) -> NDArray[np.bool_]:
     raw = raw_ranges(slices)
     raw[:, sorted(missing)] = np.nan
     return np.asarray(raw[1] - raw[0] >= FAINT * typical.width)
+
+
+def locally_changed(
+    slices: Sequence[SliceStatistics], typical: TypicalSlice, missing: Collection[int]
+) -> NDArray[np.bool_]:
+    """Return a mask (N,) of the slices whose range is much wider on one side than that of two nearby ones.
+
+    Brightness and contrast change both sides of the median alike. One side alone is changed by a part of the
+    field, and scaling by it would give all other tissue of the slice another brightness.
+    """
+    levels = np.array([(s.low, s.median, s.high) for s in slices]).T
+    levels[:, ~_has_contrast(slices, typical, missing)] = np.nan
+    padded = np.pad(levels, ((0, 0), (COMPARED, COMPARED)), constant_values=np.nan)
+    own, others = levels[..., None], sliding_window_view(padded, 2 * COMPARED + 1, axis=1)
+    with np.errstate(all="ignore"):
+        growth = np.diff(own, axis=0) / np.diff(others, axis=0)
+    moved = np.abs(own - others)[::2]
+    wider = (growth > LOPSIDED * np.maximum(growth[::-1], 1)) & (moved > 2 * moved[::-1])
+    return np.asarray((wider.sum(2) >= 2).any(0))
 
 
 def raw_ranges(slices: Sequence[SliceStatistics], images: bool = False) -> NDArray[np.float64]:

@@ -73,15 +73,17 @@ def recorded_corrections(out: Path) -> dict[str, Any]:
     return {key: value for key, value in settings.items() if key == CORRECTIONS}
 
 
-def corrections_to_record(source: Source, doubtful: Mapping[str, Sequence[int]]) -> dict[str, Any]:
-    """Return the provenance settings for the corrections of a source.
+def corrections_to_record(
+    source: Source, doubtful: Mapping[str, Sequence[int]], rescaled: list[int]
+) -> dict[str, Any]:
+    """Return the provenance settings for the corrections of a source, and for its `rescaled` slices.
 
     Doubtful slices are omitted: earlier versions left them out too, and their stores keep their hash.
     """
-    if not isinstance(source, Corrected):
-        return {}
-    missing = sorted(set(source.corrections.missing).difference(*doubtful.values()))
-    settings = replace(source.corrections, missing=tuple(missing)).settings()
+    settings: dict[str, Any] = {"rescaled": rescaled} if rescaled else {}
+    if isinstance(source, Corrected):
+        missing = sorted(set(source.corrections.missing).difference(*doubtful.values()))
+        settings |= replace(source.corrections, missing=tuple(missing)).settings()
     return {CORRECTIONS: settings} if settings else {}
 
 

@@ -26,6 +26,7 @@ from emdiffuse.acquisition.ranges import (
     SliceStatistics,
     TypicalSlice,
     doubtful,
+    locally_changed,
     ranges_of,
     raw_ranges,
     typical_slices,
@@ -45,6 +46,8 @@ MIN_SPECIMEN = 0.01
 """Fraction of specimen pixels from which a slice is measured."""
 FEWEST_SAMPLES, COMMONEST = 64, 0.2
 """A smaller specimen needs so many samples. In lettering, one value makes up more than this share of them."""
+STEADY_SAMPLES = 112**2
+"""In fewer pixels, ordinary structures move one end of the range from slice to slice."""
 PARTICLES = 5.0
 """Percentage of the darkest and of the brightest pixels of an image that may be particles."""
 FAR = 4.0
@@ -165,7 +168,8 @@ def measured(plane: Plane) -> SliceStatistics:
     if len(values):
         ends = (float(values.min()), float(values.max()))
         clipped = max(float(np.mean(values == end)) for end in ends)
-    return SliceStatistics(low, high, *ends, clipped, plane.digest, tissue, extent)
+    median = float(np.median(specimen)) if len(specimen) >= STEADY_SAMPLES else np.nan
+    return SliceStatistics(low, high, *ends, clipped, plane.digest, tissue, extent, median)
 
 
 def _is_small_specimen(values: NDArray[Any]) -> bool:
@@ -249,6 +253,10 @@ class Statistics:
     def doubtful(self, missing: Collection[int] = ()) -> dict[str, list[int]]:
         """Return the numbers of blank, repeated and saturated slices, by reason; see the function."""
         return doubtful(dict(enumerate(self.slices)), self.typical, missing)
+
+    def locally_changed(self, missing: Collection[int]) -> list[int]:
+        """Return the numbers of the slices whose range is set by a part of their field; see the function."""
+        return [int(z) for z in np.flatnonzero(locally_changed(self.slices, self.typical, missing))]
 
     def extremes(self, where: str) -> tuple[float, float]:
         """Return the lowest and highest finite value; refuse data that are constant or have none."""

@@ -131,10 +131,15 @@ class OpenedInput:
         """Check, in seconds, whether gaps are filled between misaligned slices without the user's consent."""
         if not self.decision.step("fill") or self.settings.align or self.settings.instrument:
             return False
+        if not self.raw.files:  # remote or lazily computed pixels are too expensive to check
+            return False
+        from emdiffuse.registration.stacks.alignment_check import describe_unrelated
         from emdiffuse.registration.stacks.quick_check import check_stack
 
-        # remote or lazily computed pixels are too expensive to check
-        return bool(self.raw.files) and check_stack(self.raw, self.survey.factor).needs_alignment
+        verdict = check_stack(self.raw, self.survey.factor)
+        if verdict.unrelated and not verdict.needs_alignment:
+            warn_once("%s: %s", self.raw.name, describe_unrelated(verdict.unrelated))
+        return verdict.needs_alignment
 
     def stamp_for(self, output: Path) -> Stamp:
         """Return the stamp by which an output names this input."""

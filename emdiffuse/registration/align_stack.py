@@ -142,7 +142,8 @@ def aligned(
     """
     if method == IF_NEEDED and transforms is None:
         verdict, method = check_stack(source, spacing, tolerance), "elastic"
-        if verdict.conclusive and not verdict.needs_alignment:
+        # slices that look unrelated may only be displaced by more than the check can see
+        if verdict.conclusive and not (verdict.needs_alignment or verdict.unrelated):
             still = Transforms.still(source.shape[0], source.shape[1:])
             return Aligned(source, still), StackAlignment(still, [], [])
     source = screened(source, aligning=transforms is None)

@@ -11,7 +11,6 @@ from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.alignment_check import (
     PAIRS,
     MeasuredAlignment,
-    describe_unrelated,
     judge,
     measure,
 )
@@ -22,11 +21,12 @@ from emdiffuse.writers.from_source import voxels_of
 
 
 class Verdict(NamedTuple):
-    """The outcome of the check, with a sentence for the user."""
+    """The outcome of the check, with a sentence for the user; see `MeasuredAlignment` for `unrelated`."""
 
     sentence: str
     needs_alignment: bool
     conclusive: bool = False
+    unrelated: Sequence[int] = ()
 
 
 def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdict:
@@ -56,6 +56,4 @@ def _judged(source: Source, spacing: float, tolerance: float) -> Verdict:
     if (measured := measure_source(source)) is None:
         return Verdict("No two neighbouring slices show anything: alignment cannot be judged.", False)
     report = judge(measured, (spacing, 1.0, 1.0), tolerance, 0.0 if source.evenly_spaced else spacing)
-    if measured.unrelated and report["aligned"]:  # only an alignment can rule out a large displacement
-        return Verdict(f"The slices may be displaced: {describe_unrelated(measured.unrelated)}.", False)
-    return Verdict(str(report["conclusion"]), not report["aligned"], report["conclusive"])
+    return Verdict(str(report["conclusion"]), not report["aligned"], report["conclusive"], measured.unrelated)

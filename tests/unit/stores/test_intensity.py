@@ -14,12 +14,14 @@ from restoring import image_model, run, volumes
 
 from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.degradation import degrade
+from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.acquisition.ranges import smoothed
 from emdiffuse.acquisition.statistics import Statistics, measure
 from emdiffuse.config import Degrade, Model
 from emdiffuse.config.reading import Reading
 from emdiffuse.imaging.fill import RUN, fill
 from emdiffuse.patches.gaps import GapSource
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.intensity import INPUT_LIMIT, Intensity, from_unit, network_input, to_unit
 from emdiffuse.stores.pairs import open_pairs
@@ -272,6 +274,20 @@ def test_tissue_changes_are_not_removed(specimen):
     values[20:40, :, :90] = np.random.default_rng(0).normal(185, 5, (20, 184, 90))
     assert np.abs(values[20:40].mean() - specimen[20:40].mean()) > 0.1 * np.ptp(ranges(specimen)[:, 0])
     assert np.abs(seen(values) - seen(specimen))[:, :, 90:].max() < 0.12
+
+
+@pytest.mark.parametrize("change", [-60, 100])
+def test_charging_leaves_other_tissue_alone_and_is_recorded(specimen, tmp_path, change):
+    steady = specimen[::2] // 2 + 60
+    values, charged = steady.copy(), [2, 5, 6, 17, 18, 19]
+    values[charged, 20:60, 20:60] = values[charged, 20:60, 20:60].astype(int) + change
+    assert np.abs(seen(values) - seen(steady))[:, :, 90:].max() < 0.1
+    acquire(ArraySource(values), SIZE, tmp_path / "v.ome.zarr", "v")
+    stored = open_volume(tmp_path / "v.ome.zarr")
+    assert stored.made.settings["corrections"] == {"rescaled": charged}
+    for z in (2, 6, 30):
+        part = SourceVolume(ArraySource(values), SIZE, stored.made).measured_around(z, z)
+        assert part.intensity.at(z) == stored.intensity.at(z)
 
 
 def test_ranges_of_small_slices_jitter_less_than_their_percentiles(real_medulla):
