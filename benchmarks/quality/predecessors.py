@@ -1,0 +1,99 @@
+"""Whether a volume model may be shipped: it is compared with its predecessors, row by row.
+
+    python -m benchmarks predecessors raw/held_out [--model experiments/vemdiffuse/best]
+
+Every model restores the same slices as ``enhance --instrument`` does without an alignment, so a pinned
+version runs the steps that it was shipped with. Cells are mean gains in dB over the best smoothed
+interpolation, on all voxels; `thick_slices` describes the slices and that baseline. Coarse grain is white
+noise after a Gaussian of 1 pixel, and `gap_structures` measures the invented detail.
+
+The exit code is 1 if a row falls more than 0.05 dB below the best predecessor, or if the model takes a tenth
+more time or invents a tenth more detail than the last one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from fractions import Fraction
+from pathlib import Path
+from typing import Annotated
+
+import numpy as np
+import tifffile
+from scipy.ndimage import gaussian_filter
+
+import emdiffuse
+from benchmarks.quality.faithfulness import invented, scrambled, white
+from benchmarks.quality.thick_slices import CONDITIONS, LARGEST, VOLUMES
+from benchmarks.support.data import Images, best_interpolation, thick_slices, to_uint8
+from benchmarks.support.tables import Table
+from benchmarks.support.timing import timed
+from emdiffuse.config.datasets import Disturbances
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.metrics import psnr
+
+FACTOR = 6
+THIN = ((2, 0.0), (4, 0.0), (8, 0.0), (4, 0.3))
+"""Anisotropy factors of thin slices, and their added noise relative to the contrast."""
+MAX_LOSS, MAX_RATIO = 0.05, 1.1
+
+
+def main(
+    held_out: Path,
+    *,
+    model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
+    predecessors: Annotated[Sequence[str], "oldest first"] = ("vemdiffuse@3", "vemdiffuse@4"),
+    volumes: Sequence[str] = VOLUMES,
+) -> None:
+    models = (*predecessors, model)
+    truths = [tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes]
+    table, seconds, failed = Table("slices", *models), np.zeros(len(models)), []
+    for each in models:  # so that no time includes the loading
+        restored(truths[0][:3], FACTOR, True, each)
+    for stacks in zip(*map(stacks_of, truths), strict=True):
+        measured = [measure(truth, *stack[1:], models) for truth, stack in zip(truths, stacks, strict=True)]
+        name, (gains, times) = stacks[0][0], np.mean(measured, 0).T
+        table.row(name, *(f"{gain:+.2f}" for gain in gains))
+        seconds += times
+        failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
+    gaussian = thick_slices(scrambled(truths[0])[: 4 * FACTOR], FACTOR, Disturbances())
+    detail = [100 * invented(gaussian, restored(gaussian, FACTOR, True, each)[2 * FACTOR]) for each in models]
+    for name, values in (("relative CPU time", seconds / seconds[-2]), ("invented detail (%)", detail)):
+        table.row(name, *values)
+        failed += [name] * bool(values[-1] > MAX_RATIO * values[-2])
+    if failed:
+        raise SystemExit(f"{model} is behind its predecessors in: {'; '.join(failed)}")
+
+
+def stacks_of(truth: Images) -> Iterator[tuple[str, Images, int, bool]]:
+    """Yield the name of each row, its slices, their anisotropy factor, and whether they are thick."""
+    for name, disturbances in CONDITIONS.items():
+        yield f"thick, {name}", thick_slices(truth, FACTOR, disturbances), FACTOR, True
+    slabs = thick_slices(truth, FACTOR, Disturbances())
+    grain = gaussian_filter(white(slabs.shape), (0, 1, 1))
+    yield "thick, coarse grain 0.3", to_uint8(slabs + 0.3 * truth.std() * grain / grain.std()), FACTOR, True
+    for factor, noise in THIN:
+        slices = to_uint8(truth[::factor] + noise * truth.std() * white(truth[::factor].shape))
+        yield f"thin, factor {factor}" + f", noise {noise}" * bool(noise), slices, factor, False
+
+
+def measure(
+    truth: Images, slices: Images, factor: int, thick: bool, models: Sequence[str]
+) -> list[tuple[float, float]]:
+    """Return the gain and the CPU time of each model."""
+    grid = SliceGrid(len(slices), Fraction(factor), thickness=Fraction(thick))
+    truth, results = truth[: grid.length], []
+    baseline = best_interpolation(slices, grid, truth)
+    if not thick:  # measured slices are kept, unless smoothing them is better
+        kept = (slices, baseline[::factor])
+        baseline[::factor] = min(kept, key=lambda each: np.square(1.0 * each - truth[::factor]).mean())
+    for model in models:
+        with timed() as elapsed:
+            volume = restored(slices, factor, thick, model)
+        results.append((psnr(volume, truth, 255) - psnr(baseline, truth, 255), elapsed.cpu))
+    return results
+
+
+def restored(slices: Images, factor: int, thick: bool, model: str) -> Images:
+    instrument = "sbf-sem" if thick else "fib-sem"
+    return np.asarray(emdiffuse.restore(slices, model, instrument=instrument, factor=factor, align=False))
