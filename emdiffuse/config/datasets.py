@@ -7,7 +7,7 @@ from fractions import Fraction
 from math import ceil, floor
 from typing import Annotated, Any, Literal
 
-from pydantic import Field, field_validator, model_validator
+from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import Name
@@ -47,14 +47,12 @@ class VoxelSize(Section):
     )
 
     @model_validator(mode="after")
-    def _square(self) -> VoxelSize:
+    def _plausible(self) -> VoxelSize:
         if not all(SIZES[0] <= side <= SIZES[1] for side in self.nanometers):
             raise ValueError(
                 f"a voxel of {self.z:g} x {self.y:g} x {self.x:g} {self.unit}s is implausible; correct the "
                 "numbers or the `unit`"
             )
-        if abs(self.y - self.x) > self.y / 1000:
-            raise ValueError(f"pixels must be square, but y is {self.y:g} and x is {self.x:g}")
         if "unit" not in self.model_fields_set and self.x < SMALLEST_PIXEL:
             raise ValueError(
                 f"pixels of {self.x:g} nm would be smaller than atoms; state the `unit`, such as micrometer"
@@ -319,6 +317,13 @@ class Dataset(Reading):
     alignment: Alignment = Field(
         default_factory=Alignment, description="Registration of pairs, and alignment check of slices."
     )
+
+    @field_validator("voxel_size")
+    @classmethod
+    def _square(cls, size: VoxelSize | None, info: ValidationInfo) -> VoxelSize | None:
+        if size and abs(size.y - size.x) > size.y / 1000 and not info.data.get("square_pixels"):
+            raise ValueError(f"pixels must be square, but y is {size.y:g} and x is {size.x:g}")
+        return size
 
     @model_validator(mode="before")
     @classmethod

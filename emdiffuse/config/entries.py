@@ -182,6 +182,8 @@ class Entries(Section):
         if size is None:
             return None
         z, y, x = size.nanometers
+        if self.datasets[self.origin(dataset)].square_pixels:
+            y = x = min(y, x)
         axial = settings.keep_every.factor if settings.keep_every else 1
         lateral = settings.degrade.bin if settings.degrade and settings.images else 1
         return (z * axial, y * lateral, x * lateral)

@@ -160,7 +160,7 @@ def test_commented_alternative_is_a_valid_configuration(raw, tmp_path):
 def test_pixel_shape_and_slice_thickness_reach_the_dataset(sheet, raw, tmp_path):
     config = written(tmp_path / "run", raw, "thick.tif", sizes=((60, 12, 10),), sheet=sheet, thickness=1)
     dataset = config.datasets["thick"]
-    assert dataset.square_pixels and dataset.voxel_size.nanometers == (60, 10, 10)
+    assert dataset.voxel_size.nanometers == (60, 12, 10) and config.voxel_size("thick") == (60, 10, 10)
     assert dataset.slice_thickness == 1
 
 

@@ -102,6 +102,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "voxel_size.unit": (GAPS, "angstrom"),
     "voxel_size.override": (GAPS, True),
     "invert": (GAPS, True),
+    "float32": (GAPS, True),
     "repair": (GAPS, True),
     "instrument": (GAPS, "sbf-sem"),
     "slice_thickness": (GAPS, 0.5),

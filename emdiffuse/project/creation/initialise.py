@@ -247,15 +247,9 @@ def _with_square_pixels(data: RawData) -> RawData:
     assert z is not None and y is not None and x is not None
     if data.kind == "pairs" or abs(y - x) <= SQUARE * y:
         return data
-    side = min(y, x)
-    logger.info(
-        "%s: pixels are %g nm high and %g nm wide; they will be resampled to %g nm",
-        data.typed_path,
-        y,
-        x,
-        side,
-    )
-    return replace(data, size=(side if data.kind == "images" else z, side, side), stretched=True)
+    message = "%s: pixels are %g nm high and %g nm wide; they will be resampled to %g nm"
+    logger.info(message, data.typed_path, y, x, min(y, x))
+    return replace(data, size=(min(y, x) if data.kind == "images" else z, y, x), stretched=True)
 
 
 def _ask_size(data: RawData, ask: Ask) -> Size:

@@ -53,7 +53,7 @@ class RawData:
 
     `source` is the path for the configuration, `typed_path` the one for messages. For pairs, `shape` is their
     number followed by the shape of a clean image, and `scale` the ratio of the two pixel sizes. `stretched`
-    pixels will be resampled to `size`, which is a placeholder unless `sized`. `thickness` is a fraction of
+    pixels will be made square. `size` is a placeholder unless `sized`. `thickness` is a fraction of
     the slice spacing. `groups` lists, for each specimen or field, the names that select its pairs.
     `alignment` is the method for the configuration, if the default would not do.
     """
@@ -77,10 +77,10 @@ class RawData:
 
     @property
     def ratio(self) -> float:
-        """Ratio z/y of the voxel size, which must be known."""
-        z, y, _ = self.size
-        assert z is not None and y is not None
-        return z / y
+        """Slice spacing over the shorter side of a pixel; the voxel size must be known."""
+        z, y, x = self.size
+        assert z is not None and y is not None and x is not None
+        return z / min(y, x)
 
     @property
     def slice_thickness(self) -> float:

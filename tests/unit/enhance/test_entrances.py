@@ -99,6 +99,16 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     assert "inverted" in paragraph and "left out" in paragraph and ("aligned" in paragraph) == (step > 1)
 
 
+def test_rectangular_pixels_are_resampled_before_the_alignment(specimen, tmp_path):
+    slices = specimen[:12:2, :96:2, :96].copy()
+    slices[3] = np.roll(slices[3], 7, axis=1)
+    tifffile.imwrite(path := tmp_path / "a.tif", slices)
+    options = ["--instrument", "serial-sections", "--voxel-size", "20,20,10", "--model", "linear"]
+    assert "moved" in run("enhance", path, tmp_path / "out.tif", *options, "--square-pixels")
+    written = tifffile.imread(tmp_path / "out.tif")
+    np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
+
+
 @pytest.mark.parametrize(
     "options",
     [{"without": "3"}, {"without": "3", "instrument": None}, {"positions": [0, 11, 20, 29, 40, 50, 60]}],
