@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
-from itertools import islice, product
+from itertools import islice
 from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.damage import MIN_SIDE, matching_shift, shifted
-from emdiffuse.core.boxes import Box, expand, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import Box, cells_in, expand, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.warping import Image, smoothed
@@ -54,12 +54,10 @@ class Repaired(Corrected):
             damaged = self._damaged(z, (y, x))
             if not damaged.any():
                 continue
-            starts = (range(side.start // TILE * TILE, side.stop, TILE) for side in (y, x))
-            for corner in product(*starts):
-                tile = tuple(slice(a, min(a + TILE, n)) for a, n in zip(corner, self.shape[1:], strict=True))
+            for index, tile in cells_in((y, x), (TILE, TILE), self.shape[1:]):
                 common = intersect(tile, (y, x))
                 if damaged[inside := relative_to(common, (y, x))].any():
-                    repaired = self._tiles.get((z, corner), partial(self._repair, z, tile))
+                    repaired = self._tiles.get((z, index), partial(self._repair, z, tile))
                     plane[inside] = repaired[relative_to(common, tile)]
         return values
 

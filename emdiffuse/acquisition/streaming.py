@@ -25,6 +25,7 @@ from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.acquisition.ranges import SliceStatistics
 from emdiffuse.acquisition.statistics import Statistics, extremes_of, measure, parts_of
+from emdiffuse.core.boxes import relative_to, shape_of
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
@@ -108,19 +109,16 @@ def _copy_slab(
 ) -> list[tuple[float, float]]:
     """Read a slab layer by layer into a buffer, and return the results of writing it shard by shard."""
     shards, itemsize = _cut(slab, array.chunk), array.dtype.itemsize
-    shapes = [[side.stop - side.start for side in shard] for shard in shards]
+    shapes = list(map(shape_of, shards))
     offsets = np.cumsum([0, *(prod(shape) * itemsize for shape in shapes)]).tolist()
-    layer_shape = (block[0], *(side.stop - side.start for side in slab[1:]))
+    layer_shape = (block[0], *shape_of(slab[1:]))
     decoders = min(max(DECODING_MEMORY // (prod(layer_shape) * itemsize), 1), threads)
     turn = threading.Lock()
 
     def collect(layer: Box) -> None:
         values = read(layer)
         for shard, shape, offset in zip(shards, shapes, offsets, strict=False):
-            y, x = (
-                slice(a.start - b.start, a.stop - b.start) for a, b in zip(shard[1:], slab[1:], strict=True)
-            )
-            part = np.ascontiguousarray(values[:, y, x], array.dtype)
+            part = np.ascontiguousarray(values[:, *relative_to(shard[1:], slab[1:])], array.dtype)
             with turn:
                 buffer.seek(offset + (layer[0].start - slab[0].start) * prod(shape[1:]) * itemsize)
                 buffer.write(part.data)

@@ -24,6 +24,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
+from emdiffuse.core.boxes import intersect, relative_to, shape_of
 from emdiffuse.readers import apply_reading
 from emdiffuse.readers.axes import find_layout, letters_of
 from emdiffuse.readers.base import Source
@@ -194,29 +195,19 @@ class DaskBlocks:
         self._lock = threading.Lock()  # dask itself computes blocks in parallel
 
     def __getitem__(self, index: Sequence[int | slice]) -> NDArray[Any]:
-        box = [slice(n, n + 1) if isinstance(n, int) else n for n in index]
+        box = tuple(slice(n, n + 1) if isinstance(n, int) else n for n in index)
         numbers = [
             range(
                 int(np.searchsorted(edges, side.start, "right")) - 1, int(np.searchsorted(edges, side.stop))
             )
             for edges, side in zip(self._edges, box, strict=True)
         ]
-        values = np.empty([side.stop - side.start for side in box], self.dtype)
+        values = np.empty(shape_of(box), self.dtype)
         with self._lock:
             for position, block in self._get_blocks(list(itertools.product(*numbers))):
-                starts = [int(edges[n]) for edges, n in zip(self._edges, position, strict=True)]
-                ends = [start + length for start, length in zip(starts, block.shape, strict=True)]
-                overlap = [
-                    (max(side.start, start), min(side.stop, end))
-                    for side, start, end in zip(box, starts, ends, strict=True)
-                ]
-                inside = tuple(
-                    slice(a - start, b - start) for (a, b), start in zip(overlap, starts, strict=True)
-                )
-                target = tuple(
-                    slice(a - s.start, b - s.start) for (a, b), s in zip(overlap, box, strict=True)
-                )
-                values[target] = block[inside]
+                cell = tuple(slice(*edges[n : n + 2]) for edges, n in zip(self._edges, position, strict=True))
+                overlap = intersect(cell, box)
+                values[relative_to(overlap, box)] = block[relative_to(overlap, cell)]
         return values[tuple(0 if isinstance(n, int) else slice(None) for n in index)]
 
     def _get_blocks(self, positions: Sequence[tuple[int, ...]]) -> list[tuple[tuple[int, ...], NDArray[Any]]]:

@@ -240,11 +240,8 @@ def index_of(choice: int | str, names: Sequence[str], count: int) -> int | None:
 
     Names may be numeric, such as a wavelength; an integer below `count` is taken as an index.
     """
-    if choice in names:
-        return list(names).index(str(choice))
-    number = int(choice) if isinstance(choice, int) or choice.isdigit() else count
-    if number < count:
-        return number
+    if choice not in names and (isinstance(choice, int) or choice.isdigit()) and int(choice) < count:
+        return int(choice)
     return list(names).index(str(choice)) if str(choice) in names else None
 
 

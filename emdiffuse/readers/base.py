@@ -12,7 +12,6 @@ Conventions
 
 from __future__ import annotations
 
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
@@ -51,7 +50,6 @@ MAX_LENGTH = 2**22
 """Maximum number of slices, rows or columns."""
 MAX_LISTED, MAX_COUNTED = 3, 1000
 """Maximum number of missing chunks that a message names, and that are counted."""
-logger = logging.getLogger(__name__)
 
 
 class Source(ABC):

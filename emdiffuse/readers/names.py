@@ -185,14 +185,13 @@ def _require_same_pattern(source: str, names: dict[Path, list[str]]) -> None:
     )
 
 
-def _steps(column: Sequence[int]) -> set[int]:
-    values = sorted(column)
-    return {b - a for a, b in pairwise(values)}
+def _steps(column: Sequence[int]) -> Counter[int]:
+    return Counter(b - a for a, b in pairwise(sorted(column)))
 
 
 def _step(values: Sequence[int]) -> int:
     """Return the step of sorted numbers: the common one, the most frequent one, or 1."""
-    steps = Counter(b - a for a, b in pairwise(values))
+    steps = _steps(values)
     if not steps:
         return 1
     smallest = min(steps)

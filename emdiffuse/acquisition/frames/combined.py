@@ -18,6 +18,7 @@ from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.corrected import SourceView
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import announce
@@ -33,7 +34,7 @@ PATCH, PATCHES_PER_SIDE, SAMPLED_SLICES = 64, 6, 4
 """Side in pixels and number of the patches in which detectors are compared."""
 
 
-class _Combination(Source):
+class _Combination(SourceView):
     """A source computed from several parts, with the metadata of one of them."""
 
     def __init__(self, primary: Source, parts: Sequence[Source], reading: Reading) -> None:
@@ -43,13 +44,6 @@ class _Combination(Source):
         self.files = list(dict.fromkeys(file for part in parts for file in part.files))
         self.identify = lambda: b"".join(part.metadata for part in parts)
         _require_size(primary)
-
-    def translation_at(self, voxel_size: Sequence[float | None]) -> tuple[float, float, float]:
-        return self._source.translation_at(voxel_size)
-
-    @property
-    def rows_around(self) -> tuple[int, int]:
-        return self._source.rows_around
 
 
 def _require_size(source: Source) -> None:
@@ -181,9 +175,6 @@ class FusedDetectors(_Combination):
                 "%s: channel %s%s is added to channel %s where they agree, with a relative weight of %.2f",
                 self.name, name, ", inverted," * (match.gain < 0), names[primary], match.weight,
             )  # fmt: skip
-
-    def _where(self, z: int) -> str:
-        return self._source.where(z)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         top, left = max(y.start - HALO, 0), max(x.start - HALO, 0)

@@ -22,7 +22,6 @@ import warnings
 import weakref
 from collections.abc import Sequence
 from functools import partial
-from itertools import product
 from math import prod
 from pathlib import Path
 from typing import Any
@@ -31,6 +30,7 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import cells_in, intersect, relative_to, shape_of
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.base import LARGE_SLICE_BYTES
 from emdiffuse.readers.canvas import are_similar, canvas_shape, on_canvas, warn_of_canvas
@@ -311,21 +311,14 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
 
 def _decode(frame: Any, file: Path, rows: slice, columns: slice) -> NDArray[Any]:
     """Decode the strips or tiles under a stored window."""
-    page = frame.keyframe
-    height, width = page.chunks[:2]
-    across = -(-page.imagewidth // width)
-    window = np.empty(
-        (rows.stop - rows.start, columns.stop - columns.start, page.samplesperpixel), page.dtype
-    )
-    tops = range(rows.start // height * height, rows.stop, height)
-    lefts = range(columns.start // width * width, columns.stop, width)
+    page, box = frame.keyframe, (rows, columns)
+    across = -(-page.imagewidth // page.chunks[1])
+    window = np.empty((*shape_of(box), page.samplesperpixel), page.dtype)
     with file.open("rb") as content:
-        for top, left in product(tops, lefts):
-            number = top // height * across + left // width
+        for (row, column), cell in cells_in(box, page.chunks[:2], page.shape[:2]):
+            number, overlap = row * across + column, intersect(cell, box)
             content.seek(frame.dataoffsets[number])
             encoded = content.read(frame.databytecounts[number])
             segment = page.decode(encoded, number, jpegtables=frame.jpegtables, jpegheader=page.jpegheader)[0]
-            y, x = max(rows.start - top, 0), max(columns.start - left, 0)
-            part = segment[0, y : rows.stop - top, x : columns.stop - left]
-            window[top + y - rows.start :, left + x - columns.start :][: len(part), : part.shape[1]] = part
+            window[relative_to(overlap, box)] = segment[0][relative_to(overlap, cell)]
     return window.reshape(*window.shape[:2], *page.shape[2:])

@@ -24,7 +24,7 @@ from emdiffuse.readers.sizes import plausible_size, unit_of
 
 FEI, THERMO, ZEISS, TESCAN, ATLAS, TVIPS = (34682, 34680), 34683, 34118, 50431, 51023, 37706
 OLYMPUS = (33560, 33471)
-MAKE, DESCRIPTION = 271, 270
+DESCRIPTION = 270
 PROPERTY = re.compile(r"(?:^\$+(\w+)[ \t]+|(\w+)=)([^\r\n\0]+)", re.MULTILINE)
 """As JEOL writes it (``$$SM_MICRON_BAR 120``), or TESCAN and Hitachi (``PixelSize=9.9``)."""
 SIDECAR_SUFFIXES = (".hdr", ".txt")

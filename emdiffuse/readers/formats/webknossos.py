@@ -32,6 +32,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import intersect, relative_to, shape_of
 from emdiffuse.readers.axes import letters_of
 from emdiffuse.readers.chunked import KeyedArray
 from emdiffuse.readers.contents import Axis, Image, Index, Level, Location, boxes_of
@@ -232,25 +233,17 @@ class WkwArray(KeyedArray):
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         side, channel = self._header.block, index[0]
-        parts = [part for part in index[1:] if isinstance(part, slice)]
-        corner = [part.start // side * side for part in parts]  # of the first block
-        lengths = [part.stop - first for part, first in zip(parts, corner, strict=True)]
-        values = np.zeros(lengths, self.dtype.newbyteorder("="))
-        for box in boxes_of(tuple(parts), (side,) * 3):
+        region = tuple(part for part in index[1:] if isinstance(part, slice))
+        values = np.zeros(shape_of(region), self.dtype.newbyteorder("="))
+        for box in boxes_of(region, (side,) * 3):
             file = Path(self._path) / self._names([0, *(span.start for span in box)])[0]
             if not file.is_file():
                 continue  # zeros, as set by missing_chunks
             with read_errors(str(file), "WKW file"):
-                block = self._block(file, [span.start % self._header.cube // side for span in box])[
-                    ..., channel
-                ]
-            target = [
-                slice(span.start - first, span.stop - first) for span, first in zip(box, corner, strict=True)
-            ]
-            values[tuple(target)] = block[tuple(slice(0, span.stop - span.start) for span in box)]
-        return values[
-            tuple(slice(part.start - first, None) for part, first in zip(parts, corner, strict=True))
-        ]
+                block = self._block(file, [span.start % self._header.cube // side for span in box])
+            overlap = intersect(box, region)
+            values[relative_to(overlap, region)] = block[..., channel][relative_to(overlap, box)]
+        return values
 
     def _block(self, file: Path, position: Sequence[int]) -> NDArray[Any]:
         """Return a block (z, y, x, c) of a cube, given its position (z, y, x) in blocks."""
