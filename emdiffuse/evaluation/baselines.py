@@ -27,9 +27,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import expand, relative_to
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.imaging.noise import two_scale_haar_noise
-from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.resampling import enlarge, keys_weights
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.stores.intensity import cast_to
@@ -55,7 +56,7 @@ def compute_baseline(
     return interpolate(source, grid, range(z.start, z.stop), name, window)
 
 
-def kernel(kind: str, position: float) -> tuple[float, float, float, float]:
+def kernel(kind: str, position: float) -> tuple[float, ...]:
     """Return the weights of the four real slices around a position, from 0 to 1, in a gap.
 
     ``nearest`` takes the earlier slice on a tie. ``cubic`` is the cubic convolution of Keys 1981 (doi
@@ -66,12 +67,7 @@ def kernel(kind: str, position: float) -> tuple[float, float, float, float]:
         return (0, 1, 0, 0) if t <= 0.5 else (0, 0, 1, 0)
     if kind == "linear":
         return (0, 1 - t, t, 0)
-    return (
-        t * (t * (2 - t) - 1) / 2,
-        (t * t * (3 * t - 5) + 2) / 2,
-        t * (t * (4 - 3 * t) + 1) / 2,
-        t * t * (t - 1) / 2,
-    )
+    return tuple(keys_weights(np.array(t)).tolist())
 
 
 def interpolate(
@@ -145,12 +141,9 @@ def _spline(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.floa
 
 def _along_flow(slices: Voxels, grid: SliceGrid, z_range: range, window: Sequence[slice]) -> NDArray[Any]:
     """Interpolate output slices along the optical flow between the real ones; see `interpolate`."""
-    spans = [w.indices(n)[:2] for w, n in zip(window, slices.shape[1:], strict=True)]
-    outer = [
-        slice(max(a - MARGIN, 0), min(b + MARGIN, n))
-        for (a, b), n in zip(spans, slices.shape[1:], strict=True)
-    ]
-    inner = tuple(slice(a - o.start, b - o.start) for (a, b), o in zip(spans, outer, strict=True))
+    box = tuple(slice(*side.indices(n)[:2]) for side, n in zip(window, slices.shape[1:], strict=True))
+    outer = expand(box, MARGIN, slices.shape[1:])
+    inner = relative_to(box, outer)
     planes = []
     for gap, members in itertools.groupby(z_range, grid.gap_of):
         before, after = (slices[(slice(z, z + 1), *outer)][0] for z in grid.around(gap)[1:3])
@@ -185,16 +178,14 @@ def denoised(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
 def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) -> NDArray[Any]:
     """Smooth or enlarge a box (z, y, x, in output pixels) of images, reading only what it needs."""
     margin = MARGIN if kind in DENOISERS else 2
-    starts = [max(part.start // scale - margin, 0) for part in box[1:]]
-    stops = [
-        min(-(-part.stop // scale) + margin, n) for part, n in zip(box[1:], images.shape[1:], strict=True)
-    ]
-    values = images[(box[0], *(slice(a, b) for a, b in zip(starts, stops, strict=True)))]
+    coarse = tuple(slice(side.start // scale, -(-side.stop // scale)) for side in box[1:])
+    outer = expand(coarse, margin, images.shape[1:])
+    values = images[(box[0], *outer)]
     if kind in DENOISERS:
         values = cast_to(np.stack([denoised(plane, kind) for plane in values]), images.dtype)
     elif kind in ("input", "nearest"):
         values = values.repeat(scale, 1).repeat(scale, 2)
     elif kind == "cubic":
         values = cast_to(enlarge(values, scale), images.dtype)
-    inner = (slice(p.start - a * scale, p.stop - a * scale) for p, a in zip(box[1:], starts, strict=True))
-    return values[(slice(None), *inner)]
+    enlarged = tuple(slice(side.start * scale, side.stop * scale) for side in outer)
+    return values[:, *relative_to(tuple(box[1:]), enlarged)]

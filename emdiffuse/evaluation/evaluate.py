@@ -52,7 +52,7 @@ from emdiffuse.evaluation.comparison import (
     read,
 )
 from emdiffuse.evaluation.methods import absent_baselines, baselines_of, reference_of
-from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting
+from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr
 from emdiffuse.evaluation.provenance import baselines_link, evaluation_link
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
 from emdiffuse.evaluation.tables import as_csv, table
@@ -233,13 +233,10 @@ def _parts(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLay
     if not comparison.images or count >= FEWEST_IMAGES:
         return {"psnr": scores_to_json(planes), "groups": layout.groups["xy"].tolist()}
     rows, columns = _tiles(height), _tiles(width)
-    errors = [
-        np.mean(np.subtract(read(comparison.restored, box), read(comparison.truth, box), dtype=float) ** 2)
-        for box in product([slice(z, z + 1) for z in range(count)], rows, columns)
-    ]
-    with np.errstate(divide="ignore"):
-        psnr = 10 * np.log10(comparison.data_range**2 / np.array(errors))
-    return {"psnr": scores_to_json(psnr), "groups": list(range(len(errors)))}
+    boxes = list(product([slice(z, z + 1) for z in range(count)], rows, columns))
+    restored, truth = comparison.restored, comparison.truth
+    scores = [psnr(read(restored, box), read(truth, box), comparison.data_range) for box in boxes]
+    return {"psnr": scores_to_json(np.array(scores)), "groups": list(range(len(boxes)))}
 
 
 def _tiles(side: int) -> list[slice]:
@@ -279,14 +276,12 @@ def _baselines_link(data: EvaluationData, lpips: Path | None) -> Link:
 
 def _evaluation_link(comparison: Comparison, baselines: Link) -> Link | None:
     """Return the data and settings of the metrics, or None if the volume lacks its provenance."""
-    facts, volumes = (
-        comparison.restored.restoration,
-        (comparison.restored, comparison.input, comparison.truth),
-    )
-    if comparison.restored.facts.made is None or any(volume.facts.made is None for volume in volumes):
+    facts = comparison.restored.restoration
+    made = comparison.restored.facts.made
+    if made is None or comparison.input.facts.made is None or comparison.truth.facts.made is None:
         return None
     reliable = facts.reliability.threshold if facts.reliability else None
-    return evaluation_link(comparison.names(), reliable, comparison.restored.facts.made, baselines)
+    return evaluation_link(comparison.names(), reliable, made, baselines)
 
 
 def measure(

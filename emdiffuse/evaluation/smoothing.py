@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from math import ceil
 from typing import Any
 
@@ -25,7 +25,7 @@ from scipy.ndimage import gaussian_filter
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.blocks import BlockLayout, Grid
 from emdiffuse.evaluation.comparison import EvaluationData, read
-from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import cast_to
 
@@ -67,8 +67,20 @@ class Smoothing:
 
     def compute(self, source: Voxels, grid: Grid, box: Sequence[slice], scale: int) -> NDArray[Any]:
         """Compute a box (z, y, x) of the output, in the dtype of `source`."""
-        smoothed = _SmoothedSlices(source, (self.sigma_z, self.sigma_xy, self.sigma_xy))
+        smoothed = LazyVoxels(source.shape, np.dtype(np.float32), partial(self._filtered, source))
         return cast_to(compute_baseline(self.interpolation, smoothed, grid, box, scale), source.dtype)
+
+    def _filtered(self, source: Voxels, box: Box) -> NDArray[Any]:
+        """Return a box of the filtered input, which equals the same box of the whole filtered volume."""
+        sigmas, outer, inner = (self.sigma_z, self.sigma_xy, self.sigma_xy), [], []
+        for part, length, sigma in zip(box, source.shape, sigmas, strict=True):
+            start, stop, _ = part.indices(length)
+            radius = ceil(TRUNCATE * sigma)
+            first = max(start - radius, 0)
+            outer.append(slice(first, min(stop + radius, length)))
+            inner.append(slice(start - first, stop - first))
+        values = source[tuple(outer)].astype(np.float32)
+        return np.asarray(gaussian_filter(values, sigmas, truncate=TRUNCATE)[tuple(inner)])
 
     @property
     def sentence(self) -> str:
@@ -79,33 +91,6 @@ class Smoothing:
             f"Tuned smoothing is a Gaussian filter of the input with sigma = {self.sigma_xy:g} pixels"
             f"{along_z}{then}. It was tuned against the ground truth, which favours it."
         )
-
-
-@dataclass(frozen=True)
-class _SmoothedSlices:
-    """Slices that are filtered as they are read; a box equals the same box of the whole filtered volume."""
-
-    source: Voxels
-    sigmas: tuple[float, float, float]
-
-    @property
-    def shape(self) -> tuple[int, ...]:
-        return self.source.shape
-
-    @property
-    def dtype(self) -> np.dtype[Any]:
-        return np.dtype(np.float32)
-
-    def __getitem__(self, box: tuple[slice, ...]) -> NDArray[Any]:
-        outer, inner = [], []
-        for part, length, sigma in zip(box, self.shape, self.sigmas, strict=True):
-            start, stop, _ = part.indices(length)
-            radius = ceil(TRUNCATE * sigma)
-            first = max(start - radius, 0)
-            outer.append(slice(first, min(stop + radius, length)))
-            inner.append(slice(start - first, stop - first))
-        values = self.source[tuple(outer)].astype(np.float32)
-        return np.asarray(gaussian_filter(values, self.sigmas, truncate=TRUNCATE)[tuple(inner)])
 
 
 def tune_smoothing(data: EvaluationData) -> Smoothing:

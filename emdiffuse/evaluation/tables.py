@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Any
 
@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.bootstrap import mean_interval
-from emdiffuse.evaluation.metrics import MEASURES, RELATIVE, Scores, Vector
+from emdiffuse.evaluation.metrics import RELATIVE, Scores, Vector
 from emdiffuse.runtime.files.outputs import HEADINGS
 
 COMPARED = ("psnr", "ssim")
@@ -97,9 +97,15 @@ def as_csv(result: dict[str, Any]) -> str:
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(HEADINGS[0].split(","))
-    for method, orientations in result["methods"].items():
-        for name, measures in orientations.items():
-            for measure, value in measures.items():
-                numbers = [value["mean"], value["low"], value["high"], value.get("identical", 0)]
-                writer.writerow(map(as_text, [name, measure, MEASURES[measure].unit, method, *numbers]))
+    writer.writerows(csv_rows(result))
     return text.getvalue()
+
+
+def csv_rows(result: dict[str, Any]) -> Iterator[list[object]]:
+    """Yield the rows of `as_csv`."""
+    for method, orientations in result["methods"].items():
+        for plane, measures in orientations.items():
+            for measure, value in measures.items():
+                unit = result.get("units", {}).get(measure, "")
+                numbers = [value.get(key) for key in ("mean", "low", "high")]
+                yield [plane, measure, unit, method, *numbers, value.get("identical", 0)]

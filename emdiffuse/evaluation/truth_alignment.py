@@ -12,16 +12,19 @@ Conventions
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import partial
 from math import ceil, floor
 from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import central_box, expand, relative_to, shape_of
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.blocks import Grid
 from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, peak
 from emdiffuse.imaging.refinement import refined
+from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.imaging.warping import Image, Map, binned, correlation, identity, inside, resample, smoothed
 from emdiffuse.registration.pairs.homography import shift_of
 from emdiffuse.runtime.errors import DataError
@@ -60,50 +63,32 @@ class TruthAlignment:
     warning: str = ""
 
 
-@dataclass(frozen=True)
-class _ArrayView:
-    """A read-only window (y, x) of an array, whose slices may be shifted first."""
-
-    array: Array
-    window: Window
-    shifts: NDArray[np.float64] | None
-
-    @property
-    def shape(self) -> tuple[int, ...]:
-        return (self.array.shape[0], *(side.stop - side.start for side in self.window))
-
-    @property
-    def dtype(self) -> np.dtype[Any]:
-        return self.array.dtype
-
-    def __getitem__(self, box: Box) -> NDArray[Any]:
-        depth, *sides = (range(n)[part] for part, n in zip(box, self.shape, strict=True))
-        spans = [(s.start + w.start, s.stop + w.start) for s, w in zip(sides, self.window, strict=True)]
-        if self.shifts is None:
-            return self.array[(box[0], *(slice(*span) for span in spans))]
-        margin = ceil(np.abs(self.shifts[box[0]]).max()) + KERNEL_RADIUS
-        limits = zip(spans, self.array.shape[1:], strict=True)
-        outer = [slice(max(start - margin, 0), min(stop + margin, n)) for (start, stop), n in limits]
-        planes = self.array[(box[0], *outer)]
-        corner = np.array([span[0] - part.start for span, part in zip(spans, outer, strict=True)])
-        positions = identity(tuple(map(len, sides)))
-        moved = [
-            resample(p, _moved(positions, corner + self.shifts[z]))
-            for z, p in zip(depth, planes, strict=True)
-        ]
-        return cast_to(np.stack(moved), self.dtype)
+def _read_window(array: Array, window: Window, shifts: NDArray[np.float64] | None, box: Box) -> NDArray[Any]:
+    """Read a box of a window (y, x) of an array, whose slices may be shifted first."""
+    depth = range(array.shape[0])[box[0]]
+    spans = (range(side.start, side.stop)[part] for side, part in zip(window, box[1:], strict=True))
+    region = tuple(slice(span.start, span.stop) for span in spans)
+    if shifts is None:
+        return array[(box[0], *region)]
+    outer = expand(region, ceil(np.abs(shifts[box[0]]).max()) + KERNEL_RADIUS, array.shape[1:])
+    corner = np.array([side.start for side in relative_to(region, outer)])
+    positions, planes = identity(shape_of(region)), zip(depth, array[(box[0], *outer)], strict=True)
+    moved = [resample(plane, _moved(positions, corner + shifts[z])) for z, plane in planes]
+    return cast_to(np.stack(moved), array.dtype)
 
 
 def view_of(
     volume: Volume, window: Window | None = None, shifts: NDArray[np.float64] | None = None
 ) -> Volume:
     """Return a volume that reads as a `window` (y, x) of another, after its slices were moved by `shifts`."""
-    _, height, width = volume.array.shape
+    depth, height, width = volume.array.shape
     whole = (slice(0, height), slice(0, width))
     shifts = shifts if shifts is not None and shifts.any() else None
     if window in (None, whole) and shifts is None:
         return volume
-    return replace(volume, array=cast(Array, _ArrayView(volume.array, window or whole, shifts)))
+    read = partial(_read_window, volume.array, window or whole, shifts)
+    view = LazyVoxels((depth, *shape_of(window or whole)), volume.array.dtype, read)
+    return replace(volume, array=cast(Array, view))
 
 
 def align_truth(source: Volume, truth: Volume, grid: Grid, scale: int, move: bool = True) -> TruthAlignment:
@@ -159,8 +144,8 @@ class _Images:
     scale: int
 
     def _centre(self, scale: int) -> list[slice]:
-        starts = ((max(n - WINDOW, 0) // 2, n) for n in self.source.array.shape[1:])
-        return [slice(scale * start, scale * min(start + WINDOW, n)) for start, n in starts]
+        box = central_box(self.source.array.shape[1:], WINDOW)
+        return [slice(scale * side.start, scale * side.stop) for side in box]
 
     def input(self, z: int) -> Image:
         return binned(self.source.array[(slice(z, z + 1), *self._centre(1))][0], 1)

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import PLANES, EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector
+from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector, ratio
 
 Image = NDArray[Any]
 
@@ -100,7 +100,7 @@ class Fidelity(Metric):
         """Return PSNR for all orientations, and the other metrics in xy."""
         scores: Scores = {}
         for name in self.orientations:
-            mean = _mean(self.sums[f"error {name}"], self.sums[f"voxels {name}"])
+            mean = ratio(self.sums[f"error {name}"], self.sums[f"voxels {name}"])
             scores[name] = {"psnr": self._psnr(mean)}
         with np.errstate(divide="ignore", invalid="ignore"):
             scores["xy"]["nrmse"] = np.sqrt(self.sums["error xy"] / self.sums["energy"])
@@ -115,18 +115,12 @@ class Fidelity(Metric):
 
     def _fitted(self) -> Vector:
         """Return the mean squared error of every image after the best linear fit to its truth."""
-        moments = _mean(self.sums["moments"].T, self.sums["voxels xy"])
+        moments = ratio(self.sums["moments"].T, self.sums["voxels xy"])
         mean, true_mean = moments[:2]
         variance, true_variance = moments[2] - mean**2, moments[3] - true_mean**2
         covariance = moments[4] - mean * true_mean
         explained = np.divide(covariance**2, variance, out=np.zeros_like(mean), where=variance > 0)
         return np.maximum(true_variance - explained, 0)
-
-
-def _mean(sums: Vector, counts: Vector) -> Vector:
-    with np.errstate(invalid="ignore"):
-        mean: Vector = sums / counts
-    return mean
 
 
 def _energy(truth: Piece) -> Vector:

@@ -78,9 +78,7 @@ class Lpips:
         return distance
 
 
-@lru_cache(maxsize=1)
-def _lpips(backbone: Path) -> Lpips:
-    return Lpips(backbone)
+_lpips = lru_cache(maxsize=1)(Lpips)
 
 
 class Perceptual(Metric):

@@ -13,11 +13,12 @@ from __future__ import annotations
 import csv
 import io
 import math
+from collections import Counter
 from typing import Any
 
 from emdiffuse.evaluation.methods import beside
 from emdiffuse.evaluation.metrics import MEASURES
-from emdiffuse.evaluation.tables import as_text
+from emdiffuse.evaluation.tables import as_text, csv_rows
 from emdiffuse.runtime.files.outputs import HEADINGS
 
 MAIN_METRICS = (
@@ -52,13 +53,10 @@ def short_table(evaluation: dict[str, Any]) -> dict[str, Any]:
     """Return the table of the main metrics, one row per method."""
     keys = [key for key in _keys(evaluation) if key[1] in MAIN_METRICS]
     columns = {key: _column(evaluation, *key) for key in keys}
-    planes: dict[str, int] = {}
-    for plane, _ in keys:
-        planes[plane] = planes.get(plane, 0) + 1
     rows = [{"name": name, "cells": [columns[key][name] for key in keys]} for name in evaluation["methods"]]
     return {
         "columns": [(plane, heading(measure)) for plane, measure in keys],
-        "planes": planes,
+        "planes": Counter(plane for plane, _ in keys),
         "rows": rows,
     }
 
@@ -127,14 +125,7 @@ def as_csv(evaluations: list[dict[str, Any]]) -> str:
     writer.writerow(head)
     for evaluation in evaluations:
         names = [as_text(evaluation.get(key)) for key in head[:3]]
-        for method, orientations in evaluation["methods"].items():
-            for plane, measures in orientations.items():
-                for measure, value in measures.items():
-                    unit = evaluation.get("units", {}).get(measure, "")
-                    numbers = [value.get(key) for key in ("mean", "low", "high")]
-                    writer.writerow(
-                        [*names, plane, measure, unit, method, *numbers, value.get("identical", 0)]
-                    )
+        writer.writerows([*names, *row] for row in csv_rows(evaluation))
         for row in evaluation.get("trust", {}).get("coverage", []):
             numbers = [row[key] for key in ("mean", "low", "high")]
             writer.writerow(
