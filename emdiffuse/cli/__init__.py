@@ -10,7 +10,7 @@ Conventions
   are imported.
 """
 
-from emdiffuse.cli import (
+from emdiffuse.cli import (  # noqa: F401 (each module registers its commands)
     adapt,
     align,
     check,
@@ -26,20 +26,4 @@ from emdiffuse.cli import (
 )
 from emdiffuse.cli.app import app, main, run_program
 
-__all__ = [
-    "adapt",
-    "align",
-    "app",
-    "check",
-    "export",
-    "main",
-    "models",
-    "preparation",
-    "project",
-    "records",
-    "restore",
-    "run_program",
-    "samples",
-    "stages",
-    "view",
-]
+__all__ = ["app", "main", "run_program"]

@@ -2,19 +2,19 @@
 
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from emdiffuse.cli.app import TOOLS, Overwrite, app
 from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import READING_KEYS, VoxelSize, reading_options
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import source_text
+from emdiffuse.config.voxel_sizes import parse_voxel_size
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import local_path
-
-if TYPE_CHECKING:
-    from emdiffuse.config.reading import Reading
 
 
 class TransformKind(StrEnum):
@@ -49,7 +49,7 @@ def align(
         typer.Argument(metavar="OUT", help="For an image, the output."),
     ] = None,
     *,
-    reading: "Reading",
+    reading: Reading,
     method: Annotated[
         TransformKind, typer.Option(help="For a stack: the most flexible transform that a slice may get.")
     ] = TransformKind.elastic,
@@ -79,7 +79,6 @@ def align(
             f"{moving}: frames or channels cannot be combined while aligning; align one channel, then apply "
             "`--transforms` to the others"
         )
-    from emdiffuse.config.voxel_sizes import parse_voxel_size
 
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
     if out is not None:
@@ -118,7 +117,6 @@ def train_raft(
     overwrite: Overwrite = False,
 ) -> None:
     """Train the optical flow (RAFT) on your own micrographs, with synthetic deformations."""
-    from emdiffuse.runtime.allocator import keep_freed_memory
     from emdiffuse.training.raft_training import Recipe, read_sources
     from emdiffuse.training.raft_training import train_raft as run
 

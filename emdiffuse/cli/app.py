@@ -22,6 +22,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from emdiffuse.config.shipped import keeping_version, model_folder
 from emdiffuse.config.sources import ENDINGS
+from emdiffuse.config.text import read_file
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import as_user_error
@@ -173,8 +174,6 @@ def folder(text: str) -> Path:
 
 def text_or_file(text: str) -> str:
     """Return a text, or the content of the file if it is ``@FILE``."""
-    from emdiffuse.config.text import read_file
-
     return read_file(local_path(text[1:])) if text.startswith("@") else text
 
 

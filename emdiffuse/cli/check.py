@@ -9,7 +9,10 @@ from emdiffuse.cli.app import STAGES, START, Device, ModelFolder, Overwrite, Set
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import Denoiser, TissueMask, enhancement_options
 from emdiffuse.cli.values import as_option
+from emdiffuse.config import Restoration
+from emdiffuse.config.settings import parse
 from emdiffuse.config.sources import source_text
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.mentions import respell
 
 if TYPE_CHECKING:
@@ -51,7 +54,6 @@ def check(
 ) -> None:
     """Test whether a model helps on your data; needs no ground truth."""
     from emdiffuse.enhance.check_files import check_files
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     def report(answer: str) -> None:
         print(respell(answer, lambda mention: as_option(mention, {"strength"})))
@@ -71,10 +73,7 @@ def check_dataset(
     denoiser: Denoiser = None,
 ) -> None:
     """Test a model on a dataset that it restores without ground truth."""
-    from emdiffuse.config import Restoration
-    from emdiffuse.config.settings import parse
     from emdiffuse.enhance.check_files import check_dataset as run
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
     run(dataset, model, parse(Restoration, settings), out, device, tissue_mask, denoiser)

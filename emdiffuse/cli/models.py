@@ -5,6 +5,7 @@ from __future__ import annotations
 import typer
 
 from emdiffuse.cli.app import TOOLS, app
+from emdiffuse.config.shipped import versions
 
 PURPOSES = {
     "emdiffuse-n": ("Removes noise from images and stacks. The default.", "scan.tif"),
@@ -32,7 +33,6 @@ app.add_typer(
 @models.callback()
 def list_models(context: typer.Context) -> None:
     """List the shipped models; their names can be used wherever a model folder is expected."""
-    from emdiffuse.config.shipped import versions
     from emdiffuse.models.shipped import shipped_models
 
     if context.invoked_subcommand is None:

@@ -25,8 +25,12 @@ from emdiffuse.cli.app import (
 )
 from emdiffuse.cli.options import Denoiser, TissueMask
 from emdiffuse.cli.values import parse_batch, parse_share, warn_obsolete
+from emdiffuse.config import Calibration, Config, Model, Restoration
 from emdiffuse.config.restorations import Precision
+from emdiffuse.config.settings import parse
 from emdiffuse.config.sources import source_text
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
 
 Lpips = Annotated[
@@ -60,8 +64,6 @@ def patches(
     ] = None,
 ) -> None:
     """Cut training patches from registered volumes into a store."""
-    from emdiffuse.config import Model
-    from emdiffuse.config.settings import parse
     from emdiffuse.patches.cut import cut_patches
 
     model = parse(Model, settings, "model")
@@ -91,8 +93,6 @@ def train(
     To watch the curves in TensorBoard, run `tensorboard --logdir EXPERIMENT/run/tensorboard`.
     To continue a finished run, add `training.extra_steps` to the settings.
     """
-    from emdiffuse.config import Model
-    from emdiffuse.config.settings import parse
     from emdiffuse.training import launch, submission
 
     job = launch.TrainingJob(store, parse(Model, settings, f"models.{name}"), name, experiment, device)
@@ -116,8 +116,6 @@ def plan(
     workers: Annotated[int, typer.Option(min=1, hidden=True)] = 1,  # of earlier versions; no effect
 ) -> None:
     """Plan the restoration of a volume: tiles, settings and their hash."""
-    from emdiffuse.config import Restoration
-    from emdiffuse.config.settings import parse
     from emdiffuse.restoration.planning.planner import make_plan
 
     restoration = parse(Restoration, settings, "restoration")
@@ -157,7 +155,6 @@ def restore(
     from emdiffuse.models.gpus import claimed_device
     from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.restoration.running.worker import restore as run
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
     (number, workers), tiles = parse_share(worker), parse_batch(batch)
@@ -179,7 +176,6 @@ def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
     """Build a worker's share of the coarser levels, the layer of empty regions and the scores."""
     from emdiffuse.restoration.output.stitch import stitch as run
     from emdiffuse.restoration.planning.plan import read_plan
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
     number, workers = parse_share(worker)
@@ -191,7 +187,6 @@ def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
     from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.restoration.planning.plan import read_plan
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
     run(read_plan(plan))
@@ -232,8 +227,6 @@ def calibrate(
     ] = False,
 ) -> None:
     """Calibrate the width of intervals that contain the truth, on data that the model has not seen."""
-    from emdiffuse.config import Calibration
-    from emdiffuse.config.settings import parse
     from emdiffuse.evaluation.calibration import calibrate as run
 
     run(restored, dataset, truth, out, parse(Calibration, settings, "calibration"), second_scan)
@@ -250,7 +243,6 @@ def baselines(
     lpips: Lpips = None,
 ) -> None:
     """Measure classical methods against ground truth, once for all restorations of a dataset."""
-    from emdiffuse.config.tasks import TASKS
     from emdiffuse.evaluation.evaluate import measure_baselines as run
 
     if task not in TASKS:
@@ -287,8 +279,6 @@ def report(
     failures: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "[]",
 ) -> None:
     """Write the report: one HTML file with images, tables and parameters."""
-    from emdiffuse.config import Config
-    from emdiffuse.config.settings import parse
     from emdiffuse.evaluation.report.write import write_report
 
     write_report(parse(Config, settings), results, experiments, out, json.loads(failures))

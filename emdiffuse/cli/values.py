@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.mentions import Mention
 from emdiffuse.runtime.progress import logger
 
@@ -128,7 +129,5 @@ def warn_obsolete(option: str, value: object) -> None:
 
 def write_flag(path: Path | None, content: str) -> None:
     """Write the file that `--done` names, if any."""
-    from emdiffuse.runtime.files.atomic import write_atomically
-
     if path is not None:
         write_atomically(path, f"{content}\n")

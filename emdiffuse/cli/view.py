@@ -8,6 +8,7 @@ from emdiffuse.cli.app import START, app
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import viewing_options
 from emdiffuse.config.sources import source_text
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.mentions import warn_no_effect
 
 if TYPE_CHECKING:
@@ -32,7 +33,6 @@ def view(
 ) -> None:
     """Show a volume in the browser or in napari; with --instrument or --model, restore it too."""
     from emdiffuse import viewing
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
     if napari:

@@ -5,17 +5,16 @@ from __future__ import annotations
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from emdiffuse.config.sources import source_text
+from emdiffuse.enhance.command import command_line
+from emdiffuse.enhance.lazy import Restored
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.mentions import forwarded
 from emdiffuse.runtime.progress import logger
 from emdiffuse.viewing.layers import napari_layers
-
-if TYPE_CHECKING:
-    from emdiffuse.enhance.settings import Enhancement
 
 LOOPBACK = "127.0.0.1"
 
@@ -41,8 +40,6 @@ def view(store: Path | str, host: str = LOOPBACK, port: int = 0, how: Enhancemen
     DataError
         If the volume cannot be read, or the address or port is not available.
     """
-    from emdiffuse.enhance.command import command_line
-
     store = source_text(store)
     if find_spec("neuroglancer") is None:
         raise DataError(
@@ -90,8 +87,6 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
         raise DataError(
             f"napari is not installed; {install_advice('napari')}, or omit --napari to use a browser"
         ) from None
-    from emdiffuse.enhance.command import command_line
-    from emdiffuse.enhance.lazy import Restored
 
     messages: list[str] = []
     with forwarded(messages.append):

@@ -21,6 +21,7 @@ from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.progress import silenced
 from emdiffuse.stores.provenance import digest, read_link, read_record
 
 MAX_TRIED_VOXELS = 2**23
@@ -92,7 +93,6 @@ class RawInput:
         """Return whether the data can be opened and, if they are small, have readable voxels that differ."""
         from emdiffuse.acquisition.acquire import canonical_source
         from emdiffuse.readers import open_source
-        from emdiffuse.runtime.progress import silenced
 
         dataset, size = self.dataset, self.dataset.voxel_size
         if dataset.source is None or dataset.combines:  # only their jobs can tell
