@@ -32,7 +32,7 @@ from emdiffuse.runtime.files.outputs import require_own_folder
 from emdiffuse.runtime.journal import PartialStore, Share, partial_store
 from emdiffuse.stores.array import Box, write_plane
 from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
-from emdiffuse.stores.intensity import Scaling
+from emdiffuse.stores.intensity import Scaling, cast_to
 from emdiffuse.stores.pairs import finish_pairs
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import Link, digest, reuse, sources_as_json
@@ -74,11 +74,7 @@ def degraded(image: NDArray[Any], settings: Degrade, scaling: Scaling, number: i
     height, width = (side // n for side in image.shape)
     values = values[: height * n, : width * n].reshape(height, n, width, n).mean((1, 3))
     signal = (values - low) / span
-    values = (signal + _noise(signal, settings.noise, random)) * span + low
-    if np.issubdtype(image.dtype, np.integer):
-        limits = np.iinfo(image.dtype)
-        values = np.clip(np.rint(values), limits.min, limits.max)
-    return values.astype(image.dtype)
+    return cast_to((signal + _noise(signal, settings.noise, random)) * span + low, image.dtype)
 
 
 def _noise(signal: NDArray[np.float64], settings: Noise, random: np.random.Generator) -> NDArray[np.float64]:

@@ -38,14 +38,14 @@ def spectrum_of(images: NDArray[Any], shape: Sequence[int] | None = None, taper:
 
 
 def phase_correlation(
-    fixed: Spectrum, moving: Spectrum, band: tuple[float, float] | None = BAND, whiten: bool = True
+    fixed: Spectrum, moving: Spectrum, band: tuple[float, float] | None = BAND
 ) -> NDArray[np.float32]:
     """Return the correlation (..., y, x) for every shift, with zero shift at index ``n // 2``.
 
-    Pass ``band=None`` for images that are already band-passed, and ``whiten=False`` if they are mostly noise.
+    Pass ``band=None`` for images that are already band-passed.
     """
     cross = fixed.values.conj() * moving.values
-    whitened = cross / np.sqrt(np.abs(cross) + 1e-12) if whiten else cross
+    whitened = cross / np.sqrt(np.abs(cross) + 1e-12)
     if band is not None:
         whitened *= _band_pass(fixed.shape, *band)
     return np.fft.fftshift(scipy.fft.irfft2(whitened, fixed.shape), (-2, -1))

@@ -16,16 +16,14 @@ from emdiffuse.stores.volume import Volume
 def context_slices(z: int, slices: int, missing: Sequence[int] = ()) -> tuple[int, ...]:
     """Return the slice before, the slice itself, and the slice after."""
     untrusted = frozenset(missing)
-    before = next((s for s in range(z - 1, -1, -1) if s not in untrusted), None)
-    after = next((s for s in range(z + 1, slices) if s not in untrusted), None)
-    if before is None and after is None:
+    sides = range(z - 1, -1, -1), range(z + 1, slices)
+    found = (next((s for s in side if s not in untrusted), None) for side in sides)
+    nearest = [s for s in found if s is not None]
+    if not nearest:
         raise DataError(
             "this model needs neighbouring slices, but there is only one slice; at least two are needed"
         )
-    first, last = (after if before is None else before), (before if after is None else after)
-    assert first is not None
-    assert last is not None
-    return first, z, last
+    return nearest[0], z, nearest[-1]
 
 
 def require_neighbours(volume: Volume) -> None:

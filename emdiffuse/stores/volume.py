@@ -45,9 +45,7 @@ ORIGIN = (0.0, 0.0, 0.0)
 
 def read_facts(path: Path) -> dict[str, Any]:
     """Return the facts of a finished group as JSON; empty for a foreign one."""
-    attributes = read_metadata(path, "group").get("attributes")
-    facts = attributes.get("emdiffuse") if isinstance(attributes, dict) else None
-    return facts if isinstance(facts, dict) else {}
+    return dict(read_metadata(path, "group").get("attributes", {}).get("emdiffuse", {}))
 
 
 def kind_of(path: Path) -> str:

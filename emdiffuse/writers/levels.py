@@ -8,7 +8,6 @@ Conventions
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Sequence
 from math import inf
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import cells_in
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import SHARD, Box
@@ -63,11 +63,7 @@ def pad_front(voxels: Voxels, widths: Sequence[int]) -> Voxels:
 
 def boxes_of(shape: Sequence[int], size: Sequence[int] = SHARD) -> list[Box]:
     """Return boxes (z, y, x) that cover a shape."""
-    starts = (range(0, n, step) for n, step in zip(shape, size, strict=True))
-    return [
-        tuple(slice(start, min(start + step, n)) for start, step, n in zip(corner, size, shape, strict=True))
-        for corner in itertools.product(*starts)
-    ]
+    return [box for _, box in cells_in(tuple(slice(0, n) for n in shape), size, shape)]
 
 
 def write_levels(

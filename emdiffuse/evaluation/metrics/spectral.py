@@ -12,7 +12,6 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
@@ -320,13 +319,13 @@ class Resolution(Metric):
         voxel, rings = self.setting.voxel, self.sums["rings"]
         scores: Scores = {
             "xy": {
-                "frc_resolution": voxel * _each(correlation_resolution, rings),
+                "frc_resolution": voxel * _resolutions(rings),
                 "decorrelation_resolution": voxel * _decorrelations(rings),
                 "high_frequency_ratio": ratio(self.sums["power"], self.sums["true power"]),
             }
         }
         if not self.setting.images:
-            shells = voxel * _each(correlation_resolution, self.sums["shells"])
+            shells = voxel * _resolutions(self.sums["shells"])
             scores["xyz"] = {"fsc_resolution": shells}
         return scores
 
@@ -347,6 +346,6 @@ def _block_spectrum(piece: Piece) -> Spectrum:
     return spectrum(piece.centred[piece.block.own])
 
 
-def _each(resolution: Callable[[Vector], float], sums: Vector) -> Vector:
+def _resolutions(sums: Vector) -> Vector:
     """Return the resolution of every plane or block."""
-    return np.array([resolution(rings) for rings in sums])
+    return np.array([correlation_resolution(rings) for rings in sums])

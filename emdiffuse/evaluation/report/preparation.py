@@ -43,8 +43,7 @@ def _alignment(results: Path, name: str) -> dict[str, Any] | None:
     quality = read_json(path)
     if quality is None:
         return None
-    figure = path.with_suffix(".png")
-    image = base64.b64encode(figure.read_bytes()).decode() if figure.exists() else None
+    image = _embedded(path.with_suffix(".png"))
     skipped = ("dataset", "conclusion", "reason")
     numbers = {key: value for key, value in flatten(quality).items() if key not in skipped}
     section = {"name": name, "conclusion": quality.get("conclusion"), "numbers": numbers, "image": image}

@@ -12,7 +12,6 @@ from numpy.typing import NDArray
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.evaluation.report import restorations as empty_regions
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.evaluation.report.checks import read_check, section
 from emdiffuse.evaluation.report.files import read_evaluation
@@ -124,7 +123,7 @@ def _details(
     images = isinstance(view.grid, ImageStack)
     computed = ("input",) if images else ("input", view.baseline)
     names = [name for name in COLUMNS if name in computed or name in view.volumes]
-    rows, white = panels(view, names, budget // 4, empty_regions.hatched(view))
+    rows, white = panels(view, names, budget // 4, hatched(view))
     used = sum(picture_bytes(cell["image"]) for row in rows for cell in row["cells"])
     viewer_data = viewer(
         view, config.models[item.model].task, white if "truth" in view.volumes else None, budget - used
@@ -133,10 +132,7 @@ def _details(
     voxel = view.volumes["restored"].voxel_size[2]
     return {
         "card": card(view, evaluation),
-        "sentences": [
-            *_sentences(config, item, truth, view),
-            *empty_regions.sentence(view.facts, images),
-        ],
+        "sentences": _sentences(config, item, truth, view) + sentence(view.facts, images),
         "estimator": (evaluation or {}).get("estimator") or view.facts.estimator,
         "verdict": verdict(evaluation) if evaluation else None,
         "check": check_section,
@@ -198,8 +194,7 @@ def _sentences(config: Config, item: Restoration, truth: str | None, view: View)
         f"{item.dataset} ({view.grid.slices} slices {depth:.4g} nm apart) was restored to {view.grid.length} "
         f"slices {lateral:.4g} nm apart by {means}."
     )
-    sentences = [first]
-    sentences += _artefacts(view.volumes["input"].facts)
+    sentences = [first, *_artefacts(view.volumes["input"].facts)]
     if before := view.facts.real_slices:
         sentences.append(
             f"Its real slices were first restored by the model {before.model} ({before.estimator}); "

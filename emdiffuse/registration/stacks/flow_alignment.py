@@ -28,6 +28,7 @@ from scipy.signal import savgol_filter
 
 from emdiffuse.acquisition.streaming import shared_array
 from emdiffuse.config import Alignment
+from emdiffuse.core.boxes import expand
 from emdiffuse.imaging.refinement import refined
 from emdiffuse.imaging.warping import Image, Map, binning_for, identity, smoothed, warp
 from emdiffuse.registration.pairs.flow_weights import link_of_weights
@@ -194,17 +195,14 @@ def _upsample(moves: Map, shape: tuple[int, ...], box: tuple[slice, ...] | None 
 
 def _warped_box(source: Array, moves: NDArray[np.float32], margin: int, box: Box) -> NDArray[Any]:
     """Return a box of the warped volume; `margin` exceeds every displacement."""
-    (zs, ys, xs), (_, height, width) = box, source.shape
-    rows, columns = (
-        slice(max(part.start - margin, 0), min(part.stop + margin, n))
-        for part, n in ((ys, height), (xs, width))
-    )
+    zs, ys, xs = box
+    rows, columns = expand((ys, xs), margin, source.shape[1:])
     values = source[zs, rows, columns]
     corner = np.array([rows.start, columns.start], np.float32)[:, None, None]
     start = np.array([ys.start, xs.start], np.float32)[:, None, None]
     positions = identity((ys.stop - ys.start, xs.stop - xs.start)) + start - corner
     warped = [
-        warp(image, positions + _upsample(moves[z], (height, width), (ys, xs)))
+        warp(image, positions + _upsample(moves[z], source.shape[1:], (ys, xs)))
         for z, image in zip(range(zs.start, zs.stop), values, strict=True)
     ]
     return cast_to(np.stack(warped), source.dtype)

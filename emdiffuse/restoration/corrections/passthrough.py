@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import expand, relative_to
 from emdiffuse.imaging.fill import OPEN, fill, open_canvas
 from emdiffuse.restoration.planning.plan import Plan, is_denoising
 from emdiffuse.stores.array import Box
@@ -34,7 +35,7 @@ class Passthrough:
         self.any_canvas = plan.sampler.empty == "mark"
         self.particles = denoised or is_denoising(plan)
         # input pixels that the box covers, and the surroundings that decide whether they are fill
-        self.sides = [slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in sides]
+        self.sides = tuple(slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in sides)
         self.inside = tuple(
             slice(side.start - source.start * plan.scale, side.stop - source.start * plan.scale)
             for side, source in zip(sides, self.sides, strict=True)
@@ -55,15 +56,8 @@ class Passthrough:
         return part if self.scale == 1 else part.repeat(self.scale, 0).repeat(self.scale, 1)[self.inside]
 
     def _find_fill(self, z: int) -> tuple[Plane, Mask]:
-        shape = self.volume.array.shape[1:]
-        padded = [
-            slice(max(side.start - OPEN, 0), min(side.stop + OPEN, n))
-            for side, n in zip(self.sides, shape, strict=True)
-        ]
-        inner = tuple(
-            slice(side.start - outer.start, side.stop - outer.start)
-            for side, outer in zip(self.sides, padded, strict=True)
-        )
+        padded = expand(self.sides, OPEN, self.volume.array.shape[1:])
+        inner = relative_to(self.sides, padded)
         plane = self.volume.array[(slice(z, z + 1), *padded)][0]
         mask = fill(plane)[inner]
         scaling = self.volume.intensity.at(z)
