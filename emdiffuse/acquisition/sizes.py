@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 
 from emdiffuse.readers.base import Source
@@ -17,7 +16,6 @@ SIZE_TOLERANCE = 0.01
 """Relative tolerance between the given voxel size and that of the source."""
 SQUARE = 0.01
 """Relative tolerance between y and x of a source, whose sizes are rounded."""
-logger = logging.getLogger(__name__)
 
 
 def agreed_voxel_size(

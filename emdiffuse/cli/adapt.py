@@ -10,6 +10,7 @@ from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import PairRoles, volume_options
 from emdiffuse.cli.values import parse_roles
 from emdiffuse.config.sources import source_text
+from emdiffuse.runtime.allocator import keep_freed_memory
 
 if TYPE_CHECKING:
     from emdiffuse.enhance.one_file import Enhancement
@@ -41,7 +42,6 @@ def adapt(
     The starting model is kept unless the new one is clearly better on a held-out part of the data.
     """
     from emdiffuse.enhance.adapt import adapt as run
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     keep_freed_memory()
     run(volume, out, settings, minutes, seed, overwrite, parse_roles(roles))

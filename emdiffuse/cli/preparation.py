@@ -9,6 +9,9 @@ import typer
 
 from emdiffuse.cli.app import STAGES, Done, Settings, Store, app
 from emdiffuse.cli.values import parse_share, warn_obsolete, write_flag
+from emdiffuse.config import Alignment, Dataset, Degrade
+from emdiffuse.config.datasets import Disturbances
+from emdiffuse.config.settings import parse
 from emdiffuse.runtime.errors import ConfigError
 
 Workers = Annotated[int | None, typer.Option(hidden=True)]
@@ -38,8 +41,6 @@ def acquire(
     from emdiffuse.acquisition.acquire import warn_of_lost_tilt_angles
     from emdiffuse.acquisition.frames.sources import open_combined
     from emdiffuse.acquisition.image_pairs import acquire_pairs
-    from emdiffuse.config import Dataset
-    from emdiffuse.config.settings import parse
     from emdiffuse.readers.base import Source
 
     dataset = parse(Dataset, settings, f"datasets.{name}")
@@ -110,8 +111,6 @@ def keep_every(
     """Make an anisotropic volume from an isotropic one by keeping every n-th slice."""
     warn_obsolete("--workers", workers)
     from emdiffuse.acquisition.acquire import keep_every as run
-    from emdiffuse.config.datasets import Disturbances
-    from emdiffuse.config.settings import parse
 
     added = parse(Disturbances, disturbances, "--disturbances") if disturbances else None
     run(volume, factor, out, name, thickness, share=_share(worker), disturbances=added)
@@ -132,8 +131,6 @@ def degrade(
 ) -> None:
     """Make image pairs, degraded and clean, from the slices of a clean volume."""
     from emdiffuse.acquisition.degradation import degrade as run
-    from emdiffuse.config import Degrade
-    from emdiffuse.config.settings import parse
 
     run(volume, parse(Degrade, settings, f"datasets.{name}.degrade"), out, name, images, _share(worker))
     write_flag(done, "done")
@@ -143,8 +140,6 @@ def degrade(
 def register(volume: Store, out: Store, quality: Path, figure: Path, settings: Settings) -> None:
     """Register image pairs, or check that the slices of a volume are aligned."""
     from emdiffuse.acquisition.checksums import require_unchanged
-    from emdiffuse.config import Alignment
-    from emdiffuse.config.settings import parse
     from emdiffuse.registration.register import register as run
 
     require_unchanged(volume)
@@ -155,8 +150,6 @@ def register(volume: Store, out: Store, quality: Path, figure: Path, settings: S
 def split_pairs(pairs: Store, inputs: Store, truth: Store, settings: Settings) -> None:
     """Split held-out pairs into the images to restore and their registered ground truth."""
     from emdiffuse.acquisition.checksums import require_unchanged
-    from emdiffuse.config import Alignment
-    from emdiffuse.config.settings import parse
     from emdiffuse.registration.pairs.split import split_pairs as run
 
     require_unchanged(pairs)
@@ -181,8 +174,6 @@ def move_slices(
     done: Done = None,
 ) -> None:
     """Align a very large volume in several jobs, before `register` finishes it."""
-    from emdiffuse.config import Alignment
-    from emdiffuse.config.settings import parse
     from emdiffuse.registration.register import move_slices as run
 
     run(volume, parse(Alignment, settings, "alignment"), out, _share(worker), measure)

@@ -17,8 +17,11 @@ from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app
 from emdiffuse.cli.groups import typed_words
 from emdiffuse.cli.options import InstrumentName, PairRoles
 from emdiffuse.cli.values import parse_roles
+from emdiffuse.config import read_config
 from emdiffuse.config.layout import RESULTS
+from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.sources import source_text
+from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 
 if TYPE_CHECKING:
@@ -83,7 +86,6 @@ def init(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Ask no questions; use the defaults.")] = False,
 ) -> None:
     """Write a workflow folder for your data: configuration, Snakefile, and profiles."""
-    from emdiffuse.config.voxel_sizes import parse_voxel_size
     from emdiffuse.project.creation.initialise import InitOptions, initialise
     from emdiffuse.project.creation.write import Cluster
     from emdiffuse.runtime import machine
@@ -148,7 +150,6 @@ def estimate(
     device: Device = "auto",
 ) -> None:
     """Estimate the CPU hours, GPU hours, disk space and wall time of a configuration, stage by stage."""
-    from emdiffuse.config import read_config
     from emdiffuse.project.estimation import summary
     from emdiffuse.project.estimation.estimate import estimate as count
     from emdiffuse.project.estimation.speed import Trials
@@ -193,7 +194,6 @@ def _ask(question: str, default: str) -> str:
 
 def _named_model(model: str | None, folder: Path) -> GivenModel | None:
     """Return the model that the user named, if any."""
-    from emdiffuse.config.shipped import SHIPPED, model_folder
     from emdiffuse.models.description import read_description
     from emdiffuse.project.creation.proposal import GivenModel
     from emdiffuse.project.creation.survey import as_given
