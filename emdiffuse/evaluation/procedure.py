@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from emdiffuse.compat.model_versions import version_used
@@ -35,9 +35,15 @@ def methods_paragraph(plan: Plan) -> str:
     return f"{introduction(str(facts.version))} The dataset {facts.dataset} was {steps}"
 
 
-def procedure(model: str, facts: RestoredFacts, source: VolumeFacts, grid: SliceGrid | ImageStack) -> str:
-    """Describe the steps that ran, in words that continue "The dataset was"; `model` is `cited`."""
-    steps = [_last_step(model, facts, grid), *_preparation(source), *_denoising(facts, grid)]
+def procedure(
+    model: str,
+    facts: RestoredFacts,
+    source: VolumeFacts,
+    grid: SliceGrid | ImageStack,
+    trained: Mapping[str, str] = {},
+) -> str:
+    """Describe the steps that ran, in words that continue "The dataset was"; all models are `cited`."""
+    steps = [_last_step(model, facts, grid), *_preparation(source), *_denoising(facts, grid, trained)]
     return " ".join([*steps, *_options(facts, grid)])
 
 
@@ -109,14 +115,16 @@ def _preparation(facts: VolumeFacts) -> list[str]:
     return [sentence for used, sentence in sentences if used]
 
 
-def _denoising(facts: RestoredFacts, grid: SliceGrid | ImageStack) -> Iterator[str]:
+def _denoising(
+    facts: RestoredFacts, grid: SliceGrid | ImageStack, trained: Mapping[str, str]
+) -> Iterator[str]:
     """Describe the step before gaps were filled."""
     if facts.real_slices:
         yield f"The measured slices were first denoised with the model {facts.real_slices.model}."
     if not (step := facts.denoising):
         return
     neighbours = "using adjacent slices and" if facts.sampler and facts.sampler.neighbours else "with"
-    model = cited(f"the model {step.model}", step.weights)
+    model = trained.get(step.model) or cited(f"the model {step.model}", step.weights)
     yield f"Beforehand, {step.slices} of the {grid.slices} slices were denoised {neighbours} {model}."
     if not grid.thick:
         yield f"Denoised slices replaced {step.replaced or 'none'} of the measured ones in the result."

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model
-from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.evaluation.procedure import cited, introduction, procedure, shipped_model
 from emdiffuse.evaluation.report.checks import gains_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains
+from emdiffuse.models.description import WEIGHTS_FILE, weights_hash
+from emdiffuse.models.importing import same_weights
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.version import __version__
 
@@ -71,18 +76,31 @@ def _subject(names: list[str]) -> str:
     return f"The datasets {', '.join(names[:-1])} and {names[-1]} were"
 
 
-def describe(model: Model, view: View) -> str:
-    """Describe how a dataset was restored, in words that continue "The dataset was"."""
-    return procedure(_model(model, view.facts), view.facts, view.volumes["input"].facts, view.grid)
+def describe(model: Model, view: View, trained: Mapping[str, str] = {}) -> str:
+    """Describe how a dataset was restored, in words that continue "The dataset was".
+
+    `trained` has the words for each model that the project has trained; see `trained_model`.
+    """
+    words = trained.get(str(view.facts.model)) or _model(model, view.facts)
+    return procedure(words, view.facts, view.volumes["input"].facts, view.grid, trained)
 
 
 def _model(model: Model, facts: RestoredFacts) -> str:
     if model.weights == "linear" or str(model.weights).partition("@")[0] in SHIPPED:
         return shipped_model(str(model.weights), facts)
-    if model.weights is not None:
-        return cited(f"the model {Path(model.weights).name}", facts.weights)
-    training = f"fine-tuned from {model.training.init_from}" if model.training.init_from else "trained"
-    return cited(f"a model {training} on {' and '.join(model.datasets)}", facts.weights)
+    return cited(f"the model {Path(model.weights or str(facts.model)).name}", facts.weights)
+
+
+def trained_model(model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
+    """Cite the model in a folder, or the one that it started from if its training has changed nothing."""
+    start, data = model.training.init_from, " and ".join(model.datasets)
+    weights = weights_hash(folder) if (folder / WEIGHTS_FILE).exists() else None
+    if not start or metrics.get("outlook", {}).get("kept_step") != 0:
+        return cited(f"a model {f'fine-tuned from {start}' if start else 'trained'} on {data}", weights)
+    version = weights and version_used(start, partial(same_weights, folder))
+    name = f"pretrained model {version}" if version else f"model {start}"
+    weights = weights_hash(model_folder(version)) if version else weights
+    return cited(f"the {name} (fine-tuning on {data} did not improve it)", weights)
 
 
 def _validation(result: dict[str, Any]) -> list[str]:

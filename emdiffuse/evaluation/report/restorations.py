@@ -57,11 +57,11 @@ PERIOD = 8
 
 
 def gather(
-    config: Config, results: Path, budget: int, tested: dict[str, dict[str, Gain]]
+    config: Config, results: Path, budget: int, tested: dict[str, dict[str, Gain]], trained: dict[str, str]
 ) -> list[dict[str, Any]]:
     """Return the content for each restoration, with images of at most `budget` bytes in all.
 
-    `tested` holds the `gains_on_test_data` of the trained models.
+    `tested` holds the `gains_on_test_data` of the trained models, and `trained` the words that cite them.
     """
     items = config.restorations
     entries = [_entry(config, item, results, number, tested) for number, item in enumerate(items, 1)]
@@ -72,7 +72,7 @@ def gather(
         step = math.ceil(len(items) * THUMBNAIL_BYTES / (budget // 2))
         for index, (item, entry) in enumerate(zip(items, entries, strict=True)):
             view = open_view(config, item, config.truth(item), results, THUMBNAIL_SIDE)
-            entry |= {"facts": view.facts, "methods": describe(config.models[item.model], view)}
+            entry |= {"facts": view.facts, "methods": describe(config.models[item.model], view, trained)}
             if index % step == 0:
                 entry["overview"]["thumbnails"] = side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
@@ -83,7 +83,7 @@ def gather(
 
     for done, index in enumerate(sorted(detailed, key=voxels)):  # small ones leave budget for the rest
         entries[index] |= _details(
-            config, items[index], results, entries[index], budget // (len(detailed) - done)
+            config, items[index], results, entries[index], budget // (len(detailed) - done), trained
         )
         entries[index]["overview"]["linked"] = True
         budget -= entries[index]["bytes"]
@@ -110,7 +110,12 @@ def _entry(
 
 
 def _details(
-    config: Config, item: Restoration, results: Path, entry: dict[str, Any], budget: int
+    config: Config,
+    item: Restoration,
+    results: Path,
+    entry: dict[str, Any],
+    budget: int,
+    trained: dict[str, str],
 ) -> dict[str, Any]:
     """Return the section of one restoration, with images of at most `budget` bytes."""
     truth, evaluation, check = config.truth(item), entry["measured"], entry["checked"]
@@ -137,7 +142,7 @@ def _details(
         "verdict": verdict(evaluation) if evaluation else None,
         "check": check_section,
         "facts": view.facts,
-        "methods": describe(config.models[item.model], view),
+        "methods": describe(config.models[item.model], view, trained),
         "surpassing": surpassing(evaluation) if evaluation else "",
         "table": short_table(evaluation) if evaluation else None,
         "measures": long_table(evaluation) if evaluation else None,

@@ -22,7 +22,7 @@ from emdiffuse.evaluation.provenance import report_hash
 from emdiffuse.evaluation.report.captions import caveats
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.gallery import choose_cards
-from emdiffuse.evaluation.report.methods import methods, references
+from emdiffuse.evaluation.report.methods import methods, references, trained_model
 from emdiffuse.evaluation.report.overview import summary
 from emdiffuse.evaluation.report.pipeline import pipeline
 from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
@@ -64,7 +64,10 @@ def write_report(
     embedded = sum(len(entry["image"] or "") for entry in aligned)
     embedded += sum(len(entry["batch"] or "") for entry in trained)
     budget = max(IMAGE_BUDGET - embedded, MIN_RESTORATION_BUDGET) * 3 // 4
-    restorations = gather(config, results, budget, tested)
+    cited = {
+        name: trained_model(config.models[name], experiments / name / "best", runs[name]) for name in runs
+    }
+    restorations = gather(config, results, budget, tested, cited)
     evaluations = [item["measured"] for item in restorations if item["measured"]]
     checks = [item["checked"] for item in restorations if item["checked"]]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
