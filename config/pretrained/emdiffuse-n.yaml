@@ -27,7 +27,8 @@ models:
     augmentation: {gain: 0.3, inversion: 0.5, transposition: false}
     network: {mean: {channels: 32, multipliers: [1, 2, 4], blocks: 2}}
     training:
-      steps: 8000
+      steps: 8400
+      uncertainty_share: 0.05
       batch: 16
       mean_share: 0.94  # fifteen examples train the mean network, and one the sampler
       loss: even

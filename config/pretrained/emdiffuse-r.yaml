@@ -60,7 +60,8 @@ models:
     augmentation: {gain: 0.3, inversion: 0.1}
     network: {mean: {channels: 32, multipliers: [1, 2, 4], blocks: 2}}
     training:
-      steps: 12000
+      steps: 12600
+      uncertainty_share: 0.05
       batch: 12
       mean_share: 0.83  # ten examples train the mean network, and two the sampler
       loss: even

@@ -21,7 +21,8 @@ models:
     patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
     augmentation: {gain: 0.3, disturbances: true}
     training:
-      steps: 10000
+      steps: 10500
+      uncertainty_share: 0.05
       batch: 8
       mean_share: 0.875  # one example trains the sampler
       optimizer: muon

@@ -30,7 +30,7 @@ SAMPLER_KEYS = (
     ),
     Key("hide_annotations", help="Leave text, scale bars and padding as they are. On by default."),
     Key("empty", "plain|mark|restore", "`restore` treats empty regions, such as resin, like tissue."),
-    Key("samples", "N", "Number of diffusion samples. With 2 or more, an uncertainty map is written."),
+    Key("samples", "N", "Number of diffusion samples. With 2 or more, their spread is the uncertainty."),
     Key("smooth_uncertainty", help="Write the uncertainty as a smooth map. On for shipped models."),
     Key("steps", "N", "Network evaluations per sample; by default the model's own number."),
     Key("texture", "0..1", "How much of a sample's texture to keep: 0 gives the mean, 1 a sample."),
@@ -261,6 +261,9 @@ def viewing_options(
     denoiser: Denoiser = None,
     sampler: Sampler,
     fields: dict[str, Any],
+    uncertainty: Annotated[
+        bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=RESTORING)
+    ] = False,
     even: Even = True,
     align: Align = False,
     frames: Frames = False,
@@ -272,6 +275,7 @@ def viewing_options(
         restoring = [
             *(key.name for key in SAMPLER_KEYS),
             "even",
+            "uncertainty",
             "thickness",
             "repair",
             "tissue_mask",
@@ -281,6 +285,8 @@ def viewing_options(
     if not was_given(context, "even"):  # with an instrument, the view shows what `enhance` writes
         thin = not (fields["instrument"] or denoiser) and fields["thickness"] != 1
         even = model is not None and thin and read_description(model).fills_gaps
+    if uncertainty and sampler.samples == 1:
+        sampler = sampler.model_copy(update={"uncertainty": True})
     fields |= {"align": align, "model_named": model is not None, "denoiser": denoiser}
     return _enhancement(context, model or denoiser or Path(), sampler, even, frames, **fields)
 

@@ -60,7 +60,9 @@ def enhance(
     uncertainty: Annotated[
         Path | None,
         typer.Option(
-            help="File for the uncertainty; next to the output by default.", rich_help_panel=RESTORING
+            help="Also write the uncertainty, into this file. With --samples, it is next to the output by "
+            "default.",
+            rich_help_panel=RESTORING,
         ),
     ] = None,
     format: Annotated[

@@ -195,8 +195,16 @@ class Training(Section):
         gt=0,
         le=1,
         description="Fraction of a batch at pure noise, where a native network learns the posterior mean. "
-        "The rest trains the sampler. With 1, training is fastest, but the model draws no samples, unless "
-        "it has a separate mean network and keeps the sampler of its starting model.",
+        "The rest trains the sampler. With 1, training is fastest, but a model of gaps draws no samples. "
+        "One of images gets its sampler from `uncertainty_share`, or keeps that of its starting model.",
+    )
+    uncertainty_share: float = added_field(
+        0.0,
+        ge=0,
+        le=1,
+        description="Fraction of `steps` and `minutes` for a last round, in which a native model learns the "
+        "errors of its mean: their variance, which gives the uncertainty in one pass, and for images the "
+        "samples around the mean. With 1, the mean of the starting model is kept.",
     )
     blind_spot: tuple[Reach, Reach] | None = Field(
         None,
@@ -231,6 +239,16 @@ class Training(Section):
     def rounds(self) -> tuple[int, ...]:
         """The steps of each round: `steps`, and then the `extra_steps`."""
         return (self.steps, *([self.extra_steps] if isinstance(self.extra_steps, int) else self.extra_steps))
+
+    @property
+    def trains_sampler(self) -> bool:
+        """Whether a batch holds any example that is not at pure noise."""
+        return round(self.mean_share * self.batch) < self.batch
+
+    def part(self, share: float) -> Training:
+        """Return the settings for a share of the steps and of the minutes; it has at least one step."""
+        steps, minutes = max(round(share * self.steps), 1), share * (self.minutes or 0) or None
+        return self.model_copy(update={"steps": steps, "minutes": minutes, "uncertainty_share": 0.0})
 
     @field_validator("extra_steps")
     @classmethod
@@ -334,6 +352,8 @@ class Model(Section):
         noise = self.augmentation.scan_noise
         if noise and noise.share and (self.task != "emdiffuse-n" or self.patches.context):
             raise ValueError("`augmentation.scan_noise.share` is for denoisers of single images; remove it")
+        if self.training.uncertainty_share == 1 and not self.training.init_from:
+            raise ValueError("`training.uncertainty_share: 1` leaves no steps for the mean; lower it")
         if self.training.blind_spot and self.task != "emdiffuse-n":
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
         if self.network.mean and (TASKS[self.task].volumetric or self.patches.context):

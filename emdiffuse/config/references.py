@@ -99,6 +99,11 @@ def _check_restorable(config: Entries, key: str, item: Restoration) -> None:
             f"{key}.sampler: '{item.model}' {reason}, so it gives the mean and "
             "draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
         )
+    for name in filter(None, (item.model, item.denoiser)):
+        model = config.models[name]
+        trained_without = not (model.weights or model.training.uncertainty_share or model.training.init_from)
+        if item.sampler.uncertainty and item.sampler.samples == 1 and trained_without:
+            raise ValueError(f"{key}.sampler.uncertainty: '{name}' needs `training.uncertainty_share` for it")
     if not TASKS[task].volumetric:
         return
     if dataset.pairs or config.holds_images(item.dataset):

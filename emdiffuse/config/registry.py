@@ -51,7 +51,9 @@ _SIZES = frozenset(f"network.{key}" for key in ("channels", "multipliers", "bloc
 _UNET = Architecture(_SIZES | {"network.dropout"}, ("mse", "difficulty"), channel_multiple=16)
 ARCHITECTURES = {
     "native": Architecture(
-        _SIZES | {"network.mean", "patches.context", "patches.restored_planes", "training.blind_spot"},
+        _SIZES
+        | {"network.mean", "patches.context", "patches.restored_planes"}
+        | {"training.blind_spot", "training.uncertainty_share"},
         ("mse", "even"),
     ),
     "unet": _UNET,

@@ -43,6 +43,11 @@ class Sampler(Section):
         description="Number of samples; with 2 or more, their standard deviation is written as the "
         "uncertainty.",
     )
+    uncertainty: bool = added_field(
+        False,
+        description="Also write the uncertainty: the standard deviation of the error, which the model's "
+        "variance head predicts in one pass. With 2 or more `samples`, it is their spread instead.",
+    )
     texture: float | None = Field(
         None,
         ge=0,
@@ -117,6 +122,11 @@ class Sampler(Section):
     def draws(self) -> bool:
         """Whether samples are drawn, rather than only the posterior mean of a native model."""
         return self.samples > 1 or bool(self.texture or self.sharpen) or (self.steps or 1) > 1
+
+    @property
+    def has_map(self) -> bool:
+        """Whether the result has an uncertainty, from the variance head or from samples."""
+        return self.uncertainty or self.samples > 1
 
     @model_validator(mode="after")
     def _drawn(self) -> Sampler:
@@ -239,8 +249,8 @@ class Restoration(Section):
 
     @model_validator(mode="after")
     def _samples(self) -> Restoration:
-        if self.calibration is not None and self.sampler.samples < 2:
-            raise ValueError("`calibration` needs `sampler.samples` of 2 or more")
+        if self.calibration is not None and not self.sampler.has_map:
+            raise ValueError("`calibration` needs `sampler.samples` of 2 or more, or `sampler.uncertainty`")
         for key in ("texture", "sharpen"):
             if self.calibration is not None and getattr(self.sampler, key):
                 raise ValueError(

@@ -34,6 +34,8 @@ SIGMA = 1.2
 """Standard deviation of the Gaussian weights of the surroundings, in pixels."""
 RADIUS = 4
 """Half width of the window, in pixels."""
+POSITION_FEATURES = 7
+"""Number of features of a slice's position; see `position_features`."""
 
 
 class Batch(NamedTuple):
@@ -65,6 +67,26 @@ class Batch(NamedTuple):
     def to(self, device: torch.device) -> Batch:
         """Return the batch on a device."""
         return Batch(*(to_device(tensor, device) for tensor in self))
+
+
+def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
+    """Return smooth low-order functions of slice positions, which interpolate between trained positions.
+
+    Maps (N, D) to (N, D, `POSITION_FEATURES`): three powers of the centred position, the log distances to
+    both real slices, the factor and the thickness.
+    """
+    middle = 2 * positions - 1
+    to_before, to_after = positions * factor[:, None], (1 - positions) * factor[:, None]
+    features = [
+        middle,
+        middle.square(),
+        middle**3,
+        (1 + to_before.square()).log2() / 4,
+        (1 + to_after.square()).log2() / 4,
+        (factor.log2() / 2)[:, None].expand_as(positions),
+        thickness[:, None].expand_as(positions),
+    ]
+    return torch.stack(features, -1)
 
 
 def plain_estimate(condition: Tensor, positions: Tensor, blind_spot: Reach | None = None) -> Tensor:

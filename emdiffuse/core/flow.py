@@ -30,6 +30,11 @@ MIN_VARIANCE = 0.004
 """Lower bound of the noise variance that normalises the error, relative to the residual's variance."""
 
 
+def starting_level(time: float) -> float:
+    """Return the level at which sampling starts, for a time of the flow from 0 (data) to 1 (noise)."""
+    return min((1 - time) ** 2 / ((1 - time) ** 2 + time**2), GAMMA_SHARP)
+
+
 def _error_and_power(output: Tensor, wanted: Tensor) -> tuple[Tensor, Tensor]:
     """Return the mean squares of the error and of the target on the present slices of each example."""
     present = ~wanted[:, :, :1, :1].isnan()
@@ -148,8 +153,7 @@ class NativeProcess:
         Tensor
             (N, D, H, W), in [-1, 1].
         """
-        base, time = self.plain(batch), sampler.sharpen
-        level = min((1 - time) ** 2 / ((1 - time) ** 2 + time**2), GAMMA_SHARP)
+        base, level = self.plain(batch), starting_level(sampler.sharpen)
 
         def noise(step: int) -> Tensor:
             if step:

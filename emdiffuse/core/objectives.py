@@ -9,6 +9,7 @@ Conventions
   - ``flow``: ``eps - x0``, the velocity of the straight path ``(1 - t) * x0 + t * eps`` (rectified flow,
     arXiv 2209.03003). That path is the variance-preserving one, rescaled:
     ``t = sigma / (alpha + sigma)`` and ``x_flow = x / (alpha + sigma)``.
+  - ``velocity``: ``alpha * eps - sigma * x0``, that of the variance-preserving path (arXiv 2202.00512).
 
 * At gamma = 0 a flow network trained with the squared error gives the posterior mean in one evaluation.
 * Images are (N, C, ...), levels are tensors of shape (N,); losses are scalars in float32.
@@ -17,15 +18,15 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Literal
+from typing import Literal, get_args
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.core.schedules import alpha_sigma
+from emdiffuse.core.schedules import Level, alpha_sigma
 
-Prediction = Literal["epsilon", "flow"]
+Prediction = Literal["epsilon", "flow", "velocity"]
 NetworkFunction = Callable[[Tensor, Tensor], Tensor]
 Denoiser = Callable[[Tensor, Tensor], Tensor]
 
@@ -49,6 +50,8 @@ def as_denoiser(
         alpha, sigma = alpha_sigma(gamma, x)
         if prediction == "epsilon":
             x0 = (x - sigma * output) / alpha
+        elif prediction == "velocity":
+            x0 = alpha * x - sigma * output
         else:
             x0 = (x - sigma * output) / (alpha + sigma)
         return x0 if clip is None else x0.clamp(*clip)
@@ -56,12 +59,13 @@ def as_denoiser(
     return denoise
 
 
-def training_target(prediction: Prediction, x0: Tensor, eps: Tensor) -> Tensor:
+def training_target(prediction: Prediction, x0: Tensor, eps: Tensor, gamma: Level = 0.0) -> Tensor:
     """Return the target of a network for the input ``q_sample(x0, gamma, eps)``."""
     _require_prediction(prediction)
-    if prediction == "epsilon":
-        return eps
-    return eps - x0
+    if prediction == "velocity":
+        alpha, sigma = alpha_sigma(gamma, x0)
+        return alpha * eps - sigma * x0
+    return eps if prediction == "epsilon" else eps - x0
 
 
 def split_difficulty(output: Tensor) -> tuple[Tensor, Tensor]:
@@ -93,5 +97,5 @@ def difficulty_aware(target: Tensor, output: Tensor) -> Tensor:
 
 
 def _require_prediction(prediction: str) -> None:
-    if prediction not in ("epsilon", "flow"):
-        raise ValueError(f"a network predicts 'epsilon' or 'flow', not {prediction!r}")
+    if prediction not in get_args(Prediction):
+        raise ValueError(f"a network predicts 'velocity', 'epsilon' or 'flow', not {prediction!r}")

@@ -34,7 +34,13 @@ from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.adapt_settings import distils, settings_for, settings_for_pairs, settings_for_planes
+from emdiffuse.enhance.adapt_settings import (
+    distils,
+    settings_for,
+    settings_for_pairs,
+    settings_for_planes,
+    without_uncertainty,
+)
 from emdiffuse.enhance.decision import DENOISER
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
@@ -194,10 +200,13 @@ def _adapting(
     out: Path, record: ResolvedSettings, model: Model, device: str, overwrite: bool
 ) -> Iterator[TrainingJob]:
     """Yield a training job in the work folder, and afterwards move its model into place."""
+    if model.training.uncertainty_share and _began_without("uncertainty", out):
+        model = without_uncertainty(model, device)
     with resumed(out, "adapting") as work:
         parts = {
             "restored_planes": model.patches.restored_planes,
             "other_noise": model.augmentation.scan_noise,
+            "uncertainty": model.training.uncertainty_share,
         }
         used = {name: True for name, part in parts.items() if part}
         write_json(work / STATE, numbered("adaptation", {"settings": record.as_json(), **used}))

@@ -87,7 +87,9 @@ def settings_for(
         if distils(description):
             keys["patches"] = patches.model_copy(update={"overlap": 0.0})
             keys["augmentation"] = Augmentation(transposition=False)  # scan noise has a direction
-            learning = {"mean_share": 1.0 if getattr(spec, "mean", None) else 0.75}
+            learning = {
+                "mean_share": 1.0 if getattr(spec, "mean", None) or description.has_variance else 0.75
+            }
     else:
         keys = {"task": "vemdiffuse-a", **_gap_settings(spec, factor, shape, settings.thickness)}
         disturbances = description.corrects_slices
@@ -111,6 +113,13 @@ def settings_for(
     )
 
 
+def without_uncertainty(model: Model, device: str) -> Model:
+    """Return a recipe as it was before it learned the uncertainty, for work that began then."""
+    share = 0.5 if resolve_device(device).startswith("cuda") else 1.0 if model.network.mean else 0.75
+    training = model.training.model_copy(update={"uncertainty_share": 0.0, "mean_share": share})
+    return model.model_copy(update={"training": training})
+
+
 def distils(description: Description) -> bool:
     """Return whether a model is adapted by `distillation`."""
     return description.denoises_images and description.learned_from != "hidden pixels"
@@ -123,8 +132,6 @@ def _fine_tuning(task: str, settings: Enhancement, side: int, minutes: float, se
     sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
     training = sections["training"]
     training |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
-    if spec.mean is None and not gpu:  # the same weights draw the samples, and would forget how
-        training["mean_share"] = 0.75
     return {**sections, "task": task, "network": _network_like(spec)}
 
 

@@ -13,7 +13,7 @@ from emdiffuse.config.reading import ArrayName, Crop, Raw
 from emdiffuse.config.settings import Section
 from emdiffuse.config.shipped import as_typed
 from emdiffuse.enhance.results import beside
-from emdiffuse.enhance.settings import Enhancement, defaults_of
+from emdiffuse.enhance.settings import Enhancement, defaults_of, plain_name
 from emdiffuse.runtime.system import shell_command
 
 WITH_OPTION = (
@@ -51,6 +51,8 @@ def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: 
         return None
     if any(isinstance(value, ArrayName) for value in changes.values()):
         return None
+    if changes.pop("uncertainty", False) and name == "enhance":  # whose option names a file
+        changes["uncertainty"] = f"{plain_name(Path(paths[0]).stem, 'image')}.uncertainty.tif"
     arguments = [f"./{path}" if str(path).startswith("-") else str(path) for path in paths]
     options = [word for key, value in changes.items() for word in _option(key, value)]
     return shell_command(["emdiffuse", name, *arguments, *options, *more])

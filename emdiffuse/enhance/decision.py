@@ -57,6 +57,10 @@ def decide(request: Asked, survey: Survey) -> Decision[Asked]:
         restoring = [_denoise(request, survey, folder)]
     else:
         restoring = [Step("enlarge", f"with {name_of(folder)}", "this model was named", folder)]
+    if request.sampler.uncertainty and request.sampler.samples == 1:
+        for step in restoring:
+            if step and step.model:
+                read_description(step.model).require_variance()
     preparing = [_correct(request, survey, model), _align(request, survey, model)]
     steps = tuple(filter(None, preparing + restoring))
     return Decision(request, steps, tuple(_unused(Decision(request, steps), survey, model)))
@@ -186,7 +190,7 @@ def _unused(decision: Decision[Request], survey: Survey, model: Description) -> 
         (replaced, {"model": True}, "`--denoiser` replaces it"),
         (isinstance(model.network, LinearSpec), of_networks, f"{name} only interpolates"),
         (model.native and not sampler.draws, {"seed": sampler.seed}, "no sample is drawn; see `--samples`"),
-        (sampler.samples == 1, {"smooth_uncertainty": sampler.smooth_uncertainty}, "it needs `--samples`"),
+        (not sampler.has_map, {"smooth_uncertainty": sampler.smooth_uncertainty}, "it needs `--samples`"),
         (not (request.voxel_size or request.factor), {"override": request.override}, "no size is given"),
     ]
     for applies, options, reason in rules:

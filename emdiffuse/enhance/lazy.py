@@ -224,15 +224,17 @@ class Restored(LazyArray):
 
     @property
     def uncertainty(self) -> Restored:
-        """Standard deviation over the samples, float32 in the intensities of the data.
+        """Standard deviation of the error or of the samples, float32 in the intensities of the data.
 
         Raises
         ------
         ConfigError
-            If there are fewer than two samples.
+            If neither `uncertainty=True` nor two or more `samples` were asked for.
         """
         if "uncertainty" not in self.volume.plan.outputs:
-            raise ConfigError("the uncertainty is the spread of samples; restore with `samples` of 2 or more")
+            raise ConfigError(
+                "there is no uncertainty; restore with `uncertainty: true`, or with `samples` of 2 or more"
+            )
         spread = copy(self)
         spread.output, spread.dtype = "uncertainty", np.dtype(np.float32)
         spread.volume, spread._data = self.volume, self._data  # shares the tiles
@@ -249,8 +251,8 @@ class Restored(LazyArray):
         Parameters
         ----------
         path : path
-            File or folder, in the format of its extension: ``.ome.zarr``, ``.tif``, ``.mrc``, ``.h5``. With
-            several samples the uncertainty is written too: in the OME-Zarr, or beside a file as
+            File or folder, in the format of its extension: ``.ome.zarr``, ``.tif``, ``.mrc``, ``.h5``. Any
+            uncertainty is written too: in the OME-Zarr, or beside a file as
             ``NAME.uncertainty.tif``.
         overwrite : bool
             Whether to replace a file that is not an earlier result of the same input and task.

@@ -23,7 +23,7 @@ from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.results import stamp_store
 from emdiffuse.enhance.resuming import SETTINGS, ResolvedSettings, resumed_request
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.restoration.output.stitch import describe_origin, pyramid, stitch
 from emdiffuse.restoration.planning.plan import (
@@ -79,8 +79,8 @@ def enhance(
 ) -> None:
     """Restore a file, a folder of slices or an array, and write the result.
 
-    An interrupted call resumes. The `format` is by default that of the extension; with several samples, their
-    standard deviation goes to `uncertainty`, by default beside the output. `model` saves loading it again,
+    An interrupted call resumes. The `format` is by default that of the extension; any uncertainty
+    map goes to `uncertainty`, by default beside the output. `model` saves loading it again,
     and `computed` is the same restoration on demand, whose tiles are reused. An existing file is replaced
     only with `overwrite`, unless it is an earlier result of the same input and task. `named` is accepted
     for earlier programs, and has no effect. A `dry_run` only lists the steps.
@@ -88,6 +88,8 @@ def enhance(
     start = time.monotonic()
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
+    if uncertainty and how.sampler.samples == 1:
+        how = with_settings(how, {"uncertainty": True})
     outputs = _outputs(output, format, uncertainty and local_path(uncertainty), how)
     opened = partial(OpenedInput, source, integers=outputs["restored"][1] is VolumeFormat.png)
     asked = opened(how)
@@ -137,7 +139,7 @@ def _outputs(
     """Return path and format of the files to write, by quantity."""
     format = format or format_of(output)
     outputs = {"restored": (output, format)}
-    if uncertainty is None and settings.sampler.samples > 1 and format is not VolumeFormat.ome_zarr:
+    if uncertainty is None and settings.sampler.has_map and format is not VolumeFormat.ome_zarr:
         name = f"{output.stem}.uncertainty{output.suffix}"
         if format is VolumeFormat.png:  # which cannot hold floats
             name = f"{output.name}.uncertainty.tif"
@@ -145,8 +147,6 @@ def _outputs(
             name = f"{output.name}_uncertainty"
         uncertainty = output.with_name(name)
     if uncertainty is not None:
-        if settings.sampler.samples < 2:
-            raise ConfigError("--uncertainty is the spread of samples; set `--samples` to 2 or more")
         if uncertainty.resolve() == output.resolve():
             raise ConfigError(f"{output}: this is also the file of the uncertainty; choose another one")
         same_format = uncertainty.suffix == output.suffix and format is not VolumeFormat.png

@@ -268,7 +268,7 @@ class _Watcher:
         """Write the outputs of an image atomically, with the image's modification time."""
         restored = self.out / output_name(image.name)
         targets = {f"result{restored.suffix}": restored}
-        if self.settings.sampler.samples > 1:  # moved first, since the restored image marks completion
+        if self.settings.sampler.has_map:  # moved first, since the restored image marks completion
             targets = {
                 f"result.uncertainty{restored.suffix}": self.out / "uncertainty" / restored.name
             } | targets

@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* An interval is the restored value plus and minus ``scale`` times the uncertainty (the standard deviation of
-  the samples), but at least ``floor``: 1/255 of the range of its slice. Bounds are rounded outwards and
+* An interval is the restored value plus and minus ``scale`` times the uncertainty (a standard
+  deviation), but at least ``floor``: 1/255 of the range of its slice. Bounds are rounded outwards and
   clipped to the dtype.
 * The guarantee is that of risk-controlling prediction sets: with a confidence of 1 - delta over the choice of
   the held-out data, the expected fraction of voxels outside is at most alpha. Bates, Angelopoulos, Lei, Malik
@@ -107,7 +107,7 @@ def calibrate(
     require_free(out, [restored, dataset, truth], overwrite=None)
     comparison = compare(restored, dataset, truth, move=not second_scan)  # resampling would change its noise
     if "uncertainty" not in comparison.extras:
-        raise DataError(f"{restored}: no uncertainty to calibrate; restore with `samples` of 2 or more")
+        raise DataError(f"{restored}: no uncertainty to calibrate; restore with `samples` or `uncertainty`")
     facts = comparison.restored.restoration
     if facts.sampler is None or facts.weights is None:
         raise DataError(

@@ -63,7 +63,7 @@ METHODS = {
         Method("smoothed", "Tuned smoothing", "tuned smoothing"),
         Method("restored", "Restored", "the restoration"),
         Method("truth", "Ground truth", "the ground truth"),
-        Method("uncertainty", "Standard deviation of the samples", "the standard deviation of the samples"),
+        Method("uncertainty", "Uncertainty", "the predicted error, or the spread of the samples"),
     )
 }
 WITHOUT_BM3D = (

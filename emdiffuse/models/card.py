@@ -78,6 +78,8 @@ def _usage(description: Description) -> list[str]:
     sampling = f"A sample takes {calls} ({description.sampler.name}) by default."
     if description.mean_only:
         sampling = "It gives the mean, and draws no samples."
+    if description.has_variance:
+        sampling += " `--uncertainty FILE` writes the predicted error, without samples."
     if isinstance(description.network, PluginSpec):
         sampling = f"Its plug-in must be installed, or named in the variable {PLUGINS_VARIABLE}."
     return [

@@ -105,7 +105,7 @@ class Description(Record):
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
-    * untrained_sampler: whether only the mean was trained, so that samples would be meaningless.
+    * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
     * zoom: the magnification of a super-resolution model, unless it is 2.
     * revision: the version of the steps around the network, which a model keeps for good; see `REVISION`.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
@@ -183,10 +183,20 @@ class Description(Record):
         return exact < MINIMUM_FACTOR and not (self.trained_for(exact) or sampler.texture or sampler.sharpen)
 
     @property
+    def has_variance(self) -> bool:
+        """Whether the model predicts the variance of its error, and so gives a map without samples."""
+        return isinstance(self.network, NativeSpec) and self.network.uncertainty
+
+    @property
+    def draws_residuals(self) -> bool:
+        """Whether samples are drawn around the mean, and scaled by that variance."""
+        return self.has_variance and not self.fills_gaps
+
+    @property
     def mean_only(self) -> bool:
         """Whether the model cannot draw samples."""
         plain = isinstance(self.network, PluginSpec | LinearSpec)
-        return plain or self.untrained_sampler or bool(self.learned_from)
+        return plain or (self.untrained_sampler and not self.draws_residuals) or bool(self.learned_from)
 
     @property
     def context(self) -> int:
@@ -206,6 +216,8 @@ class Description(Record):
                 f"sampler: {self.name or 'this model'} {reason}, so it gives the mean "
                 "and draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
             )
+        if sampler.uncertainty and sampler.samples == 1:
+            self.require_variance()
         if sampler.sharpen and not self.native:
             raise ConfigError(
                 f"sampler.sharpen: {self.name or 'this model'} is a published network, which does not give "
@@ -220,12 +232,20 @@ class Description(Record):
         resolved: dict[str, object] = {"name": name, "steps": steps, "texture": texture}
         if self.native and steps == 1:  # samples would not differ
             resolved |= {"samples": 1, "texture": 0.0}
+        if sampler.samples > 1:  # their spread is the uncertainty
+            resolved["uncertainty"] = False
         if not self.native and sampler.samples == 1:  # one sample is its own mean
             resolved["texture"] = 0.0
         if sampler.empty is None:
             smooth = self.native and not (self.fills_gaps or resolved["texture"] or sampler.sharpen)
             resolved["empty"] = "mark" if smooth else "plain"
         return sampler.model_copy(update=resolved)
+
+    def require_variance(self) -> None:
+        """Refuse an uncertainty without samples, unless the model has a variance head."""
+        if not self.has_variance:
+            remedy = "use another model" if self.mean_only else "set `samples` to 2 or more for their spread"
+            raise ConfigError(f"`uncertainty`: {self.name or 'this model'} has no variance head; {remedy}")
 
     def require_ensemble(self, sampler: Sampler, model: Path) -> None:
         """Refuse test-time augmentation for published networks and for asymmetric blind spots."""
@@ -244,8 +264,8 @@ class Description(Record):
             )
 
     def gives_mean(self, resolved: Sampler) -> bool:
-        """Return whether the one-evaluation posterior mean is part of the restored volume."""
-        return self.native and resolved.texture != 1
+        """Return whether the one-evaluation posterior mean is computed."""
+        return self.native and (resolved.texture != 1 or resolved.uncertainty or self.draws_residuals)
 
     def samples_drawn(self, resolved: Sampler) -> int:
         """Return the number of samples drawn: none if only the mean of a native network is requested."""
@@ -288,7 +308,7 @@ class Description(Record):
             text += "; learned from noisy images alone, so there are no samples"
         if sampler.samples > 1:
             text += f"; uncertainty from {samples} of {cost}"
-        return text
+        return text + "; uncertainty from the variance head" * sampler.uncertainty
 
     def pixel_size_warning(self, size: float) -> str | None:
         """Return a warning if the output pixel size, in nanometers, is far outside the training range."""

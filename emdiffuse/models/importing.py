@@ -134,13 +134,16 @@ def is_copy(folder: Path, source: Path) -> bool:
     return not (folder / WEIGHTS_FILE).exists() or same_weights(folder, source)
 
 
-def same_weights(folder: Path, source: Path) -> bool:
-    """Return whether two models have equal weights."""
+def same_weights(folder: Path, source: Path, ignored: str | tuple[()] = ()) -> bool:
+    """Return whether two models have equal weights, except for those whose names begin with `ignored`."""
     with (
         safe_open(folder / WEIGHTS_FILE, "np") as copied,
         safe_open(model_file(source, WEIGHTS_FILE), "np") as reference,
     ):
-        names = set(copied.keys())
-        return names == set(reference.keys()) and all(  # the copy may have another precision
+        names, others = (
+            {name for name in keys if not name.startswith(ignored)}
+            for keys in (copied.keys(), reference.keys())
+        )
+        return names == others and all(  # the copy may have another precision
             np.array_equal(copied.get_tensor(name), reference.get_tensor(name)) for name in names
         )

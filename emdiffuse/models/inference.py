@@ -3,8 +3,8 @@
 Conventions
 -----------
 * Images are scaled to [-1, 1]; see `core.batch` and `core.process` for batches and samples.
-* The restored image is the posterior mean, in one evaluation of a native network; samples are drawn for their
-  spread (the uncertainty) and for texture.
+* The restored image is the posterior mean, in one evaluation of a native network; samples are drawn for
+  texture. The uncertainty comes from the variance head, or is the spread of samples.
 * Mean and standard deviation over samples are streamed: only the first and the current one are in memory.
 """
 
@@ -25,7 +25,9 @@ from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, versions
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.process import Process, evaluated
+from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
+from emdiffuse.core.process import Process, White, evaluated
+from emdiffuse.core.uncertainty import sample_around
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import device_errors, exclusive, total_memory, working_device
 from emdiffuse.models.importing import same_weights
@@ -33,6 +35,7 @@ from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.models.networks.precision import arithmetic, autocast_for, dtype_for
 from emdiffuse.models.processes import DirectProcess, process_of
+from emdiffuse.models.specs import UNCERTAINTY
 from emdiffuse.runtime.errors import ModelError
 
 WhiteNoise = Callable[[int, int], Tensor]
@@ -54,6 +57,7 @@ class RestorationModel:
     directory: Path = Path()
     precision: str = "auto"
     memory: int = 0
+    uncertainty: UncertaintyNetwork | None = None
 
     @classmethod
     @torch.inference_mode(False)  # a denoiser is loaded in the middle of a restoration
@@ -64,7 +68,8 @@ class RestorationModel:
             network, memory = load_network(directory, device), total_memory(target)
         if description.student and not _has_student(Path(directory)):
             description = description.model_copy(update={"student": False})
-        return cls(network, process_of(description), description, target, directory, precision, memory)
+        process, uncertainty = process_of(description), description.has_variance and network.uncertainty
+        return cls(network, process, description, target, directory, precision, memory, uncertainty or None)
 
     def compiled(self, mode: str) -> RestorationModel:
         """Return the model with its network compiled (see `networks.compilation`)."""
@@ -89,16 +94,19 @@ class RestorationModel:
             return result.to(self.working_device)
 
     @torch.inference_mode()
-    def restore(self, batch: Batch, sampler: Sampler, white: WhiteNoise) -> tuple[Tensor, Tensor]:
-        """Return the restored slices and the standard deviation of the samples, each (N, D, H, W).
+    def restore(
+        self, batch: Batch, sampler: Sampler, white: WhiteNoise, mean: Tensor | None = None
+    ) -> tuple[Tensor, Tensor]:
+        """Return the restored slices and their uncertainty, a standard deviation, each (N, D, H, W).
 
         The sampler is resolved, like that of a plan (`Description.resolve`). ``white(sample, step)`` returns
         standard normal noise of that shape; H and W are multiples of the network's stride. The result is the
-        mean, to which `sampler.texture` adds that fraction of the first sample's deviation. Raises
-        `ModelError` if the output is not finite.
+        mean, to which `sampler.texture` adds that fraction of the first sample's deviation. A given `mean`
+        stands in for the network's. Raises `ModelError` if the output is not finite.
         """
         with self._computing():
-            restored, deviation = self._restore(batch.to(self.device), sampler, white)
+            mean = mean if mean is None else to_device(mean, self.device)
+            restored, deviation = self._restore(batch.to(self.device), sampler, white, mean)
             return restored.to(self.working_device), deviation.to(self.working_device)
 
     @contextmanager
@@ -107,22 +115,29 @@ class RestorationModel:
         with device_errors(), arithmetic(self.device, self.precision, reproducible=True), autocast:
             yield
 
-    def _restore(self, batch: Batch, sampler: Sampler, white: WhiteNoise) -> tuple[Tensor, Tensor]:
-        restored = self._mean(batch, sampler) if self.description.gives_mean(sampler) else None
+    def _restore(
+        self, batch: Batch, sampler: Sampler, white: WhiteNoise, mean: Tensor | None
+    ) -> tuple[Tensor, Tensor]:
+        if mean is None and self.description.gives_mean(sampler):
+            mean = self._mean(batch, sampler)
+        restored, deviation = mean, torch.zeros((), device=self.device).expand(batch.shape)
         if sampler.sharpen:
-            assert isinstance(self.process, NativeProcess) and restored is not None
-            restored = self.process.sharpen(self.network, batch, sampler, restored, partial(white, 0)).float()
-        deviation = torch.zeros((), device=self.device).expand(batch.shape)
+            restored = self._draw(batch, sampler, mean, partial(white, 0), sharpen=True)
         if samples := self.description.samples_drawn(sampler):
-            first, mean, deviation = self._sample(batch, sampler, white)
-            restored = mean if restored is None else restored
+            drawn = (self._draw(batch, sampler, mean, partial(white, number)) for number in range(samples))
+            first, average, deviation = _statistics(drawn)
+            restored = average if restored is None else restored
             if sampler.texture:
                 restored = torch.lerp(restored, first, sampler.texture)
         assert restored is not None
+        if sampler.uncertainty:
+            assert self.uncertainty is not None and mean is not None
+            deviation = self.uncertainty.deviation(batch, mean)
         if sampler.strength != 1 and not self.description.fills_gaps:
             scan = batch.condition[:, batch.condition.shape[1] // 2, None]
-            restored, deviation = torch.lerp(scan, restored, sampler.strength), deviation * sampler.strength
-        self._require_finite(restored + deviation if samples else restored)
+            deviation = at_strength(deviation, scan - restored, sampler.strength, sampler.uncertainty)
+            restored = torch.lerp(scan, restored, sampler.strength)
+        self._require_finite(restored + deviation if samples or sampler.uncertainty else restored)
         return restored, deviation
 
     def _require_finite(self, values: Tensor) -> None:
@@ -133,17 +148,18 @@ class RestorationModel:
                 self.directory,
             )
 
-    def _sample(self, batch: Batch, sampler: Sampler, white: WhiteNoise) -> tuple[Tensor, Tensor, Tensor]:
-        """Return the first sample, and the mean and standard deviation of all (Welford's method)."""
-        first = mean = squares = torch.zeros(batch.shape, device=self.device)
-        samples = self.description.samples_drawn(sampler)
-        for sample in range(samples):
-            values = self.process.sample(self.network, batch, sampler, partial(white, sample)).float()
-            first = first if sample else values
-            delta = values - mean
-            mean = mean + delta / (sample + 1)
-            squares = squares + delta * (values - mean)
-        return first, mean, (squares / max(samples - 1, 1)).sqrt()
+    def _draw(
+        self, batch: Batch, sampler: Sampler, mean: Tensor | None, white: White, sharpen: bool = False
+    ) -> Tensor:
+        """Return a sample, or the sharpened mean."""
+        if self.description.draws_residuals:
+            assert self.uncertainty is not None and mean is not None
+            time = sampler.sharpen if sharpen else 1.0
+            return sample_around(self.uncertainty, batch, mean, sampler, white, time)
+        if sharpen:
+            assert isinstance(self.process, NativeProcess) and mean is not None
+            return self.process.sharpen(self.network, batch, sampler, mean, white).float()
+        return self.process.sample(self.network, batch, sampler, white).float()
 
     def _mean(self, batch: Batch, sampler: Sampler) -> Tensor:
         """Return the posterior mean in one evaluation, averaged over the sampler's ensemble."""
@@ -156,10 +172,29 @@ class RestorationModel:
         return ensemble_mean(evaluate, batch.condition, sampler.ensemble)
 
 
+def _statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tensor]:
+    """Return the first sample, and the mean and standard deviation of all (Welford's method)."""
+    first = mean = next(samples)
+    squares, count = torch.zeros_like(first), 1
+    for count, values in enumerate(samples, 2):
+        delta = values - mean
+        mean = mean + delta / count
+        squares = squares + delta * (values - mean)
+    return first, mean, (squares / max(count - 1, 1)).sqrt()
+
+
+def at_strength(deviation: Tensor, removed: Tensor, strength: float, predicted: bool) -> Tensor:
+    """Return the uncertainty of an image that is restored only in part.
+
+    The error that is `predicted` grows by the noise that is put back, whereas the spread of samples shrinks.
+    """
+    return torch.hypot(deviation, (1 - strength) * removed) if predicted else deviation * strength
+
+
 def _has_student(folder: Path) -> bool:
     """Return whether a denoiser has shipped weights; the student would stand in for any others unnoticed."""
     shipped = map(model_folder, versions("emdiffuse-n"))
-    return folder.is_relative_to(SHIPPED_FOLDER) or any(same_weights(folder, each) for each in shipped)
+    return folder.is_relative_to(SHIPPED_FOLDER) or any(same_weights(folder, s, UNCERTAINTY) for s in shipped)
 
 
 def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:

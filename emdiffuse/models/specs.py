@@ -19,6 +19,8 @@ Blocks = Annotated[int, Field(ge=1, le=16)]
 TrainedFactor = Annotated[float, Field(ge=1, le=MAXIMUM_FACTOR)]
 FILTERS = {"keep_periodic", "drop_faint"}
 """The fields of `MeanSpec` that switch on filters of its result."""
+UNCERTAINTY = "uncertainty."
+"""The beginning of the names of the weights that describe the error of the mean."""
 
 
 class MeanSpec(Record):
@@ -44,11 +46,14 @@ class NativeSpec(Record):
     thickness: tuple[Thickness, Thickness] = (0.0, 1.0)
     blind_spot: tuple[Reach, Reach] | None = None
     mean: MeanSpec | None = added_field(None)
+    uncertainty: bool = added_field(False)
 
     @model_validator(mode="after")
     def _ordered(self) -> NativeSpec:
         if self.mean and (self.conditions > 1 or self.blind_spot):
             raise ValueError("`mean` is for networks that see one whole image")
+        if self.uncertainty and (self.architecture != "native" or self.blind_spot):
+            raise ValueError("`uncertainty` is for native networks that learned from clean targets")
         if self.mean and len(self.mean.multipliers) > len(self.multipliers):
             raise ValueError("`mean` must have no more levels than the network beside it")
         if not isinstance(self.blocks, int) and len(self.blocks) != len(self.multipliers):

@@ -350,7 +350,8 @@ def choices_of(model: Description) -> dict[str, dict[str, float]]:
     if model.mean_only:
         return {CLOSEST: {}}
     if model.native:
-        return {CLOSEST: {}, SHARPER: {"sharpen": 0.3}, UNCERTAIN: {"samples": SAMPLES}}
+        uncertain: dict[str, float] = {"uncertainty": True} if model.has_variance else {"samples": SAMPLES}
+        return {CLOSEST: {}, SHARPER: {"sharpen": 0.3}, UNCERTAIN: uncertain}
     return {CLOSEST: {"samples": SAMPLES}, SHARPER: {"samples": 1}, UNCERTAIN: {"samples": SAMPLES}}
 
 

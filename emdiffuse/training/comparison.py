@@ -47,6 +47,7 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import Region
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 from emdiffuse.restoration.output.assembly import assemble, blend
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.planning.planner import prepare, with_noise
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.skipping import needed_tiles
@@ -123,6 +124,10 @@ class Trial:
 
     def restore(self, model: RestorationModel, sampler: Sampler) -> NDArray[np.float64]:
         """Return what a model makes of the input, in the form of the truth."""
+        return self.outputs(model, sampler)[0]
+
+    def outputs(self, model: RestorationModel, sampler: Sampler) -> list[NDArray[np.float64]]:
+        """Return the result of a model and any uncertainty, in the form of the truth."""
         volume = self.input
         settings = Restoration(dataset="held_out", model="m", sampler=sampler, tiling=Tiling(fit=True))
         plan = with_noise(prepare(volume, model.directory, settings), volume)
@@ -130,7 +135,10 @@ class Trial:
         tiles = needed_tiles(plan, volume, box)
         parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))
         sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
-        restored = assemble(plan, volume, sums, "restored", box)[: self.weights.shape[1]]
+        return [self._as_truth(assemble(plan, volume, sums, name, box), plan) for name in plan.quantities]
+
+    def _as_truth(self, output: NDArray[Any], plan: Plan) -> NDArray[np.float64]:
+        restored = output[: self.weights.shape[1]]
         if plan.images and (rest := self.truth.shape[2] / restored.shape[2]) != 1:  # of another zoom
             restored = zoom(restored, (1, rest, rest), np.float32, mode="reflect", grid_mode=True)
         estimate = np.tensordot(self.weights, restored, 1)

@@ -1,7 +1,7 @@
 """The training settings that `init` and `adapt` propose, by task, starting point and device.
 
-On a CPU, time is short: small batches of small patches take the most steps, and only the mean is trained.
-A GPU gets steps of at least 0.5 TFLOP, so that it does not wait for launches, and trains the sampler too.
+On a CPU, time is short: small batches of small patches take the most steps. A GPU gets steps of at least
+0.5 TFLOP, so that it does not wait for launches. Every recipe ends with a mean, a variance and a sampler.
 ``python -m benchmarks training`` measures the recipes for a CPU.
 """
 
@@ -26,6 +26,8 @@ TYPICAL_SECTIONS = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contr
 """Moderate disturbances of thick slices."""
 LEFT_OVER = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
 """What is typically left of them after alignment and the correction of brightness."""
+COMMON = {"optimizer": "muon", "uncertainty_share": 0.1}
+"""Training settings of every recipe."""
 WINDOWS, WINDOW = 8, 256
 """Number and side of the windows in which the noise of a volume is measured."""
 
@@ -43,6 +45,8 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
     volumetric = TASKS[task].volumetric
     fine_tuning = bool(init_from)
     size, network, training = _for_gpu(side) if device == "gpu" else _for_cpu(fine_tuning)
+    if not volumetric:  # its sampler is trained with the variance; that of gaps with the mean
+        training["mean_share"] = 1
     if device == "cpu with bfloat16":
         training["precision"] = "bfloat16"
     if network and not volumetric:
@@ -58,7 +62,7 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
         "patches": {"size": size, **_patches(task, fine_tuning, device)},
         "augmentation": augmentation,
         "network": network,
-        "training": {**({"init_from": init_from} if init_from else {}), **training, "optimizer": "muon"},
+        "training": {**({"init_from": init_from} if init_from else {}), **training, **COMMON},
     }
 
 
@@ -68,7 +72,7 @@ def _patches(task: str, fine_tuning: bool, device: Device) -> dict[str, Any]:
     dense = {"overlap": 0.75, "limit": 6000}
     if task == "vemdiffuse-a":
         return {"restored_planes": True, **held_out, **dense}
-    if task == "vemdiffuse-i" and device != "gpu":  # there are no samples that other axes would spoil
+    if task == "vemdiffuse-i" and device != "gpu":  # more patches matter more than samples along z
         return {"axes": ["z", "y", "x"], **held_out, **dense}
     if device != "gpu":  # with an odd stride, the patches meet the network's grid in every phase
         return {**held_out, **dense, "overlap": 0.77}
@@ -76,7 +80,7 @@ def _patches(task: str, fine_tuning: bool, device: Device) -> dict[str, Any]:
 
 
 def _for_cpu(fine_tuning: bool) -> tuple[int, dict[str, Any], dict[str, Any]]:
-    common = {"batch": 4, "mean_share": 1, "warmup": 20, "ema": 0.99}
+    common = {"batch": 4, "mean_share": 0.75, "warmup": 20, "ema": 0.99}
     if fine_tuning:
         return 48, {}, {"steps": 1000, "learning_rate": 1e-3, "validate_every": 100, **common}
     narrow = {"multipliers": [1, 1, 1], "blocks": 1}  # updating wide levels takes longer than running them

@@ -79,7 +79,8 @@ NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
 
 
 def finish(
-    experiment: Path,
+    run: Path,
+    best: Path,
     provenance: Link,
     model: Model,
     patches: PatchStore,
@@ -88,15 +89,15 @@ def finish(
     stop_reason: str,
 ) -> None:
     """Write the chosen weights with their description, history and card, and log the assessment."""
-    weights = torch.load(experiment / "run" / "best.pt", map_location="cpu", weights_only=True)
+    weights = torch.load(run / "best.pt", map_location="cpu", weights_only=True)
     state.average.load_state_dict(weights)
     if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
-        raise DataError(f"{experiment}: the weights are not finite; lower `training.learning_rate`")
-    best, network = experiment / "best", state.average
+        raise DataError(f"{run.parent}: the weights are not finite; lower `training.learning_rate`")
+    network = state.average
     description, choice = _description(provenance, model, patches, state, stop_reason), None
     if start := state.start:
         logger.info("%s: comparing it with the starting model on the held-out data", provenance.name)
-    work = experiment / "run" / "comparison"
+    work = run / "comparison"
     shipped, shortfall = model_folder(shipped_model_for(model.task)), None
     remove(work)  # of a run that was killed here
     with filtered(lambda record: False):  # the messages would be about temporary files
@@ -193,6 +194,8 @@ class _Comparison:
 
     def _objection(self, trained: RestorationModel) -> str:
         """Return why weights with a clear gain are not kept, if there is such a reason."""
+        if self.model.training.uncertainty_share == 1:
+            return "only the uncertainty was to be trained"
         if (planes := self.patches.facts.lateral) and planes.objection:
             return planes.objection
         return "its samples were worse" if self._has_worse_samples(trained) else ""
@@ -211,8 +214,9 @@ class _Comparison:
         return Scores(np.array([example.error(example.restored) for example in examples]))
 
     def _has_worse_samples(self, trained: RestorationModel) -> bool:
-        comparable = not (trained.description.mean_only or self.start.description.mean_only)
-        if not (self.trials and comparable and _trains_sampler(self.model.training)):
+        models = (trained.description, self.start.description)
+        comparable = not any(each.mean_only or each.draws_residuals for each in models)
+        if not (self.trials and comparable and self.model.training.trains_sampler):
             return False
         return Improvement.of(
             sample_errors(self.start, self.trials), sample_errors(trained, self.trials)
@@ -265,16 +269,11 @@ def _description(
     )
 
 
-def _trains_sampler(training: Training) -> bool:
-    """Return whether a batch holds any example that is not at pure noise."""
-    return round(training.mean_share * training.batch) < training.batch
-
-
 def _has_sampler(training: Training, state: TrainingState, zoom: int | None) -> bool:
     """Return whether the sampler was trained, or is that of the starting model and shares no weights."""
     start = state.start.description if state.start else None
     inherited = start is not None and not start.mean_only and start.zoom == zoom
-    return _trains_sampler(training) or (inherited and getattr(state.spec, "mean", None) is not None)
+    return training.trains_sampler or (inherited and getattr(state.spec, "mean", None) is not None)
 
 
 def _is_specialised(model: Model) -> bool:

@@ -179,20 +179,32 @@ class Run:
                 f"{self.state.step} is saved; start again to resume",
             )
 
-    def finish(self) -> None:
-        """Write the model, with a picture of the first batch."""
-        model, experiment, device = self.model, self.folder.parent, self.ranks.device
+    def finish(self, out: Path) -> None:
+        """Write the model into a folder, with a picture of the first batch."""
+        model, device = self.model, self.ranks.device
         if self.ranks.first:
             examples = draw_batch(self.patches, model, 0, np.arange(model.training.batch))
-            with replaced_file(experiment / "best" / "batch.png") as partial:
+            with replaced_file(out / "batch.png") as partial:
                 partial.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
-            finish(experiment, self.rounds[-1], model, self.patches, self.state, device, self._stop_reason)
-            (self.folder / TRAINING_STATUS).unlink(missing_ok=True)
+            finish(
+                self.folder, out, self.rounds[-1], model, self.patches, self.state, device, self._stop_reason
+            )
+            self.status.unlink(missing_ok=True)
         self.ranks.wait()
 
     @property
+    def status(self) -> Path:
+        """The file from which ``emdiffuse progress`` reads."""
+        return self.folder / TRAINING_STATUS
+
+    @property
+    def _training(self) -> Training:
+        """The settings without the steps and minutes that are reserved for the uncertainty."""
+        return self.model.training.part(1 - self.model.training.uncertainty_share)
+
+    @property
     def _round_length(self) -> int:
-        return self.model.training.rounds[self.round]
+        return self._training.rounds[self.round]
 
     @property
     def _last_step(self) -> int:
@@ -200,15 +212,14 @@ class Run:
 
     def _steps_of_round(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """Yield the steps of the current round until they are used up, or another limit is reached."""
-        state, ranks, training, limit = self.state, self.ranks, self.model.training, self._last_step
+        state, ranks, training, limit = self.state, self.ranks, self._training, self._last_step
         (first_step, first_second), allowed = state.round_starts[-1], 60 * (training.minutes or math.inf)
         examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
         if state.step < limit:  # the first examples may need an upload, which is not training time
             examples = chain([next(examples)], examples)
         self._begin, self._saved = time.monotonic() - state.seconds, time.monotonic()
         steps, seconds = range(state.step, limit), state.seconds - first_second
-        status = self.folder / TRAINING_STATUS
-        bar = progress(steps, limit, "training", "step", state.step, allowed - seconds, status)
+        bar = progress(steps, limit, "training", "step", state.step, allowed - seconds, self.status)
         timing = Timing(training, limit, seconds)
         self._stop_reason = f"all {limit} steps were completed"
         for step in bar if ranks.first else steps:

@@ -35,6 +35,7 @@ from emdiffuse.models.networks.weights import load_weights
 from emdiffuse.models.processes import Loss, loss_function, new_process
 from emdiffuse.models.specs import (
     FILTERS,
+    UNCERTAINTY,
     MeanSpec,
     NativeSpec,
     NetworkSpec,
@@ -95,12 +96,18 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
     if training.init_from:
         start = RestorationModel.load(model_folder(training.init_from), str(device))
     initial = start.description.network if start else None
+    if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):
+        initial = initial.model_copy(update={"uncertainty": False})  # its errors are those of another zoom
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
     for message in self_supervision_summary(patches, training).values():
         logger.info("%s", message)
     if patches.facts.noisy and "training.blind_spot" not in model.network.kind.keys:
         raise ConfigError("network.architecture: learning from noisy images alone needs the native network")
+    if patches.facts.noisy and training.uncertainty_share:
+        raise ConfigError(
+            "training.uncertainty_share: errors cannot be learned without clean images; remove it"
+        )
     spec = network_spec(model, scale, initial, spot)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start:
@@ -150,7 +157,8 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
         assert isinstance(start.network, NativeNetwork) and isinstance(network, NativeNetwork)
         grow(start.network, network, with_mean=new == old)
     else:
-        load_weights(start.directory, network, "" if new == old else "mean.")
+        fresh = {"mean.": new != old, UNCERTAINTY: spec.uncertainty != initial.uncertainty}
+        load_weights(start.directory, network, tuple(filter(fresh.get, fresh)))
 
 
 def network_spec(
@@ -162,8 +170,9 @@ def network_spec(
     covers the factors and thicknesses of both. It has at least as many blocks. It also keeps a separate
     network for the mean, unless it can no longer see the whole image. That is trained without the filter that
     keeps periodic structure, which would put back an interference that it learns to remove (see `result`).
+    The networks of the uncertainty are kept too, unless the training asks only for a sampler of its own.
     """
-    settings, volumetric = model.network, TASKS[model.task].volumetric
+    settings, training, volumetric = model.network, model.training, TASKS[model.task].volumetric
     if settings.kind is PLUGIN:
         return plugin_spec(settings.architecture, volumetric, dict(settings.options))
     levels: dict[str, Any] = {} if settings.multipliers is None else {"multipliers": settings.multipliers}
@@ -173,6 +182,8 @@ def network_spec(
         if settings.mean is not None and blind_spot is not None:
             raise ConfigError("network.mean: a model that learns from noisy images alone has none; remove it")
         mean = None if settings.mean is None else MeanSpec(**dict(settings.mean))
+        # for an estimate, a starting model is named but not known
+        inherited = getattr(initial, "uncertainty", bool(training.init_from)) and not training.trains_sampler
         if isinstance(initial, NativeSpec):
             sees_whole_image = blind_spot is None and not model.patches.context
             mean = mean or (initial.mean if sees_whole_image else None)
@@ -189,6 +200,7 @@ def network_spec(
             blocks=settings.blocks,
             residual_scale=residual_scale,
             mean=mean,
+            uncertainty=blind_spot is None and (training.uncertainty_share > 0 or inherited),
             **levels,
         )
         return _match_depth(spec, initial) if isinstance(initial, NativeSpec) else spec

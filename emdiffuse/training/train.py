@@ -9,7 +9,7 @@ Conventions
   only affect rounding.
 * A step waits for a GPU once, to read the loss, and in float16 once more, to look for overflows.
 * `feed` provides the examples of a step, `run` keeps the books, `state` holds the weights, and `validation`
-  measures them.
+  measures them. A last round in the same loop learns the errors of the result (`uncertainty`).
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from emdiffuse.training.optimizers import learning_rate, update, update_average
 from emdiffuse.training.parallel import Ranks
 from emdiffuse.training.run import Run, open_run
 from emdiffuse.training.state import TrainingState
+from emdiffuse.training.uncertainty import UncertaintyRound
 
 
 def train(
@@ -78,28 +79,32 @@ def train(
         If the loss becomes NaN, naming the step; or if the starting model has another network.
     """
     with open_run(local_path(store), model, name, local_path(experiment), device, stop or Stop()) as run:
-        with arithmetic(run.ranks.device, model.training.precision):
+        _take_steps(run)
+        if model.training.uncertainty_share:
+            run = UncertaintyRound.after(run)
             _take_steps(run)
-        run.finish()  # it restores regions in other threads, so this one must have released the GPU
+        run.finish(local_path(experiment) / "best")
 
 
 def _take_steps(run: Run) -> None:
     state, training, ranks = run.state, run.model.training, run.ranks
     at_once = ceil(training.batch / ranks.size / training.accumulate)
-    for examples, fraction in run.steps():
-        axis = slice_axis(run.patches, run.model, state.step)
-        own_loss, at_once = _within_memory(
-            partial(_backward, state, training, examples, ranks, axis), at_once
-        )
-        ranks.average_gradients(state.network)
-        loss = run.mean_over_processes(own_loss)
-        rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
-        update(state.network, state.optimizer, rate, state.scaler)
-        update_average(state.average, state.network, training.ema, state.step)
-        run.count_step(loss)
-        if state.step % training.validate_every == 0:
-            run.validate()
-        run.save_if_due()
+    with arithmetic(ranks.device, training.precision):  # released for `finish`, whose threads need the GPU
+        for examples, fraction in run.steps():
+            axis = (
+                None if isinstance(run, UncertaintyRound) else slice_axis(run.patches, run.model, state.step)
+            )
+            backward = partial(_backward, state, training, examples, ranks, axis)
+            own_loss, at_once = _within_memory(backward, at_once)
+            ranks.average_gradients(state.network)
+            loss = run.mean_over_processes(own_loss)
+            rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
+            update(state.network, state.optimizer, rate, state.scaler)
+            update_average(state.average, state.network, training.ema, state.step)
+            run.count_step(loss)
+            if state.step % training.validate_every == 0:
+                run.validate()
+            run.save_if_due()
 
 
 def _within_memory(backward: Callable[[int], Tensor], at_once: int) -> tuple[Tensor, int]:

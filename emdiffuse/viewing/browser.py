@@ -116,7 +116,12 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     if restored.command:
         _set_status(viewer, "command", f"To write what you see: {restored.command}")
     copies = _live_levels(viewer, LiveView(volume), size, units, origin)
-    names = ["raw", "restored", *([REMOVED] if is_denoising(volume.plan) else [])]
+    names = [
+        "raw",
+        "restored",
+        *([REMOVED] if is_denoising(volume.plan) else []),
+        *volume.plan.quantities[1:],
+    ]
     contrast = (scan.intensity.low, scan.intensity.high)
     planes = ["xy"] if restored.ndim == 2 or volume.plan.images else ["xy", "xz"]
     with viewer.txn() as state:
@@ -130,10 +135,10 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
         _add_layer(
             state, "restored", contrast, [*([raw] if volume.plan.images else _inner_slices(raw)), *copies]
         )
-        if REMOVED in names:
+        for name in names[2:]:
             limit = REMOVED_CONTRAST * scan.intensity.span
-            removed = _live_levels(viewer, LiveView(volume, REMOVED), size, units, origin)
-            _add_layer(state, REMOVED, (-limit, limit), removed)
+            levels = _live_levels(viewer, LiveView(volume, name), size, units, origin)
+            _add_layer(state, name, (-limit, limit) if name == REMOVED else (0, limit / 2), levels)
         state.layout = neuroglancer.column_layout([_side_by_side(names, plane) for plane in planes])
 
 

@@ -125,7 +125,7 @@ def faint_part(images: Tensor, noise: Tensor) -> Tensor:
     height, width = images.shape[2:]
     padding = (0, -width % CELL, 0, -height % CELL)
     images, noise = (F.pad(each.float(), padding, mode="replicate") for each in (images, noise))
-    signals = torch.cat([*_octaves(images), noise], 1)
+    signals = torch.cat([*octaves(images, BANDS), noise], 1)
     with torch.autocast(images.device.type, enabled=False):
         moments = _moments(signals)
         gram, cross = moments[..., :BANDS, :BANDS], moments[..., :BANDS, BANDS:]
@@ -133,22 +133,22 @@ def faint_part(images: Tensor, noise: Tensor) -> Tensor:
         inverse, _ = torch.linalg.inv_ex(gram.contiguous())  # otherwise wrong on MPS (PyTorch issue 165850)
         weights = (inverse @ cross)[..., 0].permute(0, 3, 1, 2)
     rest = noise - (_to_pixels(weights) * signals[:, :BANDS]).sum(1, keepdim=True)
-    power = _binomial(_binomial(_binomial(rest * rest, 1), 2), 4)
+    power = binomial(binomial(binomial(rest * rest, 1), 2), 4)
     limit = THRESHOLD**2 * _to_pixels(moments[:, None, ..., BANDS, BANDS])
     return (rest * (limit / (power + TINY)).clamp(max=1))[..., :height, :width]
 
 
-def _octaves(images: Tensor) -> list[Tensor]:
-    """Return the finest `BANDS` octaves of images."""
+def octaves(images: Tensor, count: int) -> list[Tensor]:
+    """Return the finest `count` octaves of images."""
     bands = []
-    for octave in range(BANDS):
-        smooth = _binomial(images, 2**octave)
+    for octave in range(count):
+        smooth = binomial(images, 2**octave)
         bands.append(images - smooth)
         images = smooth
     return bands
 
 
-def _binomial(images: Tensor, step: int) -> Tensor:
+def binomial(images: Tensor, step: int) -> Tensor:
     """Filter images with the weights 1/4, 1/2 and 1/4 at a distance of `step` pixels along both axes."""
     x = F.pad(images, (step,) * 4, mode="replicate")
     x = x[..., :-step] + x[..., step:]
@@ -161,7 +161,7 @@ def _moments(signals: Tensor) -> Tensor:
     """Return the mean products (N, row, column, C, C) of signals (N, C, H, W) around each cell."""
     cells = signals.unfold(2, CELL, CELL).unfold(3, CELL, CELL).permute(0, 2, 3, 1, 4, 5).flatten(4)
     products = (cells @ cells.mT / CELL**2).permute(0, 3, 4, 1, 2)
-    return _binomial(products.flatten(1, 2), 1).view(products.shape).permute(0, 3, 4, 1, 2)
+    return binomial(products.flatten(1, 2), 1).view(products.shape).permute(0, 3, 4, 1, 2)
 
 
 def _to_pixels(cells: Tensor) -> Tensor:

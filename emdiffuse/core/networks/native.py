@@ -26,7 +26,7 @@ Conventions
 * The layout is channels last, which is fastest for convolutions and norms. Without autograd, activations are
   overwritten.
 * A denoiser may have a second network for the posterior mean (`networks.mean`), which is then used at pure
-  noise; this one draws the samples.
+  noise; this one draws the samples, unless `networks.uncertainty` does.
 * Normalisation is local, over the channels of a pixel (Ba et al. 2016, arXiv 1607.06450), and there is no
   global attention, so a tile with enough halo gives the same result as the whole image.
 
@@ -46,43 +46,22 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint
 
-from emdiffuse.core.batch import Reach
+from emdiffuse.core.batch import POSITION_FEATURES, Reach, position_features
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.networks.layers import Head, NativeBlock, depth_to_space, space_to_depth
 from emdiffuse.core.networks.mean import MeanNetwork
+from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 MIXED = 6
 """Number of images into which the noisy slices of a gap are mixed."""
 TIME_FEATURES = 16
 """Number of frequencies that embed the time of the flow."""
-POSITION_FEATURES = 7
-"""Number of features of a slice's position; see `position_features`."""
 
 
 def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...]:
     """Return the number of blocks of each level, finest first, where one number may stand for all."""
     return (blocks,) * levels if isinstance(blocks, int) else tuple(blocks)
-
-
-def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
-    """Return smooth low-order functions of slice positions, which interpolate between trained positions.
-
-    Maps (N, D) to (N, D, `POSITION_FEATURES`): three powers of the centred position, the log distances to
-    both real slices, the factor and the thickness.
-    """
-    middle = 2 * positions - 1
-    to_before, to_after = positions * factor[:, None], (1 - positions) * factor[:, None]
-    features = [
-        middle,
-        middle.square(),
-        middle**3,
-        (1 + to_before.square()).log2() / 4,
-        (1 + to_after.square()).log2() / 4,
-        (factor.log2() / 2)[:, None].expand_as(positions),
-        thickness[:, None].expand_as(positions),
-    ]
-    return torch.stack(features, -1)
 
 
 def _needs_noisy_input(gamma: Tensor) -> bool:
@@ -102,6 +81,7 @@ class NativeNetwork(nn.Module):
     * factors, thickness: training ranges, to which inputs are clamped.
     * blind_spot: extent (y, x) that the plain estimate excludes, for self-supervised models.
     * mean: arguments of a separate `MeanNetwork`, for images.
+    * uncertainty: whether it carries an `UncertaintyNetwork`, which `forward` does not use.
     * checkpointing: recompute activations in the backward pass (arXiv 1604.06174).
     """
 
@@ -117,6 +97,7 @@ class NativeNetwork(nn.Module):
         blind_spot: Reach | None = None,
         mean: Mapping[str, Any] | None = None,
         checkpointing: bool = False,
+        uncertainty: bool = False,
     ) -> None:
         super().__init__()
         self.mean = None if mean is None else MeanNetwork(**mean)
@@ -158,6 +139,7 @@ class NativeNetwork(nn.Module):
         last = 3 * channels // 2
         self.last = NativeBlock(current + condition_channels + noisy_channels, last, width)
         self.head = Head(last, width)
+        self.uncertainty = UncertaintyNetwork(images=not gap) if uncertainty else None
         self.to(memory_format=torch.channels_last)
 
     def forward(

@@ -104,7 +104,8 @@ def _task_summary(config: Config, item: Restoration) -> str:
 def _trust(item: Restoration, evaluation: dict[str, Any] | None) -> str:
     """Describe the uncertainty of a restoration, with the observed coverage of its intervals if known."""
     if item.calibration is None:
-        return f"Spread of {item.sampler.samples} samples" if item.sampler.samples > 1 else ""
+        predicted = "Predicted error" * item.sampler.uncertainty
+        return f"Spread of {item.sampler.samples} samples" if item.sampler.samples > 1 else predicted
     promised = 1 - item.calibration.alpha
     intervals = f"Calibrated {100 * promised:.0f} % intervals"
     coverage = ((evaluation or {}).get("trust") or {}).get("coverage")

@@ -16,7 +16,7 @@ from emdiffuse.stores.facts import CalibrationFacts, Reliability
 LISTED = 12
 """Maximum number of slices or images listed as not reliable."""
 UNCALIBRATED = (
-    "The intervals are not calibrated: the standard deviation of the samples guarantees nothing by itself. "
+    "The intervals are not calibrated: the uncertainty guarantees nothing by itself. "
     "The diagram shows how many true values Gaussian intervals of that width would contain."
 )
 

@@ -83,7 +83,7 @@ def require_model_folder(
         require_free(directory / name, inputs, overwrite or replaceable)
 
 
-def load_weights(directory: Path | str, network: nn.Module, skip_prefix: str = "") -> None:
+def load_weights(directory: Path | str, network: nn.Module, skip_prefix: tuple[str, ...] = ()) -> None:
     """Load the weights of a model into a network; all must be used, and none may be missing.
 
     Weights whose names begin with `skip_prefix` keep their current values.

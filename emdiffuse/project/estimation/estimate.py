@@ -118,7 +118,7 @@ class RestorationCost:
     @property
     def quantities(self) -> int:
         """Number of quantities stored per voxel during restoration."""
-        return 1 + (self.item.sampler.samples > 1)
+        return 1 + self.item.sampler.has_map
 
     @property
     def shards(self) -> int:
@@ -130,7 +130,7 @@ class RestorationCost:
     def voxel_bytes(self) -> tuple[int, int]:
         """Bytes per voxel of the outputs in the type of the input, and of the uncertainty."""
         images = 1 + 2 * (self.item.calibration is not None)
-        return images * self.extent.source.dtype.itemsize, 4 * (self.item.sampler.samples > 1)
+        return images * self.extent.source.dtype.itemsize, 4 * self.item.sampler.has_map
 
     @property
     def pyramid(self) -> float:

@@ -15,7 +15,7 @@ from torch import Tensor
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.inference import RestorationModel, WhiteNoise, ensemble_mean
+from emdiffuse.models.inference import RestorationModel, WhiteNoise, at_strength, ensemble_mean
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
@@ -29,7 +29,7 @@ _MODELS: Memo[RestorationModel] = Memo(1)
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
     """Return the posterior mean of an image by a native model, on the model's working device."""
     sampler = Sampler.model_validate({"steps": 1, "ensemble": ensemble})
-    return _run(model, image, sampler, lambda sample, step: torch.empty(0))[0]
+    return _run(model, image, sampler, _no_noise)[0]
 
 
 def posterior_mean(model: RestorationModel, image: Floats) -> Floats:
@@ -60,15 +60,31 @@ def restore_with_neighbours(
 ) -> tuple[Tensor, Tensor]:
     """Return the first slice of a stack (n, y, x) restored with the others, and its standard deviation.
 
-    Samples are drawn for the average of the slices; they supply the deviation, and texture if asked for.
+    The variance head and the sampler see the average of the slices, in which less noise is left.
     """
     restored, average, _ = fuse_tensors(model, stack, sampler.ensemble)
-    deviation = torch.zeros_like(restored)
-    if sampler.draws:
-        sample, deviation = _run(model, average, sampler.model_copy(update={"strength": 1.0}), white)
+    deviation, in_full = torch.zeros_like(restored), sampler.model_copy(update={"strength": 1.0})
+    if model.description.draws_residuals:
+        restored, deviation = _run(model, average, in_full, white, restored)
+    elif sampler.draws:
+        sample, deviation = _run(model, average, in_full, white)
         if sampler.texture or sampler.sharpen:
             restored = restored + sample - denoise(model, average, sampler.ensemble)
-    return restored + (1 - sampler.strength) * (stack[0] - restored), sampler.strength * deviation
+    removed, strength = stack[0] - restored, sampler.strength
+    return restored + (1 - strength) * removed, at_strength(deviation, removed, strength, sampler.uncertainty)
+
+
+def denoise_in_part(model: RestorationModel, stack: Tensor, share: float, uncertainty: bool) -> list[Tensor]:
+    """Return the first slice of a stack with a `share` of its denoising, and the uncertainty of that.
+
+    It is 0 unless the `uncertainty` is asked for, and the denoiser has a variance head.
+    """
+    denoised, average, _ = fuse_tensors(model, stack)
+    image = denoised if share == 1 else torch.lerp(stack[0], denoised, share)
+    if not (uncertainty and model.uncertainty):
+        return [image, image.new_zeros(()).expand_as(image)]
+    _, deviation = _run(model, average, Sampler(steps=1, uncertainty=True), _no_noise, denoised)
+    return [image, at_strength(deviation, stack[0] - denoised, share, predicted=True)]
 
 
 def load_denoiser(plan: Plan, like: RestorationModel) -> RestorationModel:
@@ -78,9 +94,14 @@ def load_denoiser(plan: Plan, like: RestorationModel) -> RestorationModel:
     return replace(_MODELS.get(key, load), precision=like.precision)
 
 
+def _no_noise(sample: int, step: int) -> Tensor:
+    return torch.empty(0)
+
+
 def _run(
-    model: RestorationModel, image: Tensor, sampler: Sampler, white: WhiteNoise
+    model: RestorationModel, image: Tensor, sampler: Sampler, white: WhiteNoise, mean: Tensor | None = None
 ) -> tuple[Tensor, Tensor]:
     """Return one restored image and its standard deviation."""
-    restored, deviation = model.restore(Batch.of_images(image[None, None]), sampler, white)
+    batch = Batch.of_images(image[None, None])
+    restored, deviation = model.restore(batch, sampler, white, mean if mean is None else mean[None, None])
     return restored[0, 0], deviation[0, 0]

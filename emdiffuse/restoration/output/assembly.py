@@ -147,7 +147,7 @@ class _Assembly:
         return self.copy_unchanged(rounded(estimate, self.volume.array.dtype), zs)
 
     def uncertainty(self, zs: slice) -> Tensor:
-        """Return the standard deviation of the samples, in intensities."""
+        """Return the standard deviation, in intensities."""
         plan, box = self.plan, (zs, *self.sides)
         if plan.sampler.smooth_uncertainty:
             padded = (zs, *expand(self.sides, UNCERTAINTY_RADIUS, plan.shape[1:]))

@@ -225,7 +225,7 @@ class Plan(Record):
     @property
     def quantities(self) -> tuple[str, ...]:
         """Quantities restored per voxel, in the order in which tiles hold them."""
-        return ("restored", "uncertainty") if self.sampler.samples > 1 else ("restored",)
+        return ("restored", "uncertainty") if self.sampler.has_map else ("restored",)
 
     @property
     def outputs(self) -> tuple[str, ...]:

@@ -218,6 +218,8 @@ def _denoiser_link(settings: Restoration, folder: Path | None) -> Link | None:
             f"denoiser: {name_of(folder)} does not denoise a slice in one pass, as emdiffuse-n does; name "
             "another, or restore the slices with it beforehand"
         )
+    if folder and settings.sampler.uncertainty:
+        read_description(folder).require_variance()
     return model_link(folder) if folder else None
 
 
@@ -264,7 +266,9 @@ def _facts(
         zoom=description.zoom,
         estimator=CUBIC if cubic else description.estimator(sampler) + neighbours,
         sampler=sampler,
-        weights=None if cubic and not sampler.draws and not has_wide_gaps(grid) else weights,
+        weights=None
+        if cubic and not (sampler.draws or sampler.uncertainty or has_wide_gaps(grid))
+        else weights,
         calibration=calibrated,
         real_slices=_restored_before(volume, settings),
     )

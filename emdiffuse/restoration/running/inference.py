@@ -25,7 +25,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.batch import Batch, cubic_interpolation
+from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
 from emdiffuse.core.boxes import Box, relative_to, shape_of
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.slice_grid import SliceGrid
@@ -41,7 +41,11 @@ from emdiffuse.restoration.corrections.brightness import (
     match_brightness,
 )
 from emdiffuse.restoration.corrections.cells import CELL, among_cells
-from emdiffuse.restoration.corrections.denoising import fuse_tensors, load_denoiser, restore_with_neighbours
+from emdiffuse.restoration.corrections.denoising import (
+    denoise_in_part,
+    load_denoiser,
+    restore_with_neighbours,
+)
 from emdiffuse.restoration.corrections.flicker import (
     cell_means,
     flicker,
@@ -157,7 +161,11 @@ class Inference:
             *self._upload(np.array(gaps, np.float32).T),
         )
         quantities: Sequence[Tensor] = ()
-        if plan.sampler.draws or not all(plan.interpolates(tile.gap) for tile in tiles):
+        if (
+            plan.sampler.draws
+            or plan.sampler.uncertainty
+            or not all(plan.interpolates(tile.gap) for tile in tiles)
+        ):
             corners = [(grid.generated(tile.gap).start, *self._origin(tile)) for tile in tiles]
             quantities = self.model.restore(
                 batch, plan.sampler, partial(self._noise, corners, batch.shape[1])
@@ -170,6 +178,9 @@ class Inference:
                 values[:1] = cubic_interpolation(Batch(*(tensor[n, None] for tensor in batch)))
             if match:
                 match.undo(grid.positions(tiles[n].gap).tolist(), *values)
+            if plan.sampler.uncertainty and plan.denoiser:  # the errors of denoising carry over into the gap
+                errors = torch.stack([self._denoised(inputs[n], z)[1] for z in inputs[n].slices])
+                values[1] = values[1].hypot(linear_interpolation(errors[None], batch.positions[n, None])[0])
         return results
 
     def _between_neighbours(self, tile: Tile) -> Quantities:
@@ -193,8 +204,8 @@ class Inference:
     def _real_slice(self, inputs: Inputs, z: int) -> Quantities:
         if self.plan.sampler.draws and self.plan.replaces(z) and not self._denoiser.description.mean_only:
             return self._with_neighbours(self._denoiser, inputs, z)
-        image = self._denoised(inputs, z)[None]
-        return [image, torch.zeros_like(image)]
+        image, error = self._denoised(inputs, z)
+        return [image[None], (error if self.plan.replaces(z) else torch.zeros_like(image))[None]]
 
     @cached_property
     def _denoiser(self) -> RestorationModel:
@@ -262,21 +273,21 @@ class Inference:
         """Return a slice, followed by those that it is denoised with."""
         return stack_slices(self.volume, z) if self.plan.sampler.neighbours else [z]
 
-    def _denoised(self, inputs: Inputs, z: int) -> Tensor:
-        """Return a slice as the network sees it: denoised as far as the plan says."""
-        if not (share := self.plan.denoised_share(z)):
-            return inputs.images[z]
+    def _denoised(self, inputs: Inputs, z: int) -> Quantities:
+        """Return a slice as the network sees it, denoised as far as the plan says, and the error of that."""
+        image, plan = inputs.images[z], self.plan
+        if not (share := plan.denoised_share(z)):
+            return [image, image.new_zeros(()).expand_as(image)]
 
-        def denoise() -> Tensor:
+        def denoise() -> Quantities:
             stack = torch.stack([inputs.images[n] for n in self._stack(z)])
-            return fuse_tensors(self._denoiser, stack).denoised
+            return denoise_in_part(self._denoiser, stack, share, plan.sampler.uncertainty)
 
-        denoised: Tensor = self.recent.get(("denoised", z, self._origin(inputs.tile)), denoise)
-        return denoised if share == 1 else torch.lerp(inputs.images[z], denoised, share)
+        return list(self.recent.get(("denoised", z, self._origin(inputs.tile), share), denoise))
 
     def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
         """Return the condition (C, H, W) of a tile, and how its brightness was matched."""
-        slices = [self._denoised(inputs, z) for z in inputs.slices]
+        slices = [self._denoised(inputs, z)[0] for z in inputs.slices]
         box = self._sides(inputs.tile)
         if not self.plan.images and (shares := stand_ins(self.volume, inputs.slices, box)) is not None:
             slices = list((self._upload(shares) * torch.stack(slices)).sum(1))

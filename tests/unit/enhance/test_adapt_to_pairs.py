@@ -75,7 +75,7 @@ def test_adapt_learns_the_zoom_and_keeps_a_model_of_other_data(tmp_path, monkeyp
     scan, _ = pair(4, 3, side=67)
     whole, tiled = (np.asarray(emdiffuse.restore(scan, out, tile=tile), float) for tile in (256, 144))
     assert whole.shape == (201, 201) and np.abs(whole - tiled).mean() < 0.3
-    assert read_description(out).mean_only  # the shipped sampler is for zoom 2
+    assert read_description(out).draws_residuals
 
 
 def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):

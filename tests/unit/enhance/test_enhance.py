@@ -117,7 +117,7 @@ def test_unknown_pixel_size_stays_unknown(specimen, image_models, tmp_path):
 MISTAKES = {
     "ending": ({"output": "out.doc"}, {}, "choose the format"),
     "itself": ({"output": "raw.tif"}, {}, "this is the input"),
-    "one sample": ({"uncertainty": "u.tif"}, {}, "`--samples` to 2 or more"),
+    "one sample": ({"uncertainty": "u.tif"}, {}, "`samples` to 2 or more"),
     "one call": ({"uncertainty": "u.tif"}, {"sampler": Sampler(steps=1, samples=4)}, "do not differ"),
     "two sizes": ({}, {"voxel_size": (60, 10, 10)}, "not both"),
     "factor": ({}, {"factor": 24}, "above 1 and at most 20"),

@@ -365,7 +365,7 @@ def test_uncertainty_is_shown_beside_the_differences(tmp_path):
     nested = tmp_path / "results/restored/thin/net/restored.ome.zarr/uncertainty"
     write(nested, np.full(volume.shape, 1e6, np.float32))
     panels = dict(pictures(report(tmp_path)))
-    assert (panels["Standard deviation of the samples, xy plane at z = 60 nm"] == 255).all()
+    assert (panels["Uncertainty, xy plane at z = 60 nm"] == 255).all()
     assert (panels["|Restored \u2212 ground truth|, xy plane at z = 60 nm"] == 0).all()
 
 

@@ -33,7 +33,8 @@ OTHER = {
         "steps": 7, "extra_steps": (5,), "minutes": 3.0, "patience": 2, "batch": 2, "accumulate": 2,
         "learning_rate": 2e-3, "warmup": 3, "weight_decay": 0.5, "ema": 0.5,
         "loss": "difficulty", "feed": "device",
-        "mean_share": 0.25, "validate_every": 3, "checkpoint_minutes": 1.0, "precision": "float32", "seed": 9,
+        "mean_share": 0.25, "uncertainty_share": 0.5,
+        "validate_every": 3, "checkpoint_minutes": 1.0, "precision": "float32", "seed": 9,
         "init_from": None, "blind_spot": (0, 1),
         "optimizer": "muon",
     },
@@ -79,6 +80,7 @@ MEAN = {"sharpen", "ensemble"}
 WAYS = [(part, key) for part, of in (("sampler", Sampler), ("tiling", Tiling)) for key in of.model_fields]
 WAYS.remove(("sampler", "strength"))  # for images: `workflow/test_every_key.py` changes it
 WAYS.remove(("sampler", "neighbours"))  # for images too
+WAYS.remove(("sampler", "uncertainty"))  # needs a variance head: see `restoration/test_variance_head.py`
 WAYS.remove(("tiling", "fit"))  # chooses the other keys
 
 

@@ -118,7 +118,7 @@ function start(viewer) {
       legend.querySelector(".most").textContent = kind === "truth" ? `+${top} or more` : `${top} or more`;
       legend.querySelector(".what").textContent = kind === "truth"
         ? "Difference from the ground truth: blue is darker, orange brighter; in units of intensity"
-        : "Standard deviation of the samples (drawn over the restored side), in units of intensity";
+        : "Uncertainty (drawn over the restored side), in units of intensity";
     }
     sharpen();
     viewer.ariaBusy = "false";

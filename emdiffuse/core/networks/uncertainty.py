@@ -1,0 +1,102 @@
+"""The small networks that describe the error of a posterior mean: its size, and for images its texture.
+
+Conventions
+-----------
+* Both see the condition and the mean, not the features of the network that computed it. They therefore also
+  serve a mean that was filtered, averaged, or fused with neighbouring slices.
+* Their inputs are ratios of local differences, so the result scales with the contrast of an image, and has no
+  floor at low noise.
+* Both are local, and their last layers start at zero.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+
+from emdiffuse.core.batch import POSITION_FEATURES, Batch, plain_estimate, position_features
+from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth
+from emdiffuse.core.networks.mean import binomial, octaves
+
+CELL = 4
+"""Side of the cells for which the variance is predicted, in pixels."""
+SMALLEST_ERROR = 1e-3
+"""Lower bound of the unit of the error, which matters only in blank regions."""
+FAINT = 1e-3
+"""Power, relative to the square of that unit, below which a signal counts as absent."""
+LARGEST_LOG = 5.0
+"""Bound of the logarithm of the standard deviation in that unit."""
+
+
+class DilatedNetwork(nn.Module):
+    """A stack of residual 3 x 3 convolutions."""
+
+    def __init__(self, inputs: int, channels: int, outputs: int, dilations: Sequence[int]) -> None:
+        super().__init__()
+        self.entry = nn.Conv2d(inputs, channels, 3, padding=1, padding_mode="replicate")
+        self.layers = nn.ModuleList(nn.Conv2d(channels, channels, 3, 1, step, step) for step in dilations)
+        self.exit = nn.Conv2d(channels, outputs, 3, padding=1)
+        for parameter in self.exit.parameters():
+            nn.init.zeros_(parameter)
+
+    def forward(self, x: Tensor) -> Tensor:
+        """Map x (N, inputs, H, W) to float32 (N, outputs, H, W)."""
+        h = self.entry(x.contiguous(memory_format=torch.channels_last))
+        for layer in self.layers:
+            h = add(layer(F.silu(h)), h)
+        out: Tensor = self.exit(h)
+        return out.float()
+
+
+class UncertaintyNetwork(nn.Module):
+    """The variance head and, for `images`, the network that draws residuals.
+
+    `gain` scales the standard deviation; it is set on held-out data after the training.
+    """
+
+    gain: Tensor
+
+    def __init__(self, images: bool) -> None:
+        super().__init__()
+        self.variance = DilatedNetwork(6 + POSITION_FEATURES, 24, 1, (1, 2))
+        self.sampler = DilatedNetwork(4 * 5, 40, 4, (1, 2, 1, 1)) if images else None
+        self.register_buffer("gain", torch.ones(()))
+
+    def forward(self, mean: Tensor, x: Tensor, gamma: Tensor, *condition: Tensor) -> Tensor:
+        """Return the standard deviation and, for images, the velocity of `x`: (N, 1 or 2, D, H, W)."""
+        batch = Batch(*condition)
+        deviation = self.deviation(batch, mean)
+        if self.sampler is None:
+            return deviation[:, None]
+        return torch.stack([deviation, self.bind(batch, mean, deviation.detach())(x, gamma)], 1)
+
+    def deviation(self, batch: Batch, mean: Tensor) -> Tensor:
+        """Return the standard deviation of the error of a mean (N, D, H, W)."""
+        depth, height, width = mean.shape[1:]
+        middle = batch.condition.shape[1] // 2
+        before, after = batch.condition[:, -middle - 1, None], batch.condition[:, middle, None]
+        removed = plain_estimate(batch.condition, batch.positions) - mean
+        signals = [removed, after - before, binomial(removed, 1), *octaves(mean, 2), *octaves(after, 1)]
+        powers = [F.avg_pool2d(x * x, CELL, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals]
+        unit = binomial(binomial(powers[0] + powers[1] / 16, 1), 2) + SMALLEST_ERROR**2
+        ratios = (torch.stack(powers, 2) / unit[:, :, None] + FAINT).log() / 3
+        places = position_features(batch.positions.nan_to_num(0.5), batch.factor, batch.thickness)
+        inputs = torch.cat([ratios, places[..., None, None].expand(-1, -1, -1, *unit.shape[2:])], 2)
+        logarithm = self.variance(inputs.flatten(0, 1)).view_as(unit).clamp(-LARGEST_LOG, LARGEST_LOG)
+        cells = self.gain * unit.sqrt() * logarithm.exp()
+        return F.interpolate(cells, scale_factor=CELL, mode="bilinear")[..., :height, :width]
+
+    def bind(self, batch: Batch, mean: Tensor, deviation: Tensor) -> Callable[[Tensor, Tensor], Tensor]:
+        """Return ``velocity(x, gamma)`` of the noisy residuals (N, 1, H, W) around a mean."""
+        removed = plain_estimate(batch.condition, batch.positions) - mean
+        context = (torch.cat([removed, *octaves(mean, 2)], 1) / deviation).asinh()
+
+        def velocity(x: Tensor, gamma: Tensor) -> Tensor:
+            assert self.sampler is not None
+            angle = gamma.sqrt().acos()[:, None, None, None].expand_as(x)
+            return depth_to_space(self.sampler(space_to_depth(torch.cat([context, x, angle], 1))))
+
+        return velocity

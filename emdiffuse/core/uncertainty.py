@@ -1,0 +1,78 @@
+"""The error of a posterior mean: its variance, and for images a diffusion of what the variance leaves open.
+
+    target = mean + deviation * residual
+
+The standard deviation is learned by the Gaussian likelihood of the error (Nix and Weigend 1994). The residual
+then has a variance near one, so its diffusion model only has to learn the grain, and samples follow every
+improvement of the mean. That model predicts the velocity, which is zero for a white residual; even a short
+training therefore gives samples with the right variance.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor, nn
+
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import GAMMA_LAST, starting_level
+from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
+from emdiffuse.core.objectives import as_denoiser, masked_mse, training_target
+from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
+from emdiffuse.core.schedules import log_snr_levels, q_sample
+
+LARGEST_RESIDUAL = 6.0
+"""Bound of the residuals that are learned, so that dirt in a target does not dominate a step."""
+
+
+@dataclass(frozen=True)
+class UncertaintyProcess:
+    """Trains a network on the errors of a `mean` that stays as it is; see `Process`."""
+
+    mean: Callable[[Batch], Tensor]
+    network: UncertaintyNetwork
+
+    @torch.no_grad()
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+        """Return the arguments of the network, and the error and the velocity (N, 2, D, H, W)."""
+        mean = self.mean(batch)
+        error = target - mean
+        residual = (error / self.network.deviation(batch, mean)).clamp(-LARGEST_RESIDUAL, LARGEST_RESIDUAL)
+        gamma = (torch.pi / 2 * draws.uniform()).cos().square().to(mean.device)
+        eps = draws.normal(*mean.shape[1:]).to(mean.device)
+        x = q_sample(residual.nan_to_num(0.0), gamma, eps)
+        velocity = training_target("velocity", residual, eps, gamma)
+        return (mean, x, gamma, *batch), torch.stack([error, velocity], 1)
+
+    def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
+        """Return the negative log-likelihood of the error, plus the squared error of any velocity."""
+        loss = gaussian_loss(output[:, 0], wanted[:, 0])
+        return loss if self.network.sampler is None else loss + masked_mse(output[:, 1], wanted[:, 1])
+
+    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
+        """Draw an image around the mean."""
+        assert isinstance(network, UncertaintyNetwork)
+        return sample_around(network, batch, self.mean(batch), sampler, white)
+
+
+def gaussian_loss(deviation: Tensor, error: Tensor) -> Tensor:
+    """Return the mean of ``log(deviation) + (error / deviation)^2 / 2`` where `error` (N, ...) is not NaN."""
+    valid = ~error.isnan().flatten(1)
+    losses = (deviation.log() + (error.nan_to_num(0.0) / deviation).square() / 2).flatten(1)
+    return ((losses * valid).sum(1) / valid.sum(1).clamp(min=1)).mean()
+
+
+def sample_around(
+    network: UncertaintyNetwork, batch: Batch, mean: Tensor, sampler: Sampler, white: White, time: float = 1.0
+) -> Tensor:
+    """Draw an image around its mean (N, 1, H, W); from a `time` below 1, the mean is only sharpened."""
+    deviation, level = network.deviation(batch, mean), starting_level(time)
+
+    def noise(step: int) -> Tensor:
+        return white(step) if step else (1 - level) ** 0.5 * white(0)
+
+    denoise = as_denoiser(network.bind(batch, mean, deviation), "velocity")
+    levels = log_snr_levels(step_count(sampler), level, GAMMA_LAST)
+    return mean + deviation * run_sampler(sampler, denoise, levels, noise)

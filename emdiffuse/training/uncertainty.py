@@ -1,0 +1,132 @@
+"""The last round of a training run: the variance head and, for images, the sampler of the residual.
+
+Conventions
+-----------
+* The round learns the errors of the mean that the earlier rounds left (`result`), filters included. That
+  model waits in ``run/mean`` and does not change; the state of this round is in ``run/uncertainty``.
+* Its networks start from those of the starting model, if it has them.
+* A mean errs less on its training patches than elsewhere. The standard deviation is therefore scaled at the
+  end, so that the nominal 90 % interval holds 90 % of the held-out regions, restored as a user's would be.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from emdiffuse.config import Sampler
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
+from emdiffuse.core.uncertainty import UncertaintyProcess
+from emdiffuse.models.backups import keep_model
+from emdiffuse.models.card import write_card
+from emdiffuse.models.description import model_link, training_sources
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.precision import autocast_for
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.patches.held_out import read_regions
+from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.mentions import filtered
+from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.status import TRAINING_STATUS
+from emdiffuse.training.comparison import trials_of
+from emdiffuse.training.optimizers import new_optimizer
+from emdiffuse.training.run import Run
+from emdiffuse.training.state import TrainingState, resume
+
+SETTINGS = {"optimizer": "muon", "learning_rate": 3e-3, "warmup": 10, "weight_decay": 0.01, "ema": 0.98}
+"""The settings of the round that do not depend on those of the mean."""
+COVERAGE, HALF_WIDTH = 0.9, 1.645
+"""A share of a normal distribution, and the half width of its interval in standard deviations."""
+LARGEST_SCALING = 4.0
+"""Largest factor by which held-out regions may change the standard deviation, either way."""
+
+
+@dataclass
+class UncertaintyRound(Run):
+    """The round, which is not validated: it ends with the moving average of its weights."""
+
+    @classmethod
+    def after(cls, run: Run) -> UncertaintyRound:
+        """Settle the mean of a run whose steps are done, and begin or resume the round that follows."""
+        run.finish(run.folder / "mean")
+        mean = RestorationModel.load(run.folder / "mean", str(run.ranks.device))
+        assert isinstance(mean.process, NativeProcess)
+        asked, device = run.model.training, run.ranks.device
+        own = {"extra_steps": (), "patience": None, "mean_share": 0, "seed": asked.seed + 1}
+        training = asked.part(asked.uncertainty_share).model_copy(update=SETTINGS | own)
+        torch.manual_seed(training.seed)
+        network = (mean.uncertainty or UncertaintyNetwork(not mean.description.fills_gaps)).to(device)
+        process = UncertaintyProcess(partial(mean.process.mean, mean.network), network)
+        state = TrainingState(
+            process,
+            process.loss,
+            mean.description.network,
+            network,
+            deepcopy(network).requires_grad_(False),
+            new_optimizer(network, training),
+            *autocast_for(device, training.precision, training=True),
+        )
+        folder, link = run.folder / "uncertainty", model_link(mean.directory)
+        folder.mkdir(exist_ok=True)
+        resume(folder, link.hash, state)
+        run.ranks.share_weights(network)
+        logger.info("%s: learning the errors of the mean, for the uncertainty", link.name)
+        model = run.model.model_copy(update={"training": training})
+        return cls(state, model, run.patches, folder, [link], run.ranks, run.stop)
+
+    @property
+    def status(self) -> Path:
+        """See `Run`."""
+        return self.folder.with_name(TRAINING_STATUS)
+
+    def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
+        """See `Run`."""
+        yield from self._steps_of_round()
+        if self.ranks.first:
+            self._save()
+
+    def finish(self, out: Path) -> None:
+        """Write the mean and its uncertainty as one model."""
+        if self.ranks.first:
+            mean = RestorationModel.load(self.folder.with_name("mean"), str(self.ranks.device))
+            mean.network.uncertainty = network = self.state.average
+            spec = mean.description.network.model_copy(update={"uncertainty": True})
+            sources = training_sources(mean.directory)
+            description = mean.description.model_copy(update={"network": spec, "sources": sources})
+            save_model(self.folder / "model", mean.network, description)
+            network.get_buffer("gain").mul_(self._scaling(self.folder / "model"))
+            for name in ("batch.png", "metrics.json"):
+                with replaced_file(out / name) as copy:
+                    copy.write_bytes((mean.directory / name).read_bytes())
+            save_model(out, mean.network, description)
+            write_card(out)
+            keep_model(out)
+            remove(mean.directory)
+            self.status.unlink(missing_ok=True)
+        self.ranks.wait()
+
+    def _scaling(self, folder: Path) -> float:
+        """Return the factor that the map of a model needs on the held-out regions, and remove its folder."""
+        model, ratios = RestorationModel.load(folder, str(self.ranks.device)), [np.empty(0)]
+        with filtered(lambda record: False):  # the messages would be about temporary files
+            for trial in trials_of(read_regions(self.patches.path), self.model, folder / "regions"):
+                restored, deviation = trial.outputs(model, Sampler(uncertainty=True))
+                known = (deviation > 0) & np.isfinite(trial.truth)
+                ratios.append(np.abs(restored - trial.truth)[known] / deviation[known])
+        remove(folder)
+        errors = np.concatenate(ratios)
+        scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH if len(errors) else 1.0
+        scaling = min(max(scaling, 1 / LARGEST_SCALING), LARGEST_SCALING)
+        message = "%s: the uncertainty was trained for %d steps, and scaled by %.2f to fit the held-out data"
+        logger.info(message, model.description.name, self.state.step, scaling)
+        return scaling

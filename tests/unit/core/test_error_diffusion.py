@@ -1,0 +1,62 @@
+"""The variance head, and the diffusion of residuals around a mean."""
+
+import pytest
+import torch
+
+from emdiffuse.config import Sampler
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
+from emdiffuse.core.process import Draws
+from emdiffuse.core.uncertainty import UncertaintyProcess, gaussian_loss, sample_around
+
+
+@pytest.fixture
+def network():
+    torch.manual_seed(0)
+    return UncertaintyNetwork(images=True)
+
+
+def test_likelihood_is_highest_at_the_true_deviation_and_ignores_absent_slices():
+    error = 0.3 * torch.randn(2, 3, 64, 64, generator=torch.Generator().manual_seed(0))
+    error[0, 2] = torch.nan
+    deviation = torch.tensor(0.3, requires_grad=True)
+    gaussian_loss(deviation.expand_as(error), error).backward()
+    assert abs(deviation.grad) < 0.1
+    assert gaussian_loss(torch.full_like(error, 0.2), error) > gaussian_loss(
+        deviation.expand_as(error), error
+    )
+
+
+def test_deviation_scales_with_the_contrast_and_has_no_floor(network):
+    torch.nn.init.normal_(network.variance.exit.weight, std=0.05)
+    scan, mean = torch.randn(2, 1, 1, 30, 34)
+    full, faint = (network.deviation(Batch.of_images(k * scan + k), k * mean + k) for k in (1, 0.02))
+    torch.testing.assert_close(faint, 0.02 * full, rtol=0.01, atol=0)
+
+
+@pytest.mark.parametrize("name", ["unipc", "heun"])
+def test_untrained_sampler_adds_the_predicted_variance_to_the_mean(network, name):
+    scan, mean, white = torch.randn(3, 1, 1, 96, 96)
+    batch = Batch.of_images(scan)
+    sample = sample_around(network, batch, mean, Sampler(name=name, steps=8), lambda step: white)
+    residual = ((sample - mean) / network.deviation(batch, mean)).detach()
+    assert abs(residual.mean()) < 0.05 and residual.std() == pytest.approx(1, abs=0.1)
+
+
+def test_training_learns_the_size_and_the_grain_of_the_errors(network):
+    def scans():
+        noise = 0.1 * torch.randn(4, 1, 16, 8).repeat_interleave(2, 3)  # pairs of columns are equal
+        return Batch.of_images(0.1 * torch.randn(4, 1, 16, 16)), 0.5 * noise
+
+    process = UncertaintyProcess(lambda batch: 0 * batch.condition, network)
+    optimizer = torch.optim.Adam(network.parameters(), 3e-3)
+    for step in range(70):
+        arguments, wanted = process.example(*scans(), Draws(step, 4))
+        optimizer.zero_grad()
+        process.loss(network(*arguments), wanted).backward()
+        optimizer.step()
+    batch, white = scans()[0], torch.randn(4, 1, 16, 16)
+    with torch.no_grad():
+        sample = process.sample(network, batch, Sampler(name="unipc", steps=8), lambda step: white)
+    assert sample.std() == pytest.approx(0.05, rel=0.25)
+    assert (sample[..., ::2] * sample[..., 1::2]).mean() > 0.6 * sample.var()
