@@ -68,12 +68,14 @@ def _optional(path: Path) -> Volume | None:
 def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[Origin]) -> None:
     """Write regions that are spread evenly over the validation patches."""
     restored = [source for source in sources if isinstance(source, RestoredSource)]
-    regions = list(_lateral_regions(restored) if restored else _candidates(sources, patches))
+    regions = partial(_lateral_regions, restored) if restored else partial(_candidates, sources, patches)
+    count = sum(1 for _ in regions())  # not a list, which would hold the voxels of all datasets
     (store / FOLDER).mkdir()
     most = MOST_VOLUMES if isinstance(sources[0], GapSource) else MOST_IMAGES
-    for number, index in enumerate(np.linspace(0, len(regions) - 1, min(len(regions), most)).astype(int)):
+    chosen = np.linspace(0, count - 1, min(count, most)).astype(int)
+    for number, write in enumerate(region for index, region in enumerate(regions()) if index in chosen):
         group = store / FOLDER / f"{number:02d}"
-        regions[index](group)
+        write(group)
         write_group(group, {})
     write_group(store / FOLDER, {})
 

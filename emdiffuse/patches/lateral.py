@@ -13,7 +13,7 @@ Conventions
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from fractions import Fraction
 from functools import cached_property
@@ -41,6 +41,7 @@ RESTORER = "vemdiffuse@4"
 MOST_BLOCKS = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
 
 Images = NDArray[np.float32]
+Block = Callable[[], NDArray[np.float16]]
 
 
 class RestoredSource(GapSource):
@@ -60,21 +61,23 @@ class RestoredSource(GapSource):
         return [box for boxes in self._blocks.values() for box in boxes]
 
     @cached_property
-    def _restored(self) -> list[tuple[Box, NDArray[np.float16]]]:
+    def _restored(self) -> list[tuple[Box, Block]]:
         boxes = progress(self._boxes, len(self._boxes), "restoring lateral planes", "block")
         return [(box, self._restore(box)) for box in boxes]
 
-    def _restore(self, box: Box) -> NDArray[np.float16]:
+    def _restore(self, box: Box) -> Block:
+        """Restore a block. If it is saved, it is mapped for each use, so that memory does not add up."""
         from emdiffuse.models.blocks import restore_block  # which loads PyTorch
 
         path = self.work / f"{digest(self.made.hash, str(box))}.npy" if self.work else None
-        if path and path.exists():
-            return np.asarray(np.load(path))
-        block = restore_block(model_folder(RESTORER), self._read(box), self._grid_of(box)).astype(np.float16)
-        if path:
+        if not (path and path.exists()):
+            slices, grid = self._read(box), self._grid_of(box)
+            block = restore_block(model_folder(RESTORER), slices, grid).astype(np.float16)
+            if not path:
+                return lambda: block
             with replaced_file(path) as temporary, temporary.open("wb") as file:
                 np.save(file, block)
-        return block
+        return lambda: np.asarray(np.load(path, mmap_mode="r"))
 
     def held_out(self) -> Iterator[tuple[Images, Images]]:
         """Yield each restored validation block and its slices, in network units; missing slices are NaN."""
@@ -82,7 +85,7 @@ class RestoredSource(GapSource):
             if box in self._blocks.get(VALIDATION, ()):
                 slices = self._read(box)
                 slices[list(self._grid_of(box).missing)] = np.nan
-                yield block.astype(np.float32), slices
+                yield block().astype(np.float32), slices
 
     def roughness(self) -> float:
         """Return how many times more the blocks change from slice to slice than over that distance in x-y."""
@@ -97,7 +100,7 @@ class RestoredSource(GapSource):
         corner = tuple(slice(side.start, side.start + 1) for side in patch)
         box, block = next(pair for pair in self._restored if overlaps(pair[0], corner))
         slices, rows, columns = relative_to(patch, box)
-        values = block[floor(slices.start * self.stretch) :, rows, columns][:size]
+        values = block()[floor(slices.start * self.stretch) :, rows, columns][:size]
         values = np.pad(values, [(0, size - len(values)), (0, 0), (0, 0)], mode="symmetric")
         return np.moveaxis(values, origin.axis, 0).astype(np.float32)
 
