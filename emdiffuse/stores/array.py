@@ -50,6 +50,8 @@ EVERY_CHUNK = {"store_data_equal_to_fill_value": True, "fill_missing_data_reads"
 
 LARGEST_CHUNK = 2**32
 """Maximum bytes of a chunk (or shard), which is in memory as a whole while written."""
+READ_BYTES = 2**26
+"""Size of the chunks that a read of a few slices decodes at once."""
 BLANK_RATIO = 32
 """A chunk (or shard) of one value is compressed by more than this."""
 
@@ -95,9 +97,19 @@ class Array:
     def __getitem__(self, box: Box) -> NDArray[Any]:
         require_threads()
         try:
-            return self._store[box].read().result()
+            bands = [band.read().result() for band in self._bands(self._store[box])]
+            return np.concatenate(bands, 1) if len(bands) > 1 else bands[0]
         except ValueError as error:
             raise self._diagnose(box, error) from None
+
+    def _bands(self, part: Any) -> list[Any]:
+        """Divide a few wide slices into bands of rows, since a read holds the chunks of all their depth."""
+        if part.ndim != 3 or part.shape[0] >= self.read_chunk[0] or not part.size:
+            return [part]
+        (depth, rows, _), (_, top, _), (_, height, width) = self.read_chunk, part.origin, part.shape
+        rows *= max(READ_BYTES // (depth * rows * width * self.dtype.itemsize), 1)
+        edges = [top, *range(top // rows * rows + rows, top + height, rows), top + height]
+        return [part[:, start:stop] for start, stop in itertools.pairwise(edges)] if height > rows else [part]
 
     def _diagnose(self, box: Box, error: ValueError) -> Exception:
         """Return the exception for a failed read: `DamagedError` if a chunk is lost, else `AccessError`."""
