@@ -44,6 +44,8 @@ class Rule(NamedTuple):
 
 
 CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 16e-9), Rate(1.0, 0.4, 200e-9)
+FINISHING = Rate(1.0, voxel=2e-9)
+"""The rate of a job that completes what the workers of a dataset have done."""
 RULES = {
     "convert": Rule(CONVERSION, part_of="acquire"),
     "acquire": Rule(CONVERSION),

@@ -244,6 +244,19 @@ def test_networks_count_as_gpu_time_on_a_gpu(config):
     assert stages["restore"].cpu < stages["restore"].gpu / 100
 
 
+def test_gpu_hours_include_the_wait_for_too_few_cores(config, monkeypatch):
+    counted, hours = estimate(read_config(config)), []
+    for cores in (1, 4):
+        monkeypatch.setattr("emdiffuse.project.estimation.stage_costs.cores", lambda cores=cores: cores)
+        monkeypatch.setattr("emdiffuse.project.estimation.stage_costs.installed_gpus", lambda: ["A100"])
+        stages = with_speed(counted, 1e-12, True, 1)
+        hours.append(stages["restore"])
+    assert hours[0].wait == pytest.approx(4 * hours[1].wait, rel=0.01)
+    assert hours[0].gpu - hours[1].gpu == pytest.approx(hours[0].wait - hours[1].wait)
+    assert "With 4 cores per GPU" in summary.text(counted, stages, 1)
+    assert not with_speed(counted, 1.0, True, 1)["restore"].wait
+
+
 def test_printed_estimate_has_every_stage_and_their_sum(config):
     counted = estimate(read_config(config))
     stages = with_speed(counted, 1e-2, False, 2)

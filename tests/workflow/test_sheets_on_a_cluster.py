@@ -149,7 +149,7 @@ def test_retry_gets_more_time_but_never_more_than_the_partition_allows(sheet):
 def test_large_sheet_needs_few_jobs_and_no_long_argument(sheet):
     output = sheet(150)("--dry-run", "--printshellcmds")
     jobs, submitted = map(int, re.search(r"(\d+) jobs run as (\d+) cluster jobs", output).groups())
-    assert jobs > 1000 and submitted <= 30  # three for each part of the sheet, of at most 15 minutes
+    assert jobs > 1000 and submitted <= 40  # four for each part of the sheet, of at most 15 minutes
     assert max(len(line) for line in output.splitlines() if "emdiffuse --log" in line) < 10_000
     settings = text_or_file(re.search(r" report .* --settings (\S+)", output)[1])
     assert len(json.loads(settings)["restorations"]) == 150
@@ -166,7 +166,13 @@ def test_profile_of_an_earlier_version_keeps_its_groups(sheet):
     snakemake, path = sheet(3), Path("profiles/slurm/profile.yaml")
     added = {"resources": {"group_minutes": 60}, "group-components": ["short-1=150", "short-2=150"]}
     path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text(encoding="utf-8")) | added), "utf-8")
-    assert "23 jobs run as 3 cluster jobs" in snakemake("--dry-run")
+    assert "23 jobs run as 4 cluster jobs" in snakemake("--dry-run")
+
+
+def test_optional_check_shares_no_group_with_the_restoration(sheet):
+    groups = re.split(r"Group job ", sheet(1)("--dry-run"))[1:]
+    rules = [set(re.findall(r"(?m)^ +(?:local)?rule (\w+):", group)) for group in groups]
+    assert {"check", "report"} in rules and any("plan" in each for each in rules), rules
 
 
 def test_local_rules_stay_out_of_groups(sheet):

@@ -20,15 +20,13 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.entries import Entry
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, held_out
 from emdiffuse.project.creation.survey import RawData
-from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_MINUTES
+from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_GPU_THREADS, MAX_MINUTES
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.version import __version__
 
 MAX_INLINE_DATASETS = 1
 """Maximum number of restored datasets in the configuration itself; more are written to a sheet."""
-MAX_GPU_THREADS = 6
-"""Threads that keep a GPU supplied with tiles."""
 FORMULA = ("=", "+", "-", "@")
 """First characters by which spreadsheets recognise a formula."""
 SNAKEMAKE_NAMES = ("attempt", "branch", "collect", "evaluate", "exists", "lookup", "threads", "wildcards")

@@ -15,11 +15,12 @@ from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
 from emdiffuse.project.estimation.speed import Trials
-from emdiffuse.project.estimation.workload import helper_count
+from emdiffuse.project.estimation.workload import MAX_GPU_THREADS, helper_count
 from emdiffuse.project.rules import RULES, Rate
 from emdiffuse.restoration.planning.footprint import held_voxels
 from emdiffuse.restoration.running.regions import CHECKPOINT_SECONDS
 from emdiffuse.runtime.machine import cores
+from emdiffuse.runtime.machine import gpus as installed_gpus
 from emdiffuse.stores.array import SHARD
 
 RATES = {name: rule.rate for name, rule in RULES.items()} | {"snakemake": Rate(3.0, 0.15)}
@@ -29,8 +30,8 @@ CHECKED_PAIRS, CHECKED_PIXELS = 64, 24 * 256**2
 PAIR_SECONDS = 3.0
 """Time to register a pair of images."""
 REPORT_BYTES = 12e6
-GPU_HOST_SECONDS, GPU_THREADS = 15e-9, 4
-"""Work on the host per restored voxel in a GPU job, and the threads that share it."""
+GPU_HOST_SECONDS = 15e-9
+"""Work on the host per restored voxel in a GPU job."""
 TRAINING_THREADS = 8
 """Maximum number of threads that speed up a training."""
 FLOAT_COMPRESSION, STRIPS = 0.85, 0.1
@@ -54,12 +55,13 @@ class Work:
 
 @dataclass(frozen=True)
 class StageCost:
-    """The seconds that a stage takes, and the bytes that it adds to the disk."""
+    """The seconds that a stage takes, and the bytes that it adds to the disk; `wait` is a part of `gpu`."""
 
     cpu: float
     gpu: float
     wall: float
     bytes: float
+    wait: float = 0.0
 
 
 def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> dict[str, StageCost]:
@@ -81,19 +83,26 @@ def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> 
     return {stage: _cost(items, workers, gpus) for stage, items in by_stage.items() if items}
 
 
+def cores_per_gpu() -> int:
+    """Return the cores with which a worker reads and writes for a GPU of this machine."""
+    return min(max(cores() // max(len(installed_gpus()), 1), 1), MAX_GPU_THREADS)
+
+
 def _cost(works: list[Work], workers: int, gpus: int) -> StageCost:
     """Return the cost of the work of one stage, which ends when its longest part and all workers are done."""
     start, on_gpu = RATES[works[0].stage].job, any(work.gpu_seconds for work in works)
     available = gpus if on_gpu else workers
-    cpu = occupied = longest = 0.0
+    threads = cores_per_gpu() if on_gpu else 1
+    cpu = occupied = longest = wait = 0.0
     for work in works:
         shares = min(work.shares, available)
-        busy = max(work.gpu_seconds, work.cpu_seconds / GPU_THREADS) if on_gpu else work.cpu_seconds
+        busy = max(work.gpu_seconds, work.cpu_seconds / threads)
+        wait += on_gpu * (busy - work.gpu_seconds)
         cpu += work.cpu_seconds + start * (1 if work.stage == "train" else shares)
         occupied += busy + start * shares
         longest = max(longest, busy / shares + start)
     wall = max(longest, occupied / available)
-    return StageCost(cpu, occupied if on_gpu else 0.0, wall, sum(work.bytes for work in works))
+    return StageCost(cpu, occupied if on_gpu else 0.0, wall, sum(work.bytes for work in works), wait)
 
 
 def _dataset_work(estimate: Estimate, name: str, trials: Trials) -> Iterator[Work]:

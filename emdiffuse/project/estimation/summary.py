@@ -8,7 +8,7 @@ from dataclasses import astuple
 from tqdm import tqdm
 
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
-from emdiffuse.project.estimation.stage_costs import StageCost
+from emdiffuse.project.estimation.stage_costs import StageCost, cores_per_gpu
 from emdiffuse.runtime.progress import duration
 from emdiffuse.runtime.wording import plural
 
@@ -31,6 +31,11 @@ def text(estimate: Estimate, stages: Mapping[str, StageCost], workers: int, card
         if total.gpu
         else "The networks were timed on this CPU; for GPU hours, run this command on a machine with a GPU.",
     ]
+    if total.wait:
+        lines.append(
+            f"With {plural(cores_per_gpu(), 'core')} per GPU, as here, {total.wait / total.gpu:.0%} of the "
+            "GPU time is spent waiting for data to be read and written."
+        )
     lines += [
         f"{card}: unknown; run this command on a machine with this card to measure it" for card in cards
     ]

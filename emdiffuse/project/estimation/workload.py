@@ -9,15 +9,16 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import ceil, prod
 from pathlib import Path
 
 from emdiffuse.config import Config, Dataset, Restoration, Training, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.project.rules import RULES
+from emdiffuse.project.rules import FINISHING, RULES
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.journal import slices_per_task
 
 SLOWER_NODE = 3
 """How many times slower than in `RULES` the nodes and the file system of a cluster are assumed to be."""
@@ -27,6 +28,8 @@ NETWORK_SECONDS = 3e-6
 """Time of one network evaluation per restored voxel on one core, including the overlap of tiles."""
 PUBLISHED_COST, GPU_SPEEDUP = 20, 20
 """How many times slower a published network is assumed to be, and how many times faster a GPU."""
+MAX_GPU_THREADS = 6
+"""Threads that keep a fast GPU supplied with tiles; see the `gpu_wait` benchmark."""
 START_SECONDS, CHECK_SECONDS = 5, 600
 """Time that any command takes, and the longest that a check spends in the network."""
 CLUSTER_WORKER_SECONDS, LOCAL_WORKER_SECONDS = 600, 30
@@ -37,8 +40,10 @@ MARGIN, MIN_MINUTES, MAX_MINUTES = 3, 10, 1440
 """A job requests `MARGIN` times its estimate plus `MIN_MINUTES`, but at most `MAX_MINUTES`."""
 UNKNOWN_VOXELS, UNKNOWN_FACTOR = 10**11, 6
 """Assumed size of a remote volume, and assumed anisotropy if only the raw files state the voxel size."""
-FEW_DATASETS, SMALL_BYTES = 50, 10**8
-"""Small files may be highly compressed, so they are opened to find their size, unless there are many."""
+NO_MOVES = ("auto", "check")
+"""The methods of alignment that only check a volume."""
+FEW_DATASETS, SMALL_BYTES, PACKED = 50, 10**8, (".gz", ".bz2", ".nrrd", ".nhdr")
+"""A file is opened to find its shape, unless there are many, or it is large and would be unpacked."""
 
 
 @dataclass(frozen=True)
@@ -48,6 +53,7 @@ class Workload:
     `voxels` has the size of each dataset, of each restored volume under ``dataset/model``, of a model's
     training data under ``/model``, and of all restored volumes under an empty name. `network_seconds` is the
     time that each restoration spends in the network on one core, and `limits` the most workers by rule.
+    `slices` has the number of slices of the datasets for which it is known.
     """
 
     voxels: dict[str, int]
@@ -56,6 +62,7 @@ class Workload:
     limits: dict[str, int]
     gpu: bool
     on_cluster: bool
+    slices: dict[str, int] = field(default_factory=dict)
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         """Return the estimated time of a job; a restoration's plan has `skipped` a share of its tiles."""
@@ -82,7 +89,7 @@ class Workload:
         if rule == "convert":
             divisible = dataset.pairs is None
         else:
-            moves = dataset.alignment.method not in ("auto", "check")
+            moves = dataset.alignment.method not in NO_MOVES
             divisible = moves and not (dataset.holds_pairs or dataset.images)
             divisible &= rule == "align" or dataset.alignment.transforms is None
         workers = self.limits["convert" if rule == "convert" else "align"]
@@ -90,7 +97,22 @@ class Workload:
             workers = helper_count(
                 "degrade" if rule == "convert" and dataset.degrade else rule, self.voxels[name]
             )
+            if rule == "motion" and (slices := self.slices.get(name)):
+                workers = min(
+                    workers, ceil(slices / slices_per_task((slices, self.voxels[name] // slices, 1)))
+                )
         return workers if divisible and workers > 1 else 0
+
+    def finishing_seconds(self, rule: str, name: str, dataset: Dataset) -> float | None:
+        """Return the time of a job that only completes the work of helpers, or has no slices to move."""
+        alignment, is_stack = dataset.alignment, name not in self.with_flow
+        finishes = {
+            **dict.fromkeys(("acquire", "keep_every", "degrade"), self.helpers("convert", name, dataset)),
+            "displacements": self.helpers("motion", name, dataset) or alignment.transforms,
+            "register": is_stack and (self.helpers("align", name, dataset) or alignment.method in NO_MOVES),
+        }
+        seconds = START_SECONDS + SLOWER_NODE * FINISHING.of_voxels(self.voxels[name])
+        return seconds if finishes.get(rule) else None
 
     def _total_seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         name = f"{wildcards.get('dataset', '')}/{wildcards.get('model', '')}".removesuffix("/")
@@ -129,13 +151,14 @@ def measure(
 ) -> dict[str, dict[str, int] | dict[str, float] | list[str]]:
     """Return the fields of a `Workload` that follow from the data; `raw_paths` lists those of a dataset."""
     raw = {
-        name: _raw_voxels(config, name, folder, raw_paths(name))
+        name: _raw_size(config, name, folder, raw_paths(name))
         for name, dataset in config.datasets.items()
         if not dataset.derived
     }
-    voxels, network_seconds = {}, {}
+    voxels, slices, network_seconds = {}, {}, {}
     for name, dataset in config.datasets.items():
-        voxels[name] = raw[config.origin(name)] // (dataset.keep_every.factor if dataset.keep_every else 1)
+        factor = dataset.keep_every.factor if dataset.keep_every else 1
+        slices[name], voxels[name] = (count // factor for count in raw[config.origin(name)])
     costs: dict[object, float] = {}
     for item in config.restorations:
         name, task = f"{item.dataset}/{item.model}", TASKS[config.models[item.model].task]
@@ -152,25 +175,27 @@ def measure(
         for name, dataset in config.datasets.items()
         if dataset.pairs is not None or dataset.alignment.method == "warp"
     ]
-    return {"voxels": voxels, "network_seconds": network_seconds, "with_flow": with_flow}
+    return {"voxels": voxels, "network_seconds": network_seconds, "with_flow": with_flow, "slices": slices}
 
 
-def _raw_voxels(config: Config, name: str, folder: Path, paths: Sequence[Path]) -> int:
-    """Return the size of a raw dataset: from its converted store, its header, or the size of its files."""
+def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) -> tuple[int, int]:
+    """Return the slices (0 if unknown) and voxels of a raw dataset: from its store, header or file sizes."""
     with suppress(OSError, ValueError, KeyError):
         metadata = layout.acquired(folder / layout.RESULTS, name) / "0" / "zarr.json"
-        return int(prod(json.loads(metadata.read_bytes())["shape"]))
+        shape = json.loads(metadata.read_bytes())["shape"]
+        return shape[0], prod(shape)
     if not paths:
-        return UNKNOWN_VOXELS
+        return 0, UNKNOWN_VOXELS
     dataset, size = config.datasets[name], sum(path.stat().st_size for path in paths)
-    small = len(paths) == 1 and size < SMALL_BYTES and len(config.datasets) <= FEW_DATASETS
-    if dataset.source and (small or paths[0].is_dir()):
+    is_quick = len(paths) == 1 and (size < SMALL_BYTES or paths[0].suffix.lower() not in PACKED)
+    if dataset.source and (paths[0].is_dir() or (is_quick and len(config.datasets) <= FEW_DATASETS)):
         from emdiffuse.readers import open_source
         from emdiffuse.runtime.progress import silenced
 
         with suppress(EmdiffuseError, OSError), silenced():  # its job reports what is wrong with a file
-            return prod(open_source(dataset.source, True, dataset.reading, dataset.images).shape)
-    return size
+            shape = open_source(dataset.source, True, dataset.reading, dataset.images).shape
+            return shape[0], prod(shape)
+    return len(paths) if len(paths) > 1 else 0, size
 
 
 def _network_cost(config: Config, item: Restoration) -> float:

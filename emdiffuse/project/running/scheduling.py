@@ -100,6 +100,8 @@ class Scheduling:
             minutes = workload.training_minutes(self.run.config.models[wildcards["model"]].training)
         else:
             seconds = self.workload.seconds(rule, wildcards, skipped)
+            if dataset := self.run.config.datasets.get(name := wildcards.get("dataset", "")):
+                seconds = self.workload.finishing_seconds(rule, name, dataset) or seconds
             minutes = RULES[rule].minutes or workload.requested_minutes(seconds)
         return min(minutes * attempt, self.time_limit(rule) or minutes * attempt)
 
@@ -191,6 +193,9 @@ class Scheduling:
             number: sorted(running.intersection(run.planned[number].needs)) for number in sorted(running)
         }
         short = self._short_jobs(new)
+        for number, job in short.items():  # a failure stops its whole group, and a check is optional
+            if any(run.jobs[each].rule == "check" for each in (number, *needs.get(number, ()))):
+                short[number] = job._replace(kind=("check", job.kind))
         for group in form_groups(needs, short, max_seconds):
             name = f"short-{next(self.invocation.group_numbers)}"
             after, seconds = list[str](), sum(short[number].seconds for number in group)

@@ -8,7 +8,7 @@ tile of a shard writes that shard.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 from itertools import chain, groupby
 from pathlib import Path
@@ -27,7 +27,7 @@ from emdiffuse.restoration.running.strips import Strips
 from emdiffuse.restoration.running.tile_store import TileStore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import Progress, logger
-from emdiffuse.runtime.threads import background_writer
+from emdiffuse.runtime.threads import ahead, background_writer
 from emdiffuse.stores.volume import Volume
 
 SHARDS_PER_WORKER = 2
@@ -99,11 +99,12 @@ class _Worker:
         def advance(items: float, share: float) -> None:
             tracker.advance(share * items)
 
-        with tracker.bar:
-            for _, group in groupby(pending, region_of):
-                indices = list(group)
+        groups = [list(group) for _, group in groupby(pending, region_of)]
+        # a region reads its input to choose its tiles; a GPU must not wait for that
+        regions = (Region(self.plan, self.volume, self.shards, indices) for indices in groups)
+        with tracker.bar, ahead(regions, 1) if len(groups) > 1 else nullcontext(regions) as prepared:
+            for indices, region in zip(groups, prepared, strict=True):
                 items = (total - done) * sum(work[index] for index in indices) / left
-                region = Region(self.plan, self.volume, self.shards, indices)
                 region.restore(self.engine, known, partial(advance, items))
 
     def _share_tiles(self, indices: Sequence[Index]) -> list[Index]:

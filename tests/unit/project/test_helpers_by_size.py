@@ -45,3 +45,27 @@ def test_time_of_an_evaluation_is_that_of_its_sample(rule):
         requested_minutes(workload.seconds(rule, {"dataset": name})) for name in ("sample", "huge")
     )
     assert sample == huge < 90
+
+
+def large_workload(slices=2048):
+    limits = {"convert": 1, "align": 1}
+    return Workload({"a": slices * 8192**2}, {}, [], limits, gpu=False, on_cluster=True, slices={"a": slices})
+
+
+@pytest.mark.parametrize(("slices", "workers"), [(2048, 32), (100, 2), (64, 0)])
+def test_motion_has_no_more_workers_than_tasks(slices, workers):
+    dataset = Dataset.model_validate({"source": "a.tif", **MOVED})
+    assert large_workload(slices).helpers("motion", "a", dataset) == workers
+
+
+@pytest.mark.parametrize(
+    ("rule", "settings"), [("acquire", {}), ("displacements", MOVED), ("register", MOVED), ("register", {})]
+)
+def test_job_that_only_finishes_requests_little_time(rule, settings):
+    dataset = Dataset.model_validate({"source": "a.tif", **settings})
+    assert requested_minutes(large_workload().finishing_seconds(rule, "a", dataset)) < 60
+
+
+def test_job_without_helpers_requests_the_time_of_all_work():
+    dataset = Dataset.model_validate({"source": "a.tif", **MOVED})
+    assert large_workload(64).finishing_seconds("displacements", "a", dataset) is None
