@@ -56,8 +56,8 @@ def test_notebook_for_images_trains_and_denoises(tmp_path, samples):
 
 
 def test_notebook_for_volumes_trains_and_fills_gaps(tmp_path, samples):
-    slices = copy_region(samples, "sbf.tif", tmp_path, np.s_[:3, :128, :48])
+    slices = copy_region(samples, "sbf.tif", tmp_path, np.s_[:3, :96, :32])
     restored = open_volume(run_notebook("volumes.ipynb", tmp_path) / "isotropic.ome.zarr")
-    assert restored.array.shape == (18, 128, 48)
+    assert restored.array.shape == (18, 96, 32)
     voxels = restored.array[:, :, :].astype(float)
     assert np.corrcoef(voxels.reshape(3, 6, -1).mean(1).ravel(), slices.ravel())[0, 1] > 0.9
