@@ -154,7 +154,7 @@ class Problem:
         if self.gaps:
             yield from smoothed_interpolations(self.test, self.grid)
             return
-        images = enlarge(self.test, self.scale)
+        images = self.interpolated(self.test)
         yield from (ndimage.gaussian_filter(images, (0, y, x)) for y, x in product(SIGMAS[::2], repeat=2))
 
     @property
@@ -165,8 +165,14 @@ class Problem:
         if self.gaps:
             return np.asarray(emdiffuse.restore(self.test, model, factor=FACTOR, thickness=1))
         images = np.stack([np.asarray(emdiffuse.restore(image, model), np.float32) for image in self.test])
-        rest = self.truth.shape[1] / images.shape[1]  # beyond the zoom of the shipped model
-        return np.asarray(ndimage.zoom(images, (1, rest, rest), mode="reflect", grid_mode=True))
+        return self.interpolated(images)
+
+    def interpolated(self, images: Images) -> Images:
+        """Enlarge images to the size of the truth by a cubic spline."""
+        rest = self.truth.shape[1] / images.shape[1]
+        return np.stack(
+            [ndimage.zoom(image, rest, np.float32, mode="reflect", grid_mode=True) for image in images]
+        )
 
     def gain_on_other_noise(self, model: Path) -> float | None:
         """Return the gain of a denoiser over the shipped one on light, white noise."""

@@ -100,7 +100,7 @@ class Description(Record):
     * pixels: smallest and largest pixel size of the training images, in nanometers.
     * noise: noise of the training slices relative to their contrast; volume models only.
     * input_noise: for a model of one kind of scan, the range of its noise along y, and that along x.
-    * shortfall: by how many dB it was worse than the shipped model on its held-out data, if it was.
+    * shortfall: by how many dB it was worse than the shipped model on its held-out data; 0 if unclear.
     * denoiser: the version of the shipped denoiser for noisy slices.
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
@@ -354,9 +354,10 @@ class Description(Record):
         """A warning if the model lost to the shipped one."""
         if self.shortfall is None:
             return None
+        outcome = f"{self.shortfall:.2f} dB worse" if self.shortfall else "not clearly better"
         return (
-            f"{self.name} was {self.shortfall:.2f} dB worse than the shipped {shipped_model_for(self.task)} "
-            "on its held-out data; use that model, or fine-tune it for longer"
+            f"{self.name} was {outcome} than the shipped {shipped_model_for(self.task)} on its held-out "
+            "data; use that model, or fine-tune it for longer"
         )
 
     def trained_for(self, factor: Fraction) -> bool:

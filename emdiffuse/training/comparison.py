@@ -38,7 +38,6 @@ from emdiffuse.config import Augmentation, Model, Restoration, Sampler, Tiling
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.slabs import window
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.risk import PROBE
@@ -70,8 +69,8 @@ WIDEST_GAP = 12
 """Largest factor of the gaps around a left-out slice; wider ones are presented to a model as this."""
 MOST_NOISE = 0.9
 """Largest part of an error against noisy pixels that is put down to their noise, whose level is uncertain."""
-SIGMAS = np.arange(0, 1.3, 0.1)
-"""Gaussians that are tried after cubic interpolation, in pixels of the input."""
+SIGMAS = (0, 0.3, 0.35, 0.4, 0.45, 0.5, 0.6, 0.7, 0.85, 1, 1.25)
+"""Gaussians that are tried before cubic interpolation, in pixels of the input."""
 
 
 class Improvement(NamedTuple):
@@ -140,7 +139,7 @@ class Trial:
     def _as_truth(self, output: NDArray[Any], plan: Plan) -> NDArray[np.float64]:
         restored = output[: self.weights.shape[1]]
         if plan.images and (rest := self.truth.shape[2] / restored.shape[2]) != 1:  # of another zoom
-            restored = zoom(restored, (1, rest, rest), np.float32, mode="reflect", grid_mode=True)
+            restored = _interpolated(restored, rest)
         estimate = np.tensordot(self.weights, restored, 1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
 
@@ -187,7 +186,9 @@ def interpolation_scores(trials: Sequence[Trial]) -> Scores:
 
     def errors(trial: Trial, sigma: float) -> Errors:
         scale = trial.truth.shape[2] // trial.input.array.shape[2]
-        estimate = gaussian_filter(enlarge(trial.input.array[:, :, :], scale), scale * sigma, axes=(1, 2))
+        estimate = _interpolated(
+            gaussian_filter(trial.input.array[:, :, :][0].astype(float), sigma)[None], scale
+        )
         return trial.in_blocks(np.square((estimate - trial.truth) / trial.input.intensity.span))
 
     return Scores(min((np.concatenate([errors(t, sigma) for t in trials]) for sigma in SIGMAS), key=np.mean))
@@ -211,6 +212,11 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
             variances.append(float(noise.square().mean()))
     error = np.mean(errors, keepdims=True)
     return Scores(error, np.minimum(np.mean(variances or [0]), MOST_NOISE * error))
+
+
+def _interpolated(images: NDArray[Any], factor: float) -> NDArray[np.float32]:
+    """Enlarge images (n, y, x) by a cubic spline, which is sharper than cubic convolution."""
+    return np.asarray(zoom(images, (1, factor, factor), np.float32, mode="reflect", grid_mode=True))
 
 
 def _denoised(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:

@@ -95,6 +95,7 @@ def finish(
         raise DataError(f"{run.parent}: the weights are not finite; lower `training.learning_rate`")
     network = state.average
     description, choice = _description(provenance, model, patches, state, stop_reason), None
+    sources = description.sources  # a description that is read back lacks a long list of them
     if start := state.start:
         logger.info("%s: comparing it with the starting model on the held-out data", provenance.name)
     work = run / "comparison"
@@ -112,7 +113,7 @@ def finish(
             )
             shortfall = rival.shortfall(network, description)
     remove(work)
-    description = description.model_copy(update={"shortfall": shortfall})
+    description = description.model_copy(update={"shortfall": shortfall, "sources": sources})
     save_model(best, network, description)
     assessment = outlook(state.history, stop_reason, choice)
     metrics = {
@@ -234,7 +235,7 @@ def _with_periodic_filter(trained: Description, start: Description) -> Descripti
 
 def _as_starting_model(trained: Description, start: Description) -> Description:
     """Return the description of the starting model, with the name and the history of a trained one."""
-    own = ("name", "made", "task", "training", "augmentation", "sources", "emdiffuse")
+    own = ("name", "made", "task", "training", "augmentation", "emdiffuse")
     return start.model_copy(update={key: getattr(trained, key) for key in own})
 
 

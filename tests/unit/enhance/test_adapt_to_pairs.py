@@ -22,7 +22,6 @@ from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.comparison import compare
 from emdiffuse.imaging.matching import resized
-from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import read_description, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.patches.cut import cut_patches
@@ -86,7 +85,8 @@ def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):
     train(tmp_path / "patches.zarr", model, "mine", tmp_path, "cpu")
     scan, truth = pair(1, 3, side=48)
     shipped = np.asarray(emdiffuse.restore(scan, "emdiffuse-r"), float)
-    rivals = [gaussian_filter(enlarge(scan, 3), sigma) for sigma in np.arange(0, 4, 0.3)]
+    cubic = ndimage_zoom(scan, 3, float, mode="reflect", grid_mode=True)
+    rivals = [gaussian_filter(cubic, sigma) for sigma in np.arange(0, 4, 0.3)]
     rivals.append(ndimage_zoom(shipped, 1.5, mode="reflect", grid_mode=True))
     mine = np.asarray(emdiffuse.restore(scan, tmp_path / "best"), float)
     gain = 10 * np.log10(min(np.mean((each - truth) ** 2) for each in rivals) / np.mean((mine - truth) ** 2))

@@ -17,7 +17,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.imaging.warping import identity, warp
-from emdiffuse.models.description import read_description
+from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
@@ -90,6 +90,8 @@ def test_adapting_to_displaced_pairs_states_the_gain_on_new_scans(specimen, tmp_
     assert gain > 1 and stated_gain(tmp_path / "mine") == pytest.approx(gain, rel=1 / 3)
     assert not read_description(tmp_path / "mine").network.mean.keep_periodic
     assert read_description(tmp_path / "mine").input_noise  # although it saw other noise too
+    own, *others = training_sources(tmp_path / "mine")
+    assert own.path.endswith("0.tif") and set(others) > set(training_sources(model_folder("emdiffuse-n")))
 
 
 @pytest.mark.slow
