@@ -12,7 +12,7 @@ Conventions
 * Validation patches never share a voxel with training patches; both are cut on regular grids. The store
   also holds larger regions of the validation part (`held_out`).
 * A patch whose standard deviation is below `origins.BLANK` is blank, and is discarded, as is one that
-  reaches beyond a tissue mask.
+  reaches into padding or beyond a tissue mask.
 * Gaps that are simulated during training (`training.examples`) need whole blocks of a volume. Those of
   dataset n are in the array ``blocks_n``.
 """
@@ -264,8 +264,8 @@ def _draw(sources: list[PatchSource], model: Model) -> tuple[list[Origin], int]:
         if not any(o.split == split for o in chosen):
             paths = ", ".join(str(source.path) for source in sources)
             raise DataError(
-                f"{paths}: no patch is left for {name}: all are blank or beyond the tissue mask, or the data "
-                "are too small; lower `patches.size`"
+                f"{paths}: no patch is left for {name}: all are blank, padded or beyond the tissue mask, or "
+                "the data are too small; lower `patches.size`"
             )
     return chosen, len(origins)
 

@@ -35,8 +35,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
-from emdiffuse.core.boxes import Box
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.slabs import slab_weights, window
+from emdiffuse.patches.images import unmasked_bounds
 from emdiffuse.patches.origins import (
     BLANK,
     MAX_POSITIONS,
@@ -44,6 +45,8 @@ from emdiffuse.patches.origins import (
     VALIDATION,
     Cut,
     Origin,
+    is_imaged,
+    padding,
     tissue_range,
     training_length,
     validation_length,
@@ -153,18 +156,25 @@ class GapSource:
     def blocks(self) -> NDArray[np.float16]:
         """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
         blocks = []
-        for box in self._divided(TRAINING, (BLOCK_SIDE,) * 3):
+        for box in map(self._without_margins, self._divided(TRAINING, (BLOCK_SIDE,) * 3)):
             intact = not self._overlaps_missing(box[0].start, box[0].stop)
-            if intact and self.volume.is_tissue(box) and (block := self._read(box)).std() >= BLANK:
+            if intact and is_imaged(self.volume, box) and (block := self._read(box)).std() >= BLANK:
                 blocks.append(block.astype(np.float16))
             if len(blocks) == MAX_BLOCKS:
                 break
         if not blocks:
             raise DataError(
                 f"{self.path}: no block of up to {BLOCK_SIDE} voxels on each side is all tissue without "
-                "missing slices; `crop` the volume, or move it to `examples.recorded`"
+                "padding or missing slices; `crop` the volume, or move it to `examples.recorded`"
             )
-        return np.stack(blocks)
+        largest = max(blocks, key=np.size)
+        return np.stack([block for block in blocks if block.shape == largest.shape])
+
+    def _without_margins(self, box: Box) -> Box:
+        """Return a box without the padding along its sides, unless that leaves no room for a patch."""
+        ends = zip(box[1:], unmasked_bounds(~padding(self.volume, box).any(0)), strict=True)
+        sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
+        return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.model.patches.size else box
 
     def _divided(self, split: int, longest: Sequence[int]) -> Iterator[Box]:
         """Divide the region of a split into equal boxes, and yield them in random order."""
@@ -269,7 +279,7 @@ class GapSource:
 
     def usable(self, origin: Origin) -> bool:
         """Return whether a gap lies in the tissue and has contrast."""
-        return self.volume.is_tissue(self.box(origin)) and bool(self.stack(origin).std() >= BLANK)
+        return is_imaged(self.volume, self.box(origin)) and bool(self.stack(origin).std() >= BLANK)
 
     def cut(self, origin: Origin) -> Cut:
         """Return condition (4, H, W), target (D, H, W) and positions (D,); D is that of the deepest gap."""

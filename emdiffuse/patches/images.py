@@ -41,6 +41,7 @@ from emdiffuse.patches.origins import (
     VALIDATION,
     Cut,
     Origin,
+    is_imaged,
     tissue_range,
     training_length,
 )
@@ -245,7 +246,11 @@ class PairSource(FieldSource):
             mask = self.image(origin.axis, "mask").array[slice(0, 1), *self.box(origin)]
             if not mask.all():
                 return False
-        return bool(self.cut(origin).target.std() >= BLANK)
+        imaged = all(
+            is_imaged(self.image(origin.axis, role), (slice(0, 1), *self.box(origin, scale)))
+            for role, scale in (("moving", self.scale), ("fixed", 1))
+        )
+        return imaged and bool(self.cut(origin).target.std() >= BLANK)
 
     def cut(self, origin: Origin) -> Cut:
         """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
@@ -313,7 +318,7 @@ class NoisySource(FieldSource):
     def usable(self, origin: Origin) -> bool:
         """Return whether a patch lies in the tissue and has contrast."""
         z = self.slices[origin.axis]
-        return self.volume.is_tissue((slice(z, z + 1), *self.box(origin))) and bool(
+        return is_imaged(self.volume, (slice(z, z + 1), *self.box(origin))) and bool(
             self.cut(origin).target.std() >= BLANK
         )
 

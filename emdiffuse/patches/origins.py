@@ -17,13 +17,20 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Model
+from emdiffuse.core.boxes import Box, expand, relative_to
+from emdiffuse.imaging.fill import RUN, fill
 from emdiffuse.stores.facts import PairsFacts, VolumeFacts
+from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import Volume
 
 TRAINING, VALIDATION = 0, 1
 BLANK = 0.02
 """Minimum standard deviation of a patch (range [-1, 1]); blank patches are discarded."""
+PADDED = 0.01
+"""Largest fraction of any slice of a patch that may be padding; specks of clipped tissue look the same."""
+FEW_COUNTS = 0.05
+"""Fraction of scattered zeros from which runs of zeros occur by chance."""
 MAX_POSITIONS = 200_000
 """Number of candidate positions that are drawn from a larger grid: a terabyte has a billion, most of which
 would never be seen."""
@@ -83,6 +90,23 @@ class PatchSource(Protocol):
 
     def cut(self, origin: Origin) -> Cut:
         """Return condition, target and positions."""
+
+
+def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:
+    """Return what was not imaged in a box (z, y, x): NaN, and fill that is 0 or outside the range."""
+    shape = volume.array.shape
+    around = (*expand(box[:1], 0, shape[:1]), *expand(box[1:], RUN, shape[1:]))
+    values = volume.array[around]
+    with np.errstate(over="ignore", invalid="ignore"):
+        unit = to_unit(values, volume.intensity.at(range(around[0].start, around[0].stop)))
+    filled = np.stack([fill(plane) for plane in values])
+    black = (values == 0) & (np.mean((values == 0) & ~filled) < FEW_COUNTS)
+    return np.asarray(np.isnan(unit) | (filled & (black | (np.abs(unit) > 1))))[relative_to(box, around)]
+
+
+def is_imaged(volume: Volume, box: Box) -> bool:
+    """Return whether a box (z, y, x) lies within any tissue mask, and outside the padding."""
+    return volume.is_tissue(box) and bool(padding(volume, box).mean((1, 2)).max() <= PADDED)
 
 
 def tissue_range(volume: Volume, axis: int) -> tuple[int, int]:

@@ -8,6 +8,7 @@ from helpers import INTENSITY, write_pairs, write_volume
 from emdiffuse.config import Model
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.patches.cut import ORIGIN_COLUMNS, TRAINING, PatchStore, cut_patches
+from emdiffuse.patches.gaps import GapSource
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.pairs import finish_pairs, open_pairs
@@ -55,6 +56,7 @@ def test_one_store_holds_several_factors(specimen, tmp_path):
 def test_thick_slice_is_the_centred_mean_of_its_slab(tmp_path, factor, thickness, monkeypatch):
     """In a volume whose values are z, a slice's value is the position of its centre."""
     monkeypatch.setattr("emdiffuse.patches.gaps.BLANK", 0.0)
+    monkeypatch.setattr("emdiffuse.patches.origins.PADDED", 1.0)
     depth = np.arange(80, dtype=np.float32)
     ramp = np.broadcast_to(depth[:, None, None], (80, 64, 64)) + np.eye(64, dtype=np.float32)
     volume = write_volume(tmp_path / "a.ome.zarr", ramp.astype(np.float32), (10, 10, 10))
@@ -178,6 +180,22 @@ def test_one_field_is_split_by_region_and_masked_patches_are_left_out(specimen, 
     for y, x in zip(origins["y"], origins["x"], strict=True):
         assert mask[0, y : y + 32, x : x + 32].all()
     assert (origins["y"][training] + 32).max() + 16 <= origins["y"][~training].min()
+
+
+@pytest.mark.parametrize("kind", ["vemdiffuse-i", "vemdiffuse-a", "emdiffuse-n", "pairs"])
+def test_no_patch_reaches_into_padding(specimen, tmp_path, kind):
+    values, path = specimen[:24, :96, :80].copy(), tmp_path / "a.ome.zarr"
+    values[:, :, :10] = 0
+    if kind == "pairs":
+        write_pairs(path, [(image, image) for image in values[:2]])
+    else:
+        write_volume(path, values, (20 if kind == "vemdiffuse-a" else 10, 10, 10))
+    settings = model(kind, factor=2) if kind.startswith("v") else model("emdiffuse-n")
+    cut_patches([path], settings, tmp_path / "p.zarr")
+    assert 10 <= table(tmp_path / "p.zarr")["x"].min() <= 16
+    if kind == "vemdiffuse-i":
+        (block,) = GapSource(path, settings).blocks()
+        np.testing.assert_allclose(block, unit(values[: len(block), :, 10:]), atol=2e-3)
 
 
 def test_data_that_does_not_suit_the_task_is_refused(specimen, tmp_path):
