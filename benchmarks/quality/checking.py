@@ -9,7 +9,7 @@ DATA is the folder of public files (`config/pretrained/README.md`).
   change of the membrane overlap in the check when noise with sigma = 5 is added to the model's slices.
 * denoising: noise is added to a volume. The true gain is that over the best Gaussian, in 2-D or 3-D. The
   volume's own noise counts as truth, so it is also binned 2 x 2 x 2, which removes most of that.
-* sections: real serial sections, which have no truth.
+* sections: real serial sections and a real block-face stack, which have no truth.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ GAPS = (
 SECTIONS: dict[str, tuple[str, Any, tuple[float, float, float]]] = {
     "mouse cortex": ("mouse_cortex_atum_nw_63x480.tif", np.s_[20:44, 112:368, 112:368], (30, 6, 6)),
     "fly nerve cord": ("vnc_sections_20x96x256.tif", np.s_[:], (46, 4.6, 4.6)),
+    "brain, SBF-SEM": ("brain_sbfsem_20x640.tif", np.s_[:], (70, 10, 10)),
 }
 DENOISED = ("medulla", "hemibrain")
 DISTURBANCES = Disturbances(noise=0.15, flicker=0.1, warp=0.5)
@@ -82,7 +83,8 @@ def main(
         table = Table("stack", "options", "verdict", "PSNR", "membrane overlap")
         for (name, (file, box, size)), align in product(SECTIONS.items(), (False, True)):
             stack = tifffile.imread(data / "more" / file)[box]
-            options = {"instrument": "serial-sections"} if align else {"thickness": 1}
+            instrument = "sbf-sem" if "SBF-SEM" in name else "serial-sections"
+            options = {"instrument": instrument} if align else {"thickness": 1}
             result = emdiffuse.check(stack, "vemdiffuse", voxel_size=size, **options)
             typed = " ".join(f"--{key} {value}" for key, value in options.items())
             table.row(name, f"`{typed}`", result.outcome, *map(figures, result.comparisons))

@@ -111,6 +111,22 @@ def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = False) -> float 
     return float(np.sqrt(max(weights**2 * noise) / variance))
 
 
+def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
+    """Return the relative excess of power in the third quarter of the frequencies over the last one.
+
+    It is 0 for images (y, x) of white noise. The flatter axis counts, because noise is often correlated along
+    the scan lines.
+    """
+    from scipy.fft import dctn
+
+    blocks = np.concatenate([_blocks(image[None].astype(np.float64))[0] for image in images])
+    if not len(blocks := blocks[np.ptp(blocks, axis=(1, 2)) > 0]):
+        return 0.0
+    power = dctn(blocks, axes=(1, 2), norm="ortho") ** 2
+    quarters = np.median([each.reshape(len(power), 4, -1).mean(2) for each in (power, power.mT)], 1)
+    return max(float((quarters[:, 2] / (quarters[:, 3] + TINY)).min()) - 1, 0.0)
+
+
 def _blocks(images: NDArray[Any]) -> NDArray[Any]:
     """Cut images (n, y, x) into whole blocks (n, block, y, x)."""
     rows, columns = (side // BLOCK for side in images.shape[1:])

@@ -16,6 +16,7 @@ from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
 from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
 from emdiffuse.evaluation.checks.spectra import Lattice
 from emdiffuse.evaluation.verdict import Gain, conclusion, overall
+from emdiffuse.imaging.noise import excess_over_white
 from emdiffuse.runtime.wording import plural, significant
 
 MIN_STRUCTURE = 0.1
@@ -30,6 +31,8 @@ ACCURACY, STACK_ACCURACY = 5.0, 0.6
 """Accuracy of the estimates from single images, in percentage points, and from a stack, in dB."""
 OPTIMISM = 5.0
 """Further points by which the error reduction of a network may be overestimated, unlike that of a filter."""
+DOUBTS = (0.1, 0.5)
+"""The `NoiseCheck.doubt` that is worth a remark, and its largest value."""
 FAULTS = {
     "erases": "{model} erases a periodic pattern in {source}.",
     "invents": "{model} invents detail in noise like that of {source}.",
@@ -89,6 +92,15 @@ class NoiseCheck(Answer):
         detail = sum(removal.unchanged.kept for removal in self.removals)
         structure = _structure(self.removals, [one.unchanged for one in self.removals], strong_noise=True)
         return bool(self.second_scans) or structure > MIN_STRUCTURE * detail
+
+    @cached_property
+    def doubt(self) -> float:
+        """Fraction of the apparent noise that may be tissue, by which the lower end of a gain is lowered.
+
+        Tissue that is as fine as noise deceives the model and this test alike. It shows only in a spectrum
+        that still falls at the highest frequencies, as that of coarse grain does too.
+        """
+        return min(excess_over_white(removal.scan for removal in self.removals), DOUBTS[1])
 
     @property
     def weakening(self) -> float:
@@ -166,7 +178,9 @@ class NoiseCheck(Answer):
     def _in_error(self) -> Gain:
         gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
         rival = f"the best Gaussian (sigma = {self.best_gaussian:g})"
-        return Gain("error reduction", rival, gain, gain - ACCURACY - OPTIMISM, gain + ACCURACY)
+        return Gain(
+            "error reduction", rival, gain, gain - ACCURACY - OPTIMISM - 100 * self.doubt, gain + ACCURACY
+        )
 
     @property
     def _gaussian(self) -> str:
@@ -178,12 +192,13 @@ class NoiseCheck(Answer):
         if not self.measurable:
             return []
         kept = 100 * (self.gaussian_weakening - self.weakening)
-        contrast = _estimate("contrast of fine structure", self._gaussian, kept)
+        contrast = _estimate("contrast of fine structure", self._gaussian, kept, doubt=100 * self.doubt)
         if self.gains is None:
             return [self._in_error, contrast]
         best = max(("gaussian_2d", "gaussian_3d"), key=self.gains.__getitem__)
         gain = (self.gains["volume"] if self.neighbours else 0) - self.gains[best]
-        return [_estimate("PSNR", f"the best {best[-2]}-D Gaussian", gain, STACK_ACCURACY), contrast]
+        doubt = float(10 * np.log10(1 + self.doubt))
+        return [_estimate("PSNR", f"the best {best[-2]}-D Gaussian", gain, STACK_ACCURACY, doubt), contrast]
 
     def gain_over(self, other: NoiseCheck, rival: str) -> Gain:
         """Return the gain over another model that denoised the same regions."""
@@ -200,7 +215,10 @@ class NoiseCheck(Answer):
             "ineffective": self.noise_removed < MIN_REMOVED,
             "unclear": not self.measurable,
         }
-        return next((fault for fault, applies in faults.items() if applies), overall(self.comparisons))
+        outcome = overall(self.comparisons)
+        if outcome == "better" and self.comparisons[0].outcome != "better":  # contrast alone is no gain
+            outcome = "same"
+        return next((fault for fault, applies in faults.items() if applies), outcome)
 
     @property
     def verdict(self) -> str:
@@ -273,6 +291,8 @@ class NoiseCheck(Answer):
             )
         else:
             yield "Lost: not measurable, because the image has hardly any fine structure beside its noise."
+        if self.measurable and self.doubt > DOUBTS[0]:
+            yield "The test cannot tell this grain from fine tissue, so the gains may be far lower."
         if self.lattice is not None:
             yield (
                 f"A periodic pattern with a period of {self.lattice.period:.1f} pixels loses "
@@ -329,9 +349,9 @@ class NoiseCheck(Answer):
         }
 
 
-def _estimate(measure: str, rival: str, gain: float, accuracy: float = ACCURACY) -> Gain:
-    """Return an estimated gain, with the accuracy of its method as the interval."""
-    return Gain(measure, rival, gain, gain - accuracy, gain + accuracy)
+def _estimate(measure: str, rival: str, gain: float, accuracy: float = ACCURACY, doubt: float = 0) -> Gain:
+    """Return an estimated gain; its interval is the accuracy of its method, and a `doubt` below that."""
+    return Gain(measure, rival, gain, gain - accuracy - doubt, gain + accuracy)
 
 
 def _percent(fraction: float) -> str:

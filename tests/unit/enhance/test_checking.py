@@ -241,6 +241,17 @@ def test_no_gaussian_is_better_than_a_gaussian(scan, sigma):
     assert checked(scan, lambda image: gaussian_filter(image, sigma)).outcome in ("same", "worse")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 5])
+def test_fine_tissue_that_passes_for_noise_gives_no_verdict_in_favour(real_data, count):
+    volume = tifffile.imread(real_data / "more/hemibrain_8nm_92x128x128.tif", key=range(2 * count))
+    truth = volume.reshape(count, 2, 64, 2, 64, 2).mean((1, 3, 5))
+    scan = (truth + np.random.default_rng(0).normal(0, 8, truth.shape)).astype(np.float32)
+    result = emdiffuse.check(scan)
+    assert result.comparisons[0].mean > 0 and result.outcome == "same"
+    assert "better than" not in result.conclusion
+
+
 def test_contrast_is_never_compared_with_a_gaussian_that_is_too_wide(specimen, scan):
     clean = gaussian_filter(specimen[20].astype(float), 0.7)
     result = checked(scan, lambda image: clean + 0.05 * (image - clean))
