@@ -4,8 +4,9 @@
 
 Every model restores the same slices as ``enhance --instrument`` does without an alignment, so a pinned
 version runs the steps that it was shipped with. Cells are mean gains in dB over the best smoothed
-interpolation, on all voxels; `thick_slices` describes the slices and that baseline. Coarse grain is white
-noise after a Gaussian of 1 pixel, and `gap_structures` measures the invented detail.
+interpolation; `thick_slices` describes the slices and that baseline. Measured thin slices are not scored,
+because the truth shares their noise. Coarse grain is white noise after a Gaussian of 1 pixel, and
+`gap_structures` describes the invented detail.
 
 The exit code is 1 if a row falls more than 0.05 dB below the best predecessor, or if the model takes a tenth
 more time or invents a tenth more detail than the last one.
@@ -83,14 +84,12 @@ def measure(
     """Return the gain and the CPU time of each model."""
     grid = SliceGrid(len(slices), Fraction(factor), thickness=Fraction(thick))
     truth, results = truth[: grid.length], []
-    baseline = best_interpolation(slices, grid, truth)
-    if not thick:  # measured slices are kept, unless smoothing them is better
-        kept = (slices, baseline[::factor])
-        baseline[::factor] = min(kept, key=lambda each: np.square(1.0 * each - truth[::factor]).mean())
+    new = [z for z in range(grid.length) if grid.real(z) is None]
+    baseline = psnr(best_interpolation(slices, grid, truth)[new], truth[new], 255)
     for model in models:
         with timed() as elapsed:
             volume = restored(slices, factor, thick, model)
-        results.append((psnr(volume, truth, 255) - psnr(baseline, truth, 255), elapsed.cpu))
+        results.append((psnr(volume[new], truth[new], 255) - baseline, elapsed.cpu))
     return results
 
 
