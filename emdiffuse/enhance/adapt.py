@@ -45,8 +45,9 @@ from emdiffuse.enhance.decision import DENOISER
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.enhance.request import plain_name
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
-from emdiffuse.enhance.settings import Enhancement, plain_name
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,

@@ -21,7 +21,6 @@ from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.request import Request
-from emdiffuse.enhance.request import plain_name as plain_name
 from emdiffuse.enhance.survey import Survey
 from emdiffuse.readers.labels import as_setting
 from emdiffuse.runtime.errors import ConfigError

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from emdiffuse.acquisition.counts import has_few_counts
 from emdiffuse.config import LARGEST_FACTOR, Restoration
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
@@ -30,8 +31,9 @@ class Entry:
 def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Entry:
     """Decide what is done with a dataset. The model that the proposal lacks is "gaps" or "denoiser"."""
     request, measured = _request(data, proposal, denoiser), Survey()
+    source = open_source(data.typed_path, images=data.kind == "images")
     if data.kind == "volume":
-        measured = survey(open_source(data.typed_path), data.ratio, request)
+        measured = survey(source, data.ratio, request)
     decision = decide(request, measured)
     own, for_gaps = proposal.model_name, TASKS[proposal.model.task].volumetric
     first = "denoiser" if for_gaps or (denoiser and decision.step("denoise")) else own
@@ -40,6 +42,7 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
         names = {"model": own if for_gaps else "gaps"} | ({"denoiser": first} if decision.denoiser else {})
     if decision.images and not data.instrument:
         data = replace(data, kind="images", alignment=None, thickness=None)
+    data = replace(data, float32=has_few_counts(source))
     return Entry(data, decision.restoration(data.name).model_copy(update=names), _lines(decision, proposal))
 
 

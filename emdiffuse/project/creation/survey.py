@@ -73,7 +73,7 @@ class RawData:
     roles: tuple[str, str] | None = None
     instrument: Instrument | None = None
     alignment: str | None = None
-    odd_slices: str = "auto"
+    float32: bool = False
 
     @property
     def ratio(self) -> float:

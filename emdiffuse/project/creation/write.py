@@ -159,6 +159,7 @@ def _sheet_row(data: RawData) -> dict[str, str]:
         "square_pixels": "true" if data.stretched else "",
         "instrument": data.instrument or "",
         "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
+        "float32": "true" if data.float32 else "",
         "alignment": data.alignment or "",
     }
 

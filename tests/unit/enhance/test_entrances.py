@@ -99,6 +99,14 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     assert "inverted" in paragraph and "left out" in paragraph and ("aligned" in paragraph) == (step > 1)
 
 
+def test_project_keeps_few_counts_as_floats_too(specimen, tmp_path):
+    counts = np.random.default_rng(0).poisson(specimen[0, :64, :64] / 80).astype(np.uint8)
+    tifffile.imwrite(path := tmp_path / "a.tif", counts)
+    restored = project(tmp_path / "run", "--raw", path)
+    assert restored.dtype == np.float32
+    np.testing.assert_array_equal(restored.squeeze(), emdiffuse.restore(path))
+
+
 def test_rectangular_pixels_are_resampled_before_the_alignment(specimen, tmp_path):
     slices = specimen[:12:2, :96:2, :96].copy()
     slices[3] = np.roll(slices[3], 7, axis=1)
