@@ -68,8 +68,8 @@ class RestorationModel:
             network, memory = load_network(directory, device), total_memory(target)
         if description.student and not _has_student(Path(directory)):
             description = description.model_copy(update={"student": False})
-        process, uncertainty = process_of(description), description.has_variance and network.uncertainty
-        return cls(network, process, description, target, directory, precision, memory, uncertainty or None)
+        process, uncertainty = process_of(description), getattr(network, "uncertainty", None)
+        return cls(network, process, description, target, directory, precision, memory, uncertainty)
 
     def compiled(self, mode: str) -> RestorationModel:
         """Return the model with its network compiled (see `networks.compilation`)."""

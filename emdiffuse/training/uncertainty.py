@@ -38,6 +38,7 @@ from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import TRAINING_STATUS
+from emdiffuse.runtime.wording import plural
 from emdiffuse.training.comparison import trials_of
 from emdiffuse.training.optimizers import new_optimizer
 from emdiffuse.training.run import Run
@@ -127,6 +128,6 @@ class UncertaintyRound(Run):
         errors = np.concatenate(ratios)
         scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH if len(errors) else 1.0
         scaling = min(max(scaling, 1 / LARGEST_SCALING), LARGEST_SCALING)
-        message = "%s: the uncertainty was trained for %d steps, and scaled by %.2f to fit the held-out data"
-        logger.info(message, model.description.name, self.state.step, scaling)
+        message = "%s: the uncertainty was trained for %s, and scaled by %.2f to fit the held-out data"
+        logger.info(message, model.description.name, plural(self.state.step, "step"), scaling)
         return scaling

@@ -34,6 +34,7 @@ PROMISED = {
         "3dde106c08870baf6c3b0a5229bf46c5",
         "ad9a956e88da70e63d3290034a1ea018",
         "6b5bc3116c07a01e30459141ee41583f",
+        "bc69aecb5a3c5b2f0c7855a8ce7a4077",
     ),
     "emdiffuse-r": (
         "6ea184e2eac1359e473e43fddc8175a3",

@@ -37,7 +37,9 @@ def models(tmp_path_factory):
     small = {"channels": 8, "multipliers": (1, 2), "blocks": 1, "residual_scale": 0.2}
     for name, task in shipped.SHIPPED.items():
         volumes = task.startswith("vem")
-        spec = NativeSpec(**small, **({"factors": (2, 12)} if volumes else {"conditions": 1}))
+        spec = NativeSpec(
+            **small, **({"factors": (2, 12)} if volumes else {"conditions": 1, "uncertainty": True})
+        )
         network = build_network(spec)
         description = Description(task=task, name=name, factors=(2, 12) if volumes else (), network=spec)
         save_model(folder / name, network, description)

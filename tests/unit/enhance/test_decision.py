@@ -69,7 +69,7 @@ TABLE = [
     (SBF | {"model": "linear"}, stack(4), "correct align linear"),
     (SBF | {"model": "linear", "denoise_first": True}, stack(4), "correct align emdiffuse-n+ linear"),
     (SBF | {"model": "emdiffuse-n"}, stack(4), "correct align emdiffuse-n"),
-    (SBF | {"model": "emdiffuse-n@6"}, stack(4), "align emdiffuse-n"),
+    (SBF | {"model": "emdiffuse-n@7"}, stack(4), "align emdiffuse-n"),
     (SBF | {"model": "vemdiffuse@3"}, stack(4), "correct align denoise vemdiffuse@3"),
     (SBF | {"model": "vemdiffuse@3", "denoiser": OWN}, stack(4), f"correct align {OWN}+ vemdiffuse@3"),
 ]

@@ -88,6 +88,17 @@ def test_default_model_denoises_an_image(tmp_path):
     assert errors[1] < 0.6 * errors[0]
 
 
+@pytest.mark.parametrize("sigma", [5, 20])
+def test_map_of_the_denoiser_holds_its_error_and_changes_no_voxel(specimen, sigma):
+    clean = specimen[0, :96, :96].astype(np.float32)
+    scan = np.random.default_rng(0).normal(clean, sigma).astype(np.float32)
+    restored = emdiffuse.restore(scan, uncertainty=True)
+    np.testing.assert_array_equal(restored, emdiffuse.restore(scan, "emdiffuse-n@6"))
+    assert (
+        0.75 < np.mean(abs(np.asarray(restored) - clean) <= 1.645 * np.asarray(restored.uncertainty)) < 0.97
+    )
+
+
 @pytest.mark.parametrize("across", [0, 0.25])
 @pytest.mark.parametrize("along", [0, 0.1, 0.2, 0.35])
 def test_correlated_detector_noise_is_removed(real_medulla, along, across):

@@ -89,6 +89,17 @@ def test_each_task_gives_the_voxels_of_the_cpu(specimen, usage, task):
     assert np.abs(ours.astype(int) - theirs).max() <= 1
 
 
+@pytest.mark.slow
+@on_each(A100, M2)
+def test_map_and_sample_are_those_of_the_cpu(specimen, usage):
+    options = {"uncertainty": True, "texture": 1, "steps": 2}
+    ours, theirs = (
+        emdiffuse.restore(noisy(specimen[0, :32, :32]), device=on, **options) for on in ("auto", "cpu")
+    )
+    np.testing.assert_allclose(ours.uncertainty, theirs.uncertainty, rtol=0.05)
+    assert np.abs(np.asarray(ours, int) - np.asarray(theirs)).max() <= 1
+
+
 @pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("task", marked(["image", "stack", "gaps"], 2))

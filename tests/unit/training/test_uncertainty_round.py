@@ -8,7 +8,8 @@ from learning import model_settings, weights
 
 import emdiffuse
 from emdiffuse.config import Model
-from emdiffuse.models.description import read_description
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.specs import UNCERTAINTY
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.interruption import Interrupted, Stop
@@ -68,6 +69,7 @@ def test_denoiser_gets_a_calibrated_map_and_samples_around_its_frozen_mean(speci
     pairs = write_pairs(tmp_path / "a.zarr", list(zip(scans[1:], clean[1:], strict=True)))
     cut_patches([pairs], model, tmp_path / "p.zarr")
     training.train(tmp_path / "p.zarr", model, "m", tmp_path / "m", "cpu")
+    assert set(training_sources(tmp_path / "m/best")) >= set(training_sources(model_folder("emdiffuse-n@3")))
     mean = emdiffuse.restore(scans[0], tmp_path / "m", uncertainty=True)
     np.testing.assert_array_equal(mean, emdiffuse.restore(scans[0], "emdiffuse-n@3"))
     error = np.asarray(mean) - clean[0]
