@@ -35,7 +35,7 @@ default-resources:
 
 set-threads:
   train: 2  # EDIT: cores per GPU
-  restore: 2  # EDIT: as above; 6 keep a fast GPU busy
+  restore: 2  # EDIT: as above; 8 keep a fast GPU busy
 
 set-resources:
   train:

@@ -28,7 +28,7 @@ NETWORK_SECONDS = 3e-6
 """Time of one network evaluation per restored voxel on one core, including the overlap of tiles."""
 PUBLISHED_COST, GPU_SPEEDUP = 20, 20
 """How many times slower a published network is assumed to be, and how many times faster a GPU."""
-MAX_GPU_THREADS = 6
+MAX_GPU_THREADS = 8
 """Threads that keep a fast GPU supplied with tiles; see the `gpu_wait` benchmark."""
 START_SECONDS, CHECK_SECONDS = 5, 600
 """Time that any command takes, and the longest that a check spends in the network."""

@@ -74,7 +74,7 @@ class Aligned(SourceView):
         The stored slice is binned first and then interpolated linearly, which is much faster than `read`.
         """
         origins = self.transforms.origins(z, *((lines + 0.5) * binning - 0.5 for lines in (rows, columns)))
-        positions = (origins + 0.5) / binning - 0.5
+        positions = np.asarray((origins + 0.5) / binning - 0.5, np.float32)
         values, corner = self._stored_around(z, positions, binning)
         image = warp(binned(values, binning), positions - corner, cubic=False)
         image[self._unknown(origins)] = 0

@@ -77,7 +77,7 @@ gpu|1-00:00:00|gpu:2|48+
 """
 
 
-@pytest.mark.parametrize(("cores", "threads"), [(16, 4), (128, 6), (2, 1)])
+@pytest.mark.parametrize(("cores", "threads"), [(16, 4), (128, 8), (2, 1)])
 def test_gpu_jobs_get_their_share_of_the_cores(cores, threads, specimen, tmp_path, monkeypatch):
     partitions = machine.parse_partitions(SINFO.format(cores=cores))
     assert [(one.name, one.gpus, one.minutes) for one in partitions] == [
