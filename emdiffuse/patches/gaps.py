@@ -172,7 +172,7 @@ class GapSource:
 
     def _without_margins(self, box: Box) -> Box:
         """Return a box without the padding along its sides, unless that leaves no room for a patch."""
-        ends = zip(box[1:], unmasked_bounds(~padding(self.volume, box).any(0)), strict=True)
+        ends = zip(box[1:], unmasked_bounds(padding(self.volume, box).sum(0) == 0), strict=True)
         sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
         return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.model.patches.size else box
 

@@ -60,9 +60,9 @@ TISSUE_SPECTRUM, TISSUE_MATCH = 3.5, 0.3
 """Ratio of coarse to fine power, and correlation with the next slice, that noise rarely reaches."""
 MIN_PATCHES = 16
 """Number of patches that must show tissue; in a small field, half of all are enough."""
-CHANCE, CHANCE_SIDES = 18.0, (96, 450)
-"""Unrelated tissue matches by less than this, divided by the side of the field in pixels. Smaller fields are
-not judged, and larger ones count as the largest."""
+CHANCE, CHANCE_SIDES = 18.0, (170, 450)
+"""Unrelated tissue matches by less than this, divided by the side of the field in pixels. The side is
+kept within these limits: in a small field, neighbours may match no better than unrelated tissue does."""
 
 logger = logging.getLogger(__name__)
 
@@ -185,8 +185,8 @@ def measure(volume: Volume, pairs: int | Sequence[int] = PAIRS) -> MeasuredAlign
         if (patches := tissue(z)).sum() < min(MIN_PATCHES, len(patches) / 2):
             measured.empty.append(z)
             continue
-        side = min(np.sqrt(patches.mean() * height * width), CHANCE_SIDES[1])
-        if side >= CHANCE_SIDES[0] and surfaces(z)[patches].mean(0).max() < CHANCE / side:
+        side = np.clip(np.sqrt(patches.mean() * height * width), *CHANCE_SIDES)
+        if surfaces(z)[patches].mean(0).max() < CHANCE / side:
             measured.unrelated.append(z)
         if z - 1 in measured.shifts and z - 1 not in measured.empty:
             measured.jitter[z] = _jitter(surfaces(z - 1), surfaces(z))

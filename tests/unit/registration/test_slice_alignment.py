@@ -146,7 +146,7 @@ def test_oblique_tissue_in_a_small_field_is_not_straightened(real_data):
 @pytest.mark.parametrize("method", ["check", "if-needed", "shift"])
 @pytest.mark.parametrize("lost", [False, True])
 def test_lost_sections_are_named_in_a_warning(specimen, tmp_path, caplog, method, lost):
-    values = specimen[[0, 2, 4, 56, 58, 60] if lost else [0, 2, 4, 6, 8, 10], :128, :128]
+    values = specimen[[0, 2, 4, 56, 58, 60] if lost else [0, 2, 4, 6, 8, 10]]
     volume = write_volume(tmp_path / "v.ome.zarr", values, (20, 10, 10))
     report, _ = run(volume, tmp_path, method=method, tolerance=9)
     warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
