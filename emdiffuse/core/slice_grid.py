@@ -86,13 +86,7 @@ class SliceGrid:
 
     def centre(self, real: int) -> Fraction:
         """Return the position of a real slice in output slices: the centre of its thickness."""
-        if real not in self._centres:  # fractions are slow
-            self._centres[real] = self.start(real) + (self.window_of(real) - 1) / 2
-        return self._centres[real]
-
-    @cached_property
-    def _centres(self) -> dict[int, Fraction]:
-        return {}
+        return self.start(real) + (self.window_of(real) - 1) / 2
 
     @cached_property
     def good(self) -> Sequence[int]:
