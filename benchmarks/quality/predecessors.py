@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from fractions import Fraction
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import numpy as np
 import tifffile
@@ -39,6 +39,15 @@ THIN = ((2, 0.0), (4, 0.0), (8, 0.0), (4, 0.3))
 MAX_LOSS, MAX_RATIO = 0.05, 1.1
 
 
+class Stack(NamedTuple):
+    """The slices of one volume for a row of the table."""
+
+    name: str
+    slices: Images
+    factor: int = FACTOR
+    thick: bool = True
+
+
 def main(
     held_out: Path,
     *,
@@ -52,8 +61,8 @@ def main(
     for each in models:  # so that no time includes the loading
         restored(truths[0][:3], FACTOR, True, each)
     for stacks in zip(*map(stacks_of, truths), strict=True):
-        measured = [measure(truth, *stack[1:], models) for truth, stack in zip(truths, stacks, strict=True)]
-        name, (gains, times) = stacks[0][0], np.mean(measured, 0).T
+        measured = [measure(truth, stack, models) for truth, stack in zip(truths, stacks, strict=True)]
+        name, (gains, times) = stacks[0].name, np.mean(measured, 0).T
         table.row(name, *(f"{gain:+.2f}" for gain in gains))
         seconds += times
         failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
@@ -66,22 +75,20 @@ def main(
         raise SystemExit(f"{model} is behind its predecessors in: {'; '.join(failed)}")
 
 
-def stacks_of(truth: Images) -> Iterator[tuple[str, Images, int, bool]]:
-    """Yield the name of each row, its slices, their anisotropy factor, and whether they are thick."""
+def stacks_of(truth: Images) -> Iterator[Stack]:
     for name, disturbances in CONDITIONS.items():
-        yield f"thick, {name}", thick_slices(truth, FACTOR, disturbances), FACTOR, True
+        yield Stack(f"thick, {name}", thick_slices(truth, FACTOR, disturbances))
     slabs = thick_slices(truth, FACTOR, Disturbances())
     grain = gaussian_filter(white(slabs.shape), (0, 1, 1))
-    yield "thick, coarse grain 0.3", to_uint8(slabs + 0.3 * truth.std() * grain / grain.std()), FACTOR, True
+    yield Stack("thick, coarse grain 0.3", to_uint8(slabs + 0.3 * truth.std() * grain / grain.std()))
     for factor, noise in THIN:
         slices = to_uint8(truth[::factor] + noise * truth.std() * white(truth[::factor].shape))
-        yield f"thin, factor {factor}" + f", noise {noise}" * bool(noise), slices, factor, False
+        yield Stack(f"thin, factor {factor}" + f", noise {noise}" * bool(noise), slices, factor, False)
 
 
-def measure(
-    truth: Images, slices: Images, factor: int, thick: bool, models: Sequence[str]
-) -> list[tuple[float, float]]:
+def measure(truth: Images, stack: Stack, models: Sequence[str]) -> list[tuple[float, float]]:
     """Return the gain and the CPU time of each model."""
+    _, slices, factor, thick = stack
     grid = SliceGrid(len(slices), Fraction(factor), thickness=Fraction(thick))
     truth, results = truth[: grid.length], []
     new = [z for z in range(grid.length) if grid.real(z) is None]

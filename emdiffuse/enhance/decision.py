@@ -166,7 +166,7 @@ def _fill(request: Request, survey: Survey, folder: Path, chained: bool) -> Step
     return Step("fill", action, reason, folder)
 
 
-def _unused(decision: Decision[Request], survey: Survey, model: Description) -> Iterator[tuple[str, str]]:
+def _unused(decision: Decision[Asked], survey: Survey, model: Description) -> Iterator[tuple[str, str]]:
     """Yield each option that was given but takes no effect, with the reason."""
     request, name = decision.request, name_of(decision.model)
     sampler, reading, instrument = request.sampler, request.reading, request.instrument

@@ -12,7 +12,7 @@ from emdiffuse.config.shipped import SHIPPED_FOLDER, name_of
 from emdiffuse.enhance.request import Request, plain_name
 
 StepName = Literal["correct", "align", "denoise", "fill", "enlarge"]
-Asked = TypeVar("Asked", bound=Request, covariant=True)
+Asked = TypeVar("Asked", bound=Request)
 
 
 @dataclass(frozen=True)

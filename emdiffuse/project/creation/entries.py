@@ -61,7 +61,7 @@ def _request(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> 
     return with_settings(request, keys | {"denoiser": denoiser and denoiser.folder})
 
 
-def _lines(decision: Decision, proposal: Proposal) -> list[str]:
+def _lines(decision: Decision[Enhancement], proposal: Proposal) -> list[str]:
     lines = ["".join(filter(str.isprintable, line)) for line in decision.lines]
     if isinstance(proposal.model, GivenModel):
         return lines
