@@ -53,7 +53,7 @@ def _by_number(folders: Sequence[Sequence[str]]) -> list[dict[str, str]] | None:
     """Pair the sorted files of two folders in order, or by their last numbers if one of these is missing."""
     numbers = [[int(re.findall(r"\d+", f"0 {Path(file).stem}")[-1]) for file in files] for files in folders]
     unique = all(len(set(side)) == len(side) for side in numbers)
-    shifted = np.array_equal(*map(np.diff, numbers))
+    shifted = np.array_equal(np.diff(numbers[0]), np.diff(numbers[1]))
     if unique and not shifted and set(numbers[0]) & set(numbers[1]):
         return [
             dict(zip(map(str, keys), files, strict=True))
