@@ -11,7 +11,7 @@ posterior sample lies 3 dB below the mean. With `--real`, a denoiser also restor
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated
@@ -60,7 +60,7 @@ def main(
 def simulated(raw: Path, scale: int) -> Iterator[Case]:
     """Yield noisy images of tissue that no shipped model was trained on."""
     random = np.random.default_rng(0)
-    specimens = {
+    specimens: dict[str, Iterable[Image]] = {
         "ten cells": tifffile.imread(raw / "last_look" / "cells.tif"),
         "medulla": [binned(image, 2) for image in tifffile.imread(raw / "held_out/medulla_far.tif")[::125]],
     }
