@@ -33,6 +33,7 @@ REASONS = {
 }
 MAX_NAMED = 20
 MAX_SLICES, MAX_VOXELS = 512, 2**28
+"""Size up to which a stack is screened as a whole even for a viewer."""
 CORRECTIONS = "corrections"
 """Key of the settings in a store's provenance that lists what was corrected."""
 

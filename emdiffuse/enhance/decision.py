@@ -190,7 +190,7 @@ def _unused(decision: Decision[Asked], survey: Survey, model: Description) -> It
         (replaced, {"model": True}, "`--denoiser` replaces it"),
         (isinstance(model.network, LinearSpec), of_networks, f"{name} only interpolates"),
         (model.native and not sampler.draws, {"seed": sampler.seed}, "no sample is drawn; see `--samples`"),
-        (not sampler.has_map, {"smooth_uncertainty": sampler.smooth_uncertainty}, "it needs `--samples`"),
+        (not sampler.has_map, {"smooth_uncertainty": sampler.smooth_uncertainty}, "no map is asked for"),
         (not (request.voxel_size or request.factor), {"override": request.override}, "no size is given"),
     ]
     for applies, options, reason in rules:
