@@ -41,6 +41,8 @@ JUMP = 0.05
 LOPSIDED, COMPARED = 1.3, 3
 """Factor by which one side of a range must grow beyond the other, and the slices on each side that a slice is
 compared with."""
+WIDEST = 2.5
+"""A range that grows by more than this factor marks the beginning of the specimen in its resin."""
 ENDS = "ends"
 """Key of the uniform slices before and after the specimen, which are kept."""
 MAX_NAMED = 20
@@ -192,6 +194,7 @@ def locally_changed(
         growth = np.diff(own, axis=0) / np.diff(others, axis=0)
     moved = np.abs(own - others)[::2]
     wider = (growth > LOPSIDED * np.maximum(growth[::-1], 1)) & (moved > 2 * moved[::-1])
+    wider &= own[2] - own[0] < WIDEST * (others[2] - others[0])
     return np.asarray((wider.sum(2) >= 2).any(0))
 
 
