@@ -56,7 +56,7 @@ def test_other_threads_can_use_the_gpu_when_the_model_is_judged(patches, tmp_pat
 
     outcomes = []
     with ThreadPoolExecutor(1) as pool, simulated(M2):
-        monkeypatch.setattr(Run, "finish", lambda run: outcomes.append(pool.submit(use_gpu).result(60)))
+        monkeypatch.setattr(Run, "finish", lambda *_: outcomes.append(pool.submit(use_gpu).result(60)))
         train(patches, model_settings(steps=1), "m", tmp_path / "m", "mps")
     assert outcomes == ["used"]
 
