@@ -24,7 +24,8 @@ import numpy as np
 import skimage.data
 import tifffile
 from numpy.typing import NDArray
-from scipy.ndimage import gaussian_filter, zoom
+from scipy.ndimage import gaussian_filter, map_coordinates, zoom
+from skimage.transform import downscale_local_mean
 
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
 from emdiffuse.registration.pairs.raft import Flow
@@ -64,6 +65,8 @@ def lay_out(data: Path, raw: Path) -> None:
     split(more / "gala_flyem_50x100x200.tif", raw, "gala", 2, 150)
     split(more / "celegans_21x256x188.tif", raw, "celegans", 1, 192)
 
+    write_more_volumes(data, raw)
+
     cells = tifffile.imread(more / "cem_patches_10x224.tif")
     write(raw / "last_look" / "cells.tif", binned(cells))
     write(raw / "held_out" / "fast_scan.tif", tifffile.imread(more / "mouse_brain_fast_scans_3x256.tif")[0])
@@ -87,6 +90,30 @@ def lay_out(data: Path, raw: Path) -> None:
                 pair(raw / "spheres", f"{series}{number}", *registered(noisy, clean, flow))
             else:
                 pair(raw / "held_out" / "spheres", f"{series}{number}", noisy, clean)
+
+
+def write_more_volumes(data: Path, raw: Path) -> None:
+    """Write medulla with larger voxels, whose finest detail is tissue, and volumes of mammalian cells."""
+    for n in (1, 2):
+        medulla = tifffile.imread(data / f"medulla_training{n}_250.tif")
+        coarse = downscale_local_mean(medulla, 2)
+        write(raw / f"medulla_{n}_coarse.tif", np.rint(coarse).astype(np.uint8))
+    random, more = np.random.default_rng(0), data / "more"
+    hela = binned(tifffile.imread(more / "hela_sbfsem_a_5x2000.tif")[[0, 1, 3]], 3)
+    islet = binned(tifffile.imread(more / "mouse_islet_sem_1024.tif")[None, :704], 2)
+    for name, images in (("hela", hela), ("islet", islet)):
+        write(raw / f"{name}_swept.tif", np.concatenate([swept(images, random) for _ in range(4)]))
+
+
+def swept(images: NDArray[np.uint8], random: np.random.Generator, side: int = 192) -> NDArray[np.uint8]:
+    """Return a volume whose planes (z, x) are those of an image, and bend smoothly along y."""
+    image = images[random.integers(len(images))]
+    z, _, x = np.ogrid[:side, :side, :side]
+    places = []
+    for along, length in zip((z, x), image.shape, strict=True):
+        bend = gaussian_filter(random.standard_normal((side,) * 3, np.float32), (24, 8, 24), mode="wrap")
+        places.append(along + random.integers(length - side) + 8 * bend / bend.std())
+    return np.rint(map_coordinates(image, places, np.float32, mode="mirror")).clip(0, 255).astype(np.uint8)
 
 
 def tissues_of(data: Path, raw: Path) -> dict[str, NDArray[np.uint8]]:

@@ -75,6 +75,13 @@ class Augmentation(Section):
         "stacks, so that the model learns to remove them. `true` covers all kinds of stacks. Stating "
         "those of your own gains more; `emdiffuse init` measures their noise.",
     )
+    denoiser: str | None = added_field(
+        None,
+        pattern=r"^emdiffuse-n@\d+$",
+        description="Train a native model for gaps behind this version of the shipped denoiser, such as "
+        "emdiffuse-n@7. Some gaps get coarse grain, and some are denoised first. The network also sees what "
+        "was removed, and learns how much of it is tissue.",
+    )
     scan_noise: ScanNoise | None = added_field(
         None,
         description="Realistic scan noise, which is drawn anew for every example. It applies to pairs that "

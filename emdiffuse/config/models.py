@@ -337,6 +337,10 @@ class Model(Section):
             raise ValueError(f"`thickness` is for volumes, but {self.task} restores images; remove it")
         if not TASKS[self.task].volumetric and self.augmentation.disturbances:
             raise ValueError("`augmentation.disturbances` is for volumes; for images, use `scan_noise`")
+        if self.augmentation.denoiser and not (
+            TASKS[self.task].volumetric and self.network.architecture == "native"
+        ):
+            raise ValueError("`augmentation.denoiser` is for native networks that fill gaps; remove it")
         if unknown := set(self.patches.validation_datasets) - set(self.datasets):
             raise ValueError(
                 f"`patches.validation_datasets` names {min(unknown)}, which is not in `datasets`"

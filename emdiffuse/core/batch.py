@@ -5,7 +5,8 @@ Conventions
 * A *batch* is the condition of a network: `condition` (N, C, H, W) in [-1, 1], the real slices at
   `CONDITION_OFFSETS` of a gap or one image; `positions` (N, D), the slices' positions in the gap, NaN if
   absent; `factor` (N,); `thickness` (N,), the fraction of the slice spacing that a real slice integrates
-  over. An image has one slice, at position 1/2, factor 1 and thickness 0.
+  over. An image has one slice, at position 1/2, factor 1 and thickness 0. The four slices of a gap may be
+  followed by what a denoiser removed from each.
 * The *plain estimate* is the linear interpolation of a gap, or the image itself.
 * A *blind spot* is a cross: a pixel, and the `reach` pixels on each side along y and x with which its noise
   is correlated. (0, 0) is a single pixel.
@@ -95,7 +96,7 @@ def plain_estimate(condition: Tensor, positions: Tensor, blind_spot: Reach | Non
     The condition (N, C, H, W) has 4 slices around a gap, 1 image, or a slice between its 2 neighbours. The
     result is (N, D, H, W).
     """
-    if condition.shape[1] == len(CONDITION_OFFSETS):
+    if condition.shape[1] >= len(CONDITION_OFFSETS):
         return linear_interpolation(condition, positions)
     middle = condition.shape[1] // 2
     image = condition[:, middle : middle + 1]
@@ -117,7 +118,7 @@ def cubic_interpolation(batch: Batch) -> Tensor:
 
     Averaging over a thickness T adds T^2 / 24 times the second derivative to a slice, which is taken away.
     """
-    a, b, c, d = batch.condition.split(1, dim=1)
+    a, b, c, d, *_ = batch.condition.split(1, dim=1)
     t = batch.positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
     spline = b + t / 2 * (c - a + t * (2 * a - 5 * b + 4 * c - d + t * (3 * (b - c) + d - a)))
     curvature = torch.lerp(a - 2 * b + c, b - 2 * c + d, t)

@@ -188,6 +188,11 @@ class Description(Record):
         return isinstance(self.network, NativeSpec) and self.network.uncertainty
 
     @property
+    def sees_removed(self) -> bool:
+        """Whether the model was trained behind its denoiser, and judges what that removes from the slices."""
+        return isinstance(self.network, NativeSpec) and self.network.sees_removed
+
+    @property
     def draws_residuals(self) -> bool:
         """Whether samples are drawn around the mean, and scaled by that variance."""
         return self.has_variance and not self.fills_gaps

@@ -32,6 +32,8 @@ FLICKER_WIDTH, WARP_WIDTH = 20, 32
 """Widths of the fields in simulated datasets, in pixels."""
 TISSUE_CONTRAST = 0.5
 """Typical standard deviation of tissue in network units."""
+GRAINY = 0.12
+"""Share of the gaps that get `coarse_grain`."""
 
 
 class Strengths(NamedTuple):
@@ -83,7 +85,19 @@ def disturbed_gaps(
     inner one, as at the end of a volume, still does so afterwards.
     """
     strengths = _strengths_around(stated, draws) if stated else _random_strengths(draws, thickness > 0)
-    slices = _disturb(condition, strengths, draws)
+    return _with_repeats(_disturb(condition, strengths, draws), condition)
+
+
+def coarse_grain(condition: Tensor, draws: Draws) -> Tensor:
+    """Return the slices (N, 4, H, W) around gaps, some with grain that is one to four pixels wide."""
+    chosen, level, width = draws.uniform(3, 1, 1, 1).unbind(1)
+    sigma, level = (1 + 3 * width) / 2.355, TISSUE_CONTRAST * 0.1 * 7**level
+    grain = _smooth_field(condition, sigma, draws, spacing=1, margin=5)
+    return _with_repeats(condition + (chosen < GRAINY) * level * grain, condition)
+
+
+def _with_repeats(slices: Tensor, condition: Tensor) -> Tensor:
+    """Repeat the inner slices of gaps in place of the outer ones, wherever the condition does so."""
     for outer, inner in ((0, 1), (3, 2)):
         repeated = (condition[:, outer] == condition[:, inner]).all((1, 2), keepdim=True)
         slices[:, outer] = torch.where(repeated, slices[:, inner], slices[:, outer])
@@ -155,11 +169,13 @@ def _disturb(slices: Tensor, strengths: Strengths, draws: Draws) -> Tensor:
     return slices + noise * _correlated(_correlated(white, along_x).mT, along_y).mT
 
 
-def _smooth_field(like: Tensor, sigma: Tensor, draws: Draws) -> Tensor:
+def _smooth_field(
+    like: Tensor, sigma: Tensor, draws: Draws, spacing: int = NODE_SPACING, margin: int = MARGIN
+) -> Tensor:
     """Return a smooth random field of unit variance for each slice; `sigma` (N, 1, 1, 1) is in pixels."""
 
     def gaussians(side: int) -> Tensor:
-        nodes = torch.arange(-MARGIN, side + MARGIN, NODE_SPACING, device=like.device)
+        nodes = torch.arange(-margin, side + margin, spacing, device=like.device)
         distances = torch.arange(side, device=like.device)[:, None] - nodes
         weights = torch.exp(-0.5 * (distances / sigma).square().clamp(max=60))
         return F.normalize(weights, dim=-1)

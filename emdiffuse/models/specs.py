@@ -47,11 +47,14 @@ class NativeSpec(Record):
     blind_spot: tuple[Reach, Reach] | None = None
     mean: MeanSpec | None = added_field(None)
     uncertainty: bool = added_field(False)
+    sees_removed: bool = added_field(False)
 
     @model_validator(mode="after")
     def _ordered(self) -> NativeSpec:
         if self.mean and (self.conditions > 1 or self.blind_spot):
             raise ValueError("`mean` is for networks that see one whole image")
+        if self.sees_removed and not (self.architecture == "native" and self.fits(volumetric=True)):
+            raise ValueError("`sees_removed` is for native networks that fill gaps")
         if self.uncertainty and (self.architecture != "native" or self.blind_spot):
             raise ValueError("`uncertainty` is for native networks that learned from clean targets")
         if self.mean and len(self.mean.multipliers) > len(self.multipliers):

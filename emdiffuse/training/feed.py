@@ -33,6 +33,7 @@ from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array
 from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment
 from emdiffuse.training.blind_spot import blind_spot_of, hide, preserve_scan_axes
+from emdiffuse.training.chain import behind_denoiser
 from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.lateral import slice_axis
 
@@ -133,6 +134,8 @@ def _recorded(batch: Batch, clean: Tensor, settings: Augmentation, draws: Draws)
     if settings.disturbances:
         stated = None if settings.disturbances is True else settings.disturbances
         condition = disturbed_gaps(condition, batch.thickness, draws, stated)
+    if settings.denoiser:
+        condition = behind_denoiser(condition, batch.condition, settings.denoiser, draws)
     if settings.scan_noise is not None:
         condition = torch.where(clean, add_scan_noise(condition, settings.scan_noise, draws), condition)
     return batch._replace(condition=condition)

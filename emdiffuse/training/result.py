@@ -266,7 +266,7 @@ def _description(
         zoom=zoom,
         input_noise=_input_noise(patches) if _is_specialised(model) else None,
         revision=state.revision,
-        **(CORRECTING if _corrects_slices(model) else {"noise": _noise_level(patches, model)}),
+        **_slices_known(patches, model),
     )
 
 
@@ -306,11 +306,15 @@ def _pixel_range(patches: PatchStore, model: Model) -> tuple[float, float] | Non
     return None if None in ranges else (min(ends), max(ends))
 
 
-def _corrects_slices(model: Model) -> bool:
-    """Return whether a model or its starting model was trained on disturbed slices."""
-    init_from = model.training.init_from
-    inherited = init_from is not None and read_description(model_folder(init_from)).corrects_slices
-    return bool(model.augmentation.disturbances) or inherited
+def _slices_known(patches: PatchStore, model: Model) -> dict[str, Any]:
+    """Return the keys that say on which slices a model, or its starting model, was trained."""
+    settings, init_from = model.augmentation, model.training.init_from
+    start = read_description(model_folder(init_from)) if init_from else None
+    if denoiser := settings.denoiser or (start and start.sees_removed and start.denoiser):
+        return CORRECTING | {"denoiser": denoiser}
+    if settings.disturbances or (start and start.corrects_slices):
+        return CORRECTING
+    return {"noise": _noise_level(patches, model)}
 
 
 def _noise_level(patches: PatchStore, model: Model) -> float | None:

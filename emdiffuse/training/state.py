@@ -48,6 +48,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
 from emdiffuse.training.blind_spot import blind_spot_of, residual_scale, self_supervision_summary
+from emdiffuse.training.examples.gaps import NARROWING
 from emdiffuse.training.optimizers import new_optimizer
 
 PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history")
@@ -158,6 +159,7 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
         grow(start.network, network, with_mean=new == old)
     else:
         fresh = {"mean.": new != old, UNCERTAINTY: spec.uncertainty != initial.uncertainty}
+        fresh["removed_entry."] = fresh["bypass."] = spec.sees_removed != initial.sees_removed
         load_weights(start.directory, network, tuple(filter(fresh.get, fresh)))
 
 
@@ -178,6 +180,8 @@ def network_spec(
     levels: dict[str, Any] = {} if settings.multipliers is None else {"multipliers": settings.multipliers}
     if settings.architecture == "native":
         factors: list[float] = [*model.factors]
+        if volumetric and model.examples and model.examples.simulated:
+            factors.append(min(factors) - NARROWING)
         thickness: list[float] = [*model.thicknesses]
         if settings.mean is not None and blind_spot is not None:
             raise ConfigError("network.mean: a model that learns from noisy images alone has none; remove it")
@@ -201,6 +205,7 @@ def network_spec(
             residual_scale=residual_scale,
             mean=mean,
             uncertainty=blind_spot is None and (training.uncertainty_share > 0 or inherited),
+            sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
             **levels,
         )
         return _match_depth(spec, initial) if isinstance(initial, NativeSpec) else spec

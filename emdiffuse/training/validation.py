@@ -129,7 +129,7 @@ def restored_patches(
         if axis := slice_axis(patches):
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
         images = (image[0, present].numpy() for image in (*estimates, target))
-        yield Restored(batch.condition[0, batch.condition.shape[1] // 2].numpy(), *images)
+        yield Restored(batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy(), *images)
 
 
 def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:

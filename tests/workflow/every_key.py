@@ -190,6 +190,7 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "examples.recorded": (OF_TWO, {"iso2": 1}),
     "augmentation.noise": (MODEL, 0.1),
     "augmentation.disturbances.noise": (MODEL, 0.05),
+    "augmentation.denoiser": (MODEL, "emdiffuse-n@7"),
     "network.channels": (MODEL, 16),
     "network.mean.channels": (OF_MEAN, 16),
     "training.steps": (MODEL, 3),

@@ -83,6 +83,25 @@ class NativeBlock(nn.Module):
         return add(h, self.skip(x))
 
 
+class Bypass(nn.Module):
+    """A weighted sum of input images, which takes their finest detail past the trunk; at first it is zero.
+
+    The weight of an image depends on the position of the slice, and on a gate that the trunk sets locally.
+    """
+
+    def __init__(self, images: int, channels: int, embedding: int) -> None:
+        super().__init__()
+        self.gates, self.weights = nn.Conv2d(channels, images, 1), nn.Linear(embedding, images)
+        for parameter in self.parameters():
+            nn.init.zeros_(parameter)
+
+    def forward(self, images: Tensor, features: Tensor, embedding: Tensor) -> Tensor:
+        """Mix the first K images (N, K, H, W) into slices (N, D, H, W), given their embedding (N, D, E)."""
+        count = images.shape[1]
+        gates = F.interpolate(2 * self.gates(features)[:, :count].sigmoid().contiguous(), scale_factor=2)
+        return torch.einsum("ndk,nkhw->ndhw", self.weights(embedding)[..., :count], gates * images)
+
+
 class Head(nn.Module):
     """Head that derives slices from the trunk's features: a convolution, scaled and shifted by position."""
 

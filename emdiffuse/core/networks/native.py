@@ -16,6 +16,8 @@ Conventions
   images (one, for an image). The head also sees each slice's own noisy image: at low noise the output depends
   on its finest detail, which would not pass through the few channels of the trunk. The last block sees the
   condition and the mixed images again for the same reason.
+* If the slices of a gap were denoised, a network may also see what was removed from them, and so learn how
+  much of that is tissue. A `Bypass` lets it put that back, and reproduce clean thick slices closely.
 * Factors and thicknesses are clamped to the training range, because the nearest known value is a better guess
   than extrapolation.
 * At pure noise (gamma = 0) the noisy slices carry no information and are not shown: the output is a function
@@ -48,8 +50,8 @@ from torch.utils.checkpoint import checkpoint
 
 from emdiffuse.core.batch import POSITION_FEATURES, Reach, position_features
 from emdiffuse.core.devices import to_device
-from emdiffuse.core.networks.layers import Head, NativeBlock, depth_to_space, space_to_depth
-from emdiffuse.core.networks.mean import MeanNetwork
+from emdiffuse.core.networks.layers import Bypass, Head, NativeBlock, add, depth_to_space, space_to_depth
+from emdiffuse.core.networks.mean import MeanNetwork, binomial
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
@@ -57,6 +59,8 @@ MIXED = 6
 """Number of images into which the noisy slices of a gap are mixed."""
 TIME_FEATURES = 16
 """Number of frequencies that embed the time of the flow."""
+FINE_TISSUE = 0.06
+"""Typical amplitude of what a denoiser removes from clean tissue."""
 
 
 def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...]:
@@ -72,6 +76,13 @@ def _needs_noisy_input(gamma: Tensor) -> bool:
     return not can_check or bool(gamma.any())
 
 
+def _likely_tissue(removed: Tensor) -> tuple[Tensor, Tensor]:
+    """Return the Wiener estimate of the tissue in what was removed, and its gain at half resolution."""
+    power = binomial(binomial(binomial(F.avg_pool2d(removed.square(), 2), 1), 2), 4)
+    share = FINE_TISSUE**2 / (FINE_TISSUE**2 + power)
+    return removed * F.interpolate(share, scale_factor=2), share
+
+
 class NativeNetwork(nn.Module):
     """U-Net over the real slices of a gap, or an image, at half resolution, with a head for each slice.
 
@@ -82,6 +93,7 @@ class NativeNetwork(nn.Module):
     * blind_spot: extent (y, x) that the plain estimate excludes, for self-supervised models.
     * mean: arguments of a separate `MeanNetwork`, for images.
     * uncertainty: whether it carries an `UncertaintyNetwork`, which `forward` does not use.
+    * sees_removed: whether the condition of a gap may go on with what a denoiser removed from its slices.
     * checkpointing: recompute activations in the backward pass (arXiv 1604.06174).
     """
 
@@ -98,6 +110,7 @@ class NativeNetwork(nn.Module):
         mean: Mapping[str, Any] | None = None,
         checkpointing: bool = False,
         uncertainty: bool = False,
+        sees_removed: bool = False,
     ) -> None:
         super().__init__()
         self.mean = None if mean is None else MeanNetwork(**mean)
@@ -139,6 +152,11 @@ class NativeNetwork(nn.Module):
         last = 3 * channels // 2
         self.last = NativeBlock(current + condition_channels + noisy_channels, last, width)
         self.head = Head(last, width)
+        self.removed_entry = self.bypass = None
+        if sees_removed:
+            self.removed_entry = nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False)
+            nn.init.zeros_(self.removed_entry.weight)
+            self.bypass = Bypass(2 * conditions - 1, last, width)
         self.uncertainty = UncertaintyNetwork(images=not gap) if uncertainty else None
         self.to(memory_format=torch.channels_last)
 
@@ -199,11 +217,17 @@ class NativeNetwork(nn.Module):
     ) -> Callable[[Tensor, Tensor], Tensor]:
         """Bind the network that draws samples, which also gives the mean unless there is a mean network."""
         factor, thickness = factor.clamp(*self.factors), thickness.clamp(*self.thickness)
+        condition, removed = condition.tensor_split([len(CONDITION_OFFSETS)], 1)
         inputs = [condition]
         if condition.shape[1] == len(CONDITION_OFFSETS):
             inputs.append((condition[:, 2:3] - condition[:, 1:2]) / self.residual_scale)
         context = space_to_depth(torch.cat(inputs, 1))
         encoded = self.entry(context)
+        if self.removed_entry and removed.shape[1]:
+            removed, share = _likely_tissue(removed)
+            features = torch.cat([space_to_depth(removed / FINE_TISSUE), 1 - share], 1)
+            encoded = add(encoded, self.removed_entry(4 * features))
+        detail = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
         present = ~positions.isnan()
         position_embedding = self.place(position_features(positions.nan_to_num(0.5), factor, thickness))
         # the root keeps the noise variance independent of the number of slices
@@ -230,7 +254,10 @@ class NativeNetwork(nn.Module):
             slice_embedding = F.silu(level[gaps] + position_embedding[gaps, slices])
             noisy = space_to_depth(x[gaps, slices][:, None]) if has_noise else None
             out = depth_to_space(self._block(self.head, h, noisy, slice_embedding, gaps))
-            return torch.zeros_like(x).to(out.dtype).index_put((gaps, slices), out[:, 0])
+            out = torch.zeros_like(x).to(out.dtype).index_put((gaps, slices), out[:, 0])
+            if self.bypass:
+                return add(out, self.bypass(detail, h, F.silu(level[:, None] + position_embedding)))
+            return out
 
         return flow
 

@@ -20,6 +20,7 @@ from torch import Tensor, nn
 from emdiffuse.core.batch import POSITION_FEATURES, Batch, plain_estimate, position_features
 from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth
 from emdiffuse.core.networks.mean import binomial, octaves
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 CELL = 4
 """Side of the cells for which the variance is predicted, in pixels."""
@@ -76,8 +77,9 @@ class UncertaintyNetwork(nn.Module):
     def deviation(self, batch: Batch, mean: Tensor) -> Tensor:
         """Return the standard deviation of the error of a mean (N, D, H, W)."""
         depth, height, width = mean.shape[1:]
-        middle = batch.condition.shape[1] // 2
-        before, after = batch.condition[:, -middle - 1, None], batch.condition[:, middle, None]
+        slices = batch.condition[:, : len(CONDITION_OFFSETS)]
+        middle = slices.shape[1] // 2
+        before, after = slices[:, -middle - 1, None], slices[:, middle, None]
         removed = plain_estimate(batch.condition, batch.positions) - mean
         signals = [removed, after - before, binomial(removed, 1), *octaves(mean, 2), *octaves(after, 1)]
         powers = [F.avg_pool2d(x * x, CELL, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals]

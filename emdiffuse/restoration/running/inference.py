@@ -212,6 +212,12 @@ class Inference:
         return load_denoiser(self.plan, self.model)
 
     @cached_property
+    def _shows_removed(self) -> bool:
+        """Whether the network judges what the denoiser removed; a lab's own one is taken at its word."""
+        own = self.plan.denoiser and self._denoiser.description.input_noise is not None
+        return self.model.description.sees_removed and not own
+
+    @cached_property
     def grid(self) -> BlockGrid:
         """The tiles of the plan."""
         return self.plan.grid
@@ -287,13 +293,19 @@ class Inference:
 
     def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
         """Return the condition (C, H, W) of a tile, and how its brightness was matched."""
-        slices = [self._denoised(inputs, z)[0] for z in inputs.slices]
         box = self._sides(inputs.tile)
-        if not self.plan.images and (shares := stand_ins(self.volume, inputs.slices, box)) is not None:
-            slices = list((self._upload(shares) * torch.stack(slices)).sum(1))
-        if inputs.brightness:
-            return match_brightness(slices, inputs.brightness)
-        return torch.stack(slices), None
+        shares = None if self.plan.images else stand_ins(self.volume, inputs.slices, box)
+
+        def whole(slices: list[Tensor]) -> list[Tensor]:
+            return slices if shares is None else list((self._upload(shares) * torch.stack(slices)).sum(1))
+
+        slices = whole([self._denoised(inputs, z)[0] for z in inputs.slices])
+        matched = match_brightness(slices, inputs.brightness) if inputs.brightness else None
+        condition, match = matched or (torch.stack(slices), None)
+        if self._shows_removed and (self.batch > 1 or any(map(self.plan.denoised_share, inputs.slices))):
+            measured = whole([inputs.images[z] for z in inputs.slices])
+            condition = torch.cat([condition, torch.stack(measured) - torch.stack(slices)])
+        return condition, match
 
     def _with_neighbours(self, model: RestorationModel, inputs: Inputs, z: int) -> Quantities:
         stack = torch.stack([inputs.images[n] for n in self._stack(z)])

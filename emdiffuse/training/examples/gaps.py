@@ -7,7 +7,7 @@ Gaussian noise with their spectrum, in which it must not find structure. Values 
 
 from __future__ import annotations
 
-from math import ceil
+from math import ceil, sqrt
 from typing import Any
 
 import numpy as np
@@ -26,6 +26,12 @@ from emdiffuse.training.examples.images import choose
 
 ROTATED, PARTICLES, LATTICES, SCRAMBLED = 0.5, 0.12, 0.04, 0.04
 """Shares of the examples that are rotated and scaled, get particles or a lattice, and are made noise."""
+NARROWING = 0.8
+"""Largest amount by which the factor of a rotated block falls short of the whole number, in pixels."""
+MIN_STEPS = 4
+"""Fewest steps in which such a gap is sampled, so that a narrow one has targets near its slices too."""
+STRETCH = 0.15
+"""Standard deviation of the logarithm of the scale of each axis, relative to that of the block."""
 
 Block = NDArray[np.floating[Any]]
 
@@ -36,10 +42,14 @@ def simulated_gap(
     """Return a gap with its target padded to `depth` slices, and its factor and slice thickness."""
     factor = choose(random, {factor: factor**-0.5 for factor in model.factors})  # wide gaps are rarer
     permille, end = draw_thickness(model, factor, random)
-    width = window(factor, permille / 1000)
-    shape = (3 * factor + ceil(width), model.patches.size, model.patches.size)
-    if random.random() < ROTATED:
-        block = _toned(_rotated_block(torch.from_numpy(volume), shape, random), random)
+    rotated, side = random.random() < ROTATED, model.patches.size
+    steps = max(factor, min(MIN_STEPS, max(model.factors))) if rotated else factor
+    spacing = factor - rotated * random.uniform(0, NARROWING)
+    # finer steps average over the same second moment as whole slices would
+    width = sqrt(1 + (window(spacing, permille / 1000) ** 2 - 1) * (steps / spacing) ** 2)
+    shape = (3 * steps + ceil(width), side, side)
+    if rotated:
+        block = _toned(_rotated_block(torch.from_numpy(volume), shape, spacing / steps, random), random)
         block += random.uniform(0, 0.16) * _grain(shape, random)
     else:
         block = _upright_block(volume, shape, random)
@@ -49,7 +59,7 @@ def simulated_gap(
         block = _with_lattice(block, random)
     if random.random() < PARTICLES:
         _add_particles(block, random)
-    return cut_gap(block.astype(np.float32), factor, width, bool(end), depth), factor, permille / 1000
+    return cut_gap(block.astype(np.float32), steps, width, bool(end), depth), spacing, permille / 1000
 
 
 def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random.Generator) -> Block:
@@ -60,9 +70,13 @@ def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random
     return np.pad(block, [(0, n - found) for n, found in zip(shape, block.shape, strict=True)], "reflect")
 
 
-def _rotated_block(volume: Tensor, shape: tuple[int, int, int], random: np.random.Generator) -> Block:
+def _rotated_block(
+    volume: Tensor, shape: tuple[int, int, int], z_step: float, random: np.random.Generator
+) -> Block:
     """Sample a block in any orientation and scale; a volume that is too small is mirrored."""
-    axes = Rotation.random(rng=random).as_matrix() * np.exp(random.uniform(*np.log(BLOCK_SCALES)))
+    scale = random.uniform(*np.log([BLOCK_SCALES[0] / z_step, BLOCK_SCALES[1]]))
+    axes = Rotation.random(rng=random).as_matrix() * np.exp(random.normal(scale, STRETCH, 3))
+    axes[0] *= z_step
     sides, halves = np.array(volume.shape), np.array(shape) // 2
     margin = np.minimum(np.abs(axes).T @ halves, (sides - 1) / 2)
     centre = np.rint(random.uniform(margin, sides - 1 - margin))
