@@ -1,6 +1,6 @@
 """Prepare the public data on which the shipped models are trained, and set the held-out data apart.
 
-    python config/pretrained/prepare.py DATA [raw]
+    python config/pretrained/prepare.py DATA [raw] [--volumes]
 
 DATA is a folder with the files listed in `config/pretrained/README.md`. The script writes these folders:
 
@@ -46,17 +46,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("data", type=Path, help="The folder of public files.")
     parser.add_argument("raw", type=Path, nargs="?", default=Path("raw"), help="Where to write.")
+    parser.add_argument("--volumes", action="store_true", help="Write only what vemdiffuse needs.")
     options = parser.parse_args()
-    lay_out(options.data, options.raw)
+    write_volumes(options.data, options.raw)
+    if not options.volumes:
+        write_images(options.data, options.raw)
 
 
-def lay_out(data: Path, raw: Path) -> None:
-    """Write all files below `raw`."""
+def write_volumes(data: Path, raw: Path) -> None:
+    """Write the volumes below `raw`."""
     more = data / "more"
     for name in ("medulla_training1_250", "medulla_training2_250"):
         write(raw / f"{name}.tif", tifffile.imread(data / f"{name}.tif"))
-    for name in ("mouse_liver_2x256", "axon_sem_rat7_1024"):
-        write(raw / f"{name}.tif", tifffile.imread(more / f"{name}.tif"))
     write(raw / "held_out" / "medulla_far.tif", tifffile.imread(more / "medulla_validation_far_250.tif"))
     write(raw / "held_out" / "cortex_30nm.tif", tifffile.imread(more / "mouse_cortex_atum_30nm_63x204.tif"))
     write(raw / "fibroblast.tif", tifffile.imread(more / "mef_hsv1_fibsem_26x94x302.tif"))
@@ -64,9 +65,14 @@ def lay_out(data: Path, raw: Path) -> None:
     split(more / "hemibrain_8nm_92x128x128.tif", raw, "hemibrain", 1, 96)
     split(more / "gala_flyem_50x100x200.tif", raw, "gala", 2, 150)
     split(more / "celegans_21x256x188.tif", raw, "celegans", 1, 192)
-
     write_more_volumes(data, raw)
 
+
+def write_images(data: Path, raw: Path) -> None:
+    """Write the images and pairs below `raw`."""
+    more = data / "more"
+    for name in ("mouse_liver_2x256", "axon_sem_rat7_1024"):
+        write(raw / f"{name}.tif", tifffile.imread(more / f"{name}.tif"))
     cells = tifffile.imread(more / "cem_patches_10x224.tif")
     write(raw / "last_look" / "cells.tif", binned(cells))
     write(raw / "held_out" / "fast_scan.tif", tifffile.imread(more / "mouse_brain_fast_scans_3x256.tif")[0])

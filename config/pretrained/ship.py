@@ -2,6 +2,7 @@
 
     python config/pretrained/ship.py NAME [experiments/NAME/best]
     python config/pretrained/ship.py NAME FIRST LAST   # average the weights of several checkpoints
+    python config/pretrained/ship.py NAME --stage DIR  # only keep a stage of a long training run
     python config/pretrained/ship.py                   # update only the checksums, after editing a card
 
 The new version takes over what no training run sets: the filters of the mean network, and the `SWITCHES` of
@@ -38,18 +39,23 @@ def main() -> None:
     parser.add_argument("name", nargs="?", choices=SHIPPED, help="Without it, only checksums are written.")
     parser.add_argument("rounds", type=Path, nargs="*", help="Folders of models; experiments/NAME/best.")
     parser.add_argument("--replace", action="store_true", help="Keep no copy of the version shipped so far.")
+    parser.add_argument("--stage", type=Path, help="Write the model into this folder instead of shipping it.")
     options = parser.parse_args()
+    rounds = options.rounds or [Path("experiments", options.name or "", "best")]
+    if options.stage:
+        ship(options.name, options.stage, *rounds)
+        return
     if options.name and not options.replace:
         shutil.copytree(
             SHIPPED_FOLDER / options.name, SHIPPED_FOLDER / f"{options.name}@{newest(options.name)}"
         )
     if options.name:
-        ship(options.name, *(options.rounds or [Path("experiments", options.name, "best")]))
+        ship(options.name, SHIPPED_FOLDER / options.name, *rounds)
         drop_duplicates(options.name)
     write_checksums()
 
 
-def ship(name: str, *rounds: Path) -> None:
+def ship(name: str, out: Path, *rounds: Path) -> None:
     """Copy a model in half precision; average the weights of several rounds (arXiv 2203.05482)."""
     source = rounds[-1]
     description = read_description(source)
@@ -62,7 +68,7 @@ def ship(name: str, *rounds: Path) -> None:
     if (mean := getattr(spec, "mean", None)) and (filtered := getattr(current.network, "mean", None)):
         spec = spec.model_copy(update={"mean": mean.model_copy(update=filtered.model_dump(include=FILTERS))})
     updates = {
-        **current.model_dump(include=SWITCHES),
+        **current.model_dump(include=SWITCHES - {"denoiser"} if description.sees_removed else SWITCHES),
         "name": name,
         "network": spec,
         "sources": tuple(dict.fromkeys(sources)),  # several datasets may share one file
@@ -72,7 +78,7 @@ def ship(name: str, *rounds: Path) -> None:
     network = load_network(source)
     weights = [load_network(folder).state_dict() for folder in rounds]
     network.load_state_dict({key: sum(each[key] for each in weights) / len(weights) for key in weights[0]})
-    save_model(SHIPPED_FOLDER / name, network.half(), shipped)
+    save_model(out, network.half(), shipped)
 
 
 def drop_duplicates(name: str) -> None:

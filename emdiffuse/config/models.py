@@ -226,7 +226,8 @@ class Training(Section):
         None,
         description="The model to fine-tune: another model of the configuration, a shipped model, or a "
         "model folder. Its network must be the same, except that a native one may have fewer `blocks`. It "
-        "is kept unless the trained model restores held-out data clearly better.",
+        "is kept unless the trained model restores held-out data clearly better or, with "
+        "`examples.simulated`, no worse.",
     )
     seed: int = Field(0, ge=0, description="Random seed of weights, data order and noise.")
     optimizer: Literal["adamw", "muon"] = added_field(

@@ -3,6 +3,7 @@
 New weights are kept only if their gain exceeds its own uncertainty (`comparison`). If the sampler was trained
 too, its samples must not be clearly worse than those of the starting model. A starting model of another zoom
 cannot be kept, so the gain is then stated over the best that the user could have done without training.
+A model of simulated examples is meant for other data than those held out, and only must not be clearly worse.
 A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
 
@@ -159,8 +160,10 @@ class _Comparison:
             rival, gain = self._least_gain(scores)
             return trained.description, Choice(True, *gain, self._data, rival=rival)
         gain = scores.gain_over(self._scores(self.start))
-        objection = self._objection(trained) if gain.clear else ""
-        return trained.description, Choice(gain.clear and not objection, *gain, self._data, objection)
+        general = self.model.examples and self.model.examples.simulated
+        wanted = not Improvement(-gain.decibels, gain.error).clear if general else gain.clear
+        objection = self._objection(trained) if wanted else ""
+        return trained.description, Choice(wanted and not objection, *gain, self._data, objection)
 
     def shortfall(self, network: nn.Module, description: Description) -> float | None:
         """Return by how many dB a network is worse than the other model, 0 if unclear, or else None."""
@@ -194,7 +197,7 @@ class _Comparison:
         return "left-out slices" if self.model.task == "vemdiffuse-a" else "held-out regions"
 
     def _objection(self, trained: RestorationModel) -> str:
-        """Return why weights with a clear gain are not kept, if there is such a reason."""
+        """Return why weights that score well enough are not kept, if there is such a reason."""
         if self.model.training.uncertainty_share == 1:
             return "only the uncertainty was to be trained"
         if (planes := self.patches.facts.lateral) and planes.objection:

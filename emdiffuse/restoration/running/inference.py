@@ -178,7 +178,8 @@ class Inference:
                 values[:1] = cubic_interpolation(Batch(*(tensor[n, None] for tensor in batch)))
             if match:
                 match.undo(grid.positions(tiles[n].gap).tolist(), *values)
-            if plan.sampler.uncertainty and plan.denoiser:  # the errors of denoising carry over into the gap
+            # the errors of denoising carry over into the gap, unless the variance head knows them
+            if plan.sampler.uncertainty and plan.denoiser and not self._shows_removed:
                 errors = torch.stack([self._denoised(inputs[n], z)[1] for z in inputs[n].slices])
                 values[1] = values[1].hypot(linear_interpolation(errors[None], batch.positions[n, None])[0])
         return results

@@ -1,0 +1,157 @@
+"""A model for gaps that is trained behind the denoiser, and is shown what that removes."""
+
+from fractions import Fraction
+
+import numpy as np
+import pytest
+import simulated
+import torch
+from helpers import ROOT, write_volume
+
+import emdiffuse
+from emdiffuse.config import Config, Model, Sampler
+from emdiffuse.config.settings import parse
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.process import Draws
+from emdiffuse.models.description import read_description
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.microscope import coarse_grain
+from emdiffuse.patches.cut import cut_patches
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.training import chain
+from emdiffuse.training.examples import gaps
+from emdiffuse.training.train import train
+
+DENOISER = "emdiffuse-n@7"
+SETTINGS = {
+    "task": "vemdiffuse-i",
+    "datasets": ["a"],
+    "factor": [2, 4],
+    "thickness": [0, 1],
+    "examples": {"simulated": {"a": 1}},
+    "patches": {"size": 32, "overlap": 0, "validation": 0.4, "limit": 12},
+    "augmentation": {"disturbances": True, "denoiser": DENOISER},
+    "training": {"init_from": "vemdiffuse@4", "steps": 3, "batch": 4, "learning_rate": 1e-5, "warmup": 0},
+}
+
+
+@pytest.fixture(scope="module")
+def trained(specimen, tmp_path_factory):
+    folder, settings = tmp_path_factory.mktemp("chain"), SETTINGS["training"] | {"uncertainty_share": 0.34}
+    model = Model.model_validate(SETTINGS | {"training": settings | {"mean_share": 1}})
+    cut_patches([write_volume(folder / "a", specimen[:, :32, :64], (10, 10, 10))], model, folder / "p.zarr")
+    train(folder / "p.zarr", model, "chain", folder, "cpu")
+    return folder / "best"
+
+
+def shown(monkeypatch, slices, model, **options):
+    """Return the conditions that the network for gaps gets in a restoration."""
+    conditions, bind = [], NativeNetwork.bind
+
+    def recording(network, condition, *others):
+        conditions.extend(condition if condition.shape[1] > 1 else [])
+        return bind(network, condition, *others)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(NativeNetwork, "bind", recording)
+        np.asarray(emdiffuse.restore(slices, model, factor=3, **options))
+    return conditions
+
+
+def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen):
+    clean = torch.from_numpy(specimen[:48, :32, :32].astype(np.float32) / 128 - 1).view(12, 4, 32, 32)
+    noisy = clean + 0.3 * Draws(0, 12).normal(4, 32, 32)
+    noisy[:, 0] = noisy[:, 1]  # as at the end of a volume
+    denoised, removed = chain.behind_denoiser(noisy, clean, DENOISER, Draws(1, 12)).split(4, 1)
+    torch.testing.assert_close(denoised + removed, coarse_grain(noisy, Draws(1, 12)))
+    assert torch.equal(denoised[:, 0], denoised[:, 1])
+    changed = removed.flatten(2).any(2)[:, 1:]
+    assert 0 < changed.sum() < changed.numel()
+    before, after = ((each - clean)[:, 1:][changed].std() for each in (noisy, denoised))
+    assert after < 0.7 * before
+
+
+def test_coarse_grain_is_one_to_four_pixels_wide():
+    grain = coarse_grain(torch.arange(4.0).view(1, 4, 1, 1).expand(200, 4, 32, 32), Draws(0, 200))[:, 0]
+    grain = grain[grain.flatten(1).any(1)]
+    correlations = (grain[:, 1:] * grain[:, :-1]).mean((1, 2)) / grain.square().mean((1, 2))
+    assert 10 < len(grain) < 40
+    assert correlations.min() < 0.6 and correlations.max() > 0.85
+
+
+def test_simulated_gaps_have_the_factor_that_they_state(monkeypatch):
+    """In a linear ramp, the slope along z and that within a slice add up to the same in every direction."""
+    for name, value in {"ROTATED": 1, "PARTICLES": 0, "LATTICES": 0, "SCRAMBLED": 0, "STRETCH": 0}.items():
+        monkeypatch.setattr(gaps, name, value)
+    monkeypatch.setattr(gaps, "_toned", lambda block, random: block)
+    monkeypatch.setattr(gaps, "_grain", lambda shape, random: 0)
+    ramps = [
+        np.indices((200,) * 3, np.float32, sparse=True)[axis] + np.zeros((200,) * 3, np.float32)
+        for axis in range(3)
+    ]
+    model, factors = Model.model_validate(SETTINGS | {"patches": {"size": 16}}), []
+    for seed in range(12):
+        cuts = [gaps.simulated_gap(ramp, model, 8, np.random.default_rng(seed)) for ramp in ramps]
+        slices, factor = np.stack([cut.condition for cut, _, _ in cuts]), cuts[0][1]
+        along_z, along_x = (
+            np.linalg.norm(slices[:, 2, 8, 8] - each) for each in (slices[:, 1, 8, 8], slices[:, 2, 8, 7])
+        )
+        assert along_z / along_x == pytest.approx(factor, rel=0.01)
+        factors.append(factor)
+    assert 1.2 <= min(factors) < 1.6 and 3 < max(factors) <= 4
+
+
+def test_new_inputs_at_first_change_nothing_and_then_learn():
+    start = RestorationModel.load(model_folder("vemdiffuse@4"))
+    sizes = {name: value for name, value in start.description.network if name != "architecture"}
+    network = NativeNetwork(**sizes | {"sees_removed": True})
+    network.load_state_dict(start.network.state_dict(), strict=False)
+    batch = Batch.of_gaps(0.1 * Draws(0, 1).normal(8, 16, 16), torch.tensor([0.25, 0.5]), 4)
+    mean = NativeProcess(0.2).mean
+    restored = mean(network, batch)
+    assert torch.equal(restored, mean(start.network, batch._replace(condition=batch.condition[:, :4])))
+    restored.square().sum().backward()
+    assert network.removed_entry.weight.grad.any() and network.bypass.weights.weight.grad[:, 0].all()
+
+
+@pytest.mark.slow
+def test_model_names_its_denoiser_and_fills_narrow_gaps(trained):
+    description = read_description(trained)
+    assert description.sees_removed and description.has_variance and description.denoiser == DENOISER
+    assert not description.only_interpolates(Fraction(6, 5), Sampler())
+    assert description.only_interpolates(Fraction(11, 10), Sampler())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{}, {"instrument": "sbf-sem", "align": False}])
+def test_restoration_shows_the_network_what_training_did(trained, specimen, monkeypatch, options):
+    slices = simulated.with_noise(specimen[:12:3, :48, :48], 25)
+    raw = shown(monkeypatch, slices, trained, denoise_first=False, **options)
+    for measured, condition in zip(raw, shown(monkeypatch, slices, trained, **options), strict=True):
+        denoised, removed = condition.split(4)
+        assert removed.std() > 0.1
+        assert (denoised + removed - measured).abs().mean() < 0.01  # but for the matching of brightness
+
+
+@pytest.mark.slow
+def test_no_threshold_decides_whether_slices_are_reproduced(trained, specimen):
+    restored = emdiffuse.restore(specimen[:12:3, :48, :48], trained, factor=3, thickness=1, uncertainty=True)
+    assert restored.volume.around(0, len(restored))[0].trust == 0
+    assert (np.asarray(restored.uncertainty) > 0).mean() > 0.9
+
+
+def test_recipe_of_the_next_model_continues_behind_the_denoiser():
+    text = (ROOT / "config/pretrained/vemdiffuse-next.yaml").read_text()
+    recipe = parse(Config, text).models["vemdiffuse"]
+    assert recipe.augmentation.denoiser and recipe.training.init_from and recipe.training.trains_sampler
+
+
+@pytest.mark.parametrize(
+    "keys", [{"network": {"architecture": "unet"}}, {"task": "emdiffuse-n", "factor": None, "thickness": 0}]
+)
+def test_denoiser_is_for_native_models_of_gaps(keys):
+    with pytest.raises(ConfigError, match=r"augmentation\.denoiser"):
+        parse(Model, SETTINGS | {"augmentation": {"denoiser": DENOISER}} | keys)
