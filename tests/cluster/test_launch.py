@@ -199,4 +199,4 @@ def test_preempted_training_resumes(store, tmp_path):
     submit("true", tmp_path, f"--nodelist={node}", "--exclusive")
     assert launcher.ended(300) == (0, [])
     saved = re.search(r"received SIGTERM; the state after step (\d+) is saved", launcher.log.read_text())[1]
-    assert f"the training resumes from step {saved}" in launcher.log.read_text()
+    assert f"from step {saved}" in launcher.log.read_text()

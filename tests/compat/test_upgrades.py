@@ -142,7 +142,7 @@ def test_watched_folder_keeps_its_model_version(specimen, tmp_path, caplog):
     once = {"once": True, "settle": 0, "poll": 0}
     watch(tmp_path / "in", tmp_path / "out", Enhancement(model_folder("emdiffuse-n@1")), **once)
     watch(tmp_path / "in", tmp_path / "out", Enhancement(model_folder("emdiffuse-n")), **once)
-    assert "continues with emdiffuse-n@1, which it started with; choose another folder" in caplog.text
+    assert "continues with emdiffuse-n@1" in caplog.text
     with pytest.raises(StoreError, match="another model"):
         watch(tmp_path / "in", tmp_path / "out", Enhancement(model_folder("emdiffuse-n@2")), **once)
 

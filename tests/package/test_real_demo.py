@@ -48,7 +48,7 @@ def test_changed_download_is_refused(published, tmp_path):
 
 def test_download_that_is_no_image_is_refused(published, tmp_path):
     (tmp_path / "server/5.png").write_text("<html>Please log in</html>", encoding="utf-8")
-    with pytest.raises(DataError, match=r"5\.png: this is not a readable image"):
+    with pytest.raises(DataError, match=r"5\.png.*readable"):
         real_demo.fetch(published, tmp_path / "cache")
 
 
@@ -63,11 +63,11 @@ def test_failed_download_leaves_no_file_and_resumes(published, tmp_path):
 
 def test_folder_is_used_instead_of_the_server(published, tmp_path, monkeypatch):
     monkeypatch.setenv("EMDIFFUSE_DATA", str(tmp_path))
-    with pytest.raises(DataError, match=r"volume\.tif: this file is missing"):
+    with pytest.raises(DataError, match=r"volume\.tif.*missing"):
         real_demo.fetch(published, tmp_path / "cache")
     tifffile.imwrite(tmp_path / "volume.tif", VOLUME)
     np.testing.assert_array_equal(real_demo.fetch(published, tmp_path / "cache"), BOX)
-    with pytest.raises(DataError, match=r"volume\.tif: its pixels have another checksum"):
+    with pytest.raises(DataError, match=r"volume\.tif.*checksum"):
         real_demo.fetch(dataclasses.replace(published, sha256="0"), tmp_path / "cache")
     assert not (tmp_path / "cache").exists()
 

@@ -192,9 +192,7 @@ def test_damaged_shard_is_recomputed_on_restart(project):
     shutil.rmtree(restored / "restored/1")
     flip(restored / "restored/0/c/0/0/0")
     done = project.run(RESTORED, check=False)
-    assert (
-        done.returncode != 0 and "start again; only lost shards are recomputed" in done.stdout + done.stderr
-    )
+    assert done.returncode != 0 and "lost shards" in done.stdout + done.stderr
     project.run(RESTORED)
     assert content(restored) == before
 

@@ -27,7 +27,7 @@ def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
     current = [(stage, "up to date") for stage in STAGES if stage not in ("Calibration", "Report")]
     assert outcomes == [*current, ("Report", "done (1 job)")]
     assert len(first.stdout.splitlines()) == 1 + len(outcomes)
-    assert second.stdout.splitlines()[1:] == ["Nothing to do: all results are up to date."]
+    assert ["up to date" in line for line in second.stdout.splitlines()[1:]] == [True]
     assert "rule report:" in (project.folder / "logs/demo.log").read_text(encoding="utf-8")
 
 

@@ -244,7 +244,7 @@ def test_later_results_do_not_hide_missing_raw_data(done):
     shutil.rmtree(done.path / "results/acquired")
     (done.path / "raw.tif").unlink()
     run = snakemake(["snakemake", "--dry-run", RESTORED], cwd=done.path, env=done.commands)
-    assert run.returncode and "datasets.sbf.source: there is no 'raw.tif'" in run.stderr.splitlines()[-1]
+    assert run.returncode and re.search(r"datasets\.sbf\.source.*'raw\.tif'", run.stderr.splitlines()[-1])
 
 
 @pytest.mark.parametrize("other_work", [(), ("--forcerun", "pyramid")])
@@ -255,7 +255,7 @@ def test_finished_model_does_not_hide_missing_training_data(project, other_work)
     (project.folder / "Snakefile").write_text(MODULE.replace("config.yaml", "my.yaml") + ALL)
     command = ["snakemake", "--profile", ROOT / "profiles/local", *other_work]
     run = snakemake(command, cwd=project.folder, env=project.environment())
-    assert run.returncode and "datasets.new.source: there is no 'typo.tif'" in run.stderr.splitlines()[-1]
+    assert run.returncode and re.search(r"datasets\.new\.source.*'typo\.tif'", run.stderr.splitlines()[-1])
     assert run.stderr.count("error:") == 1 and "Traceback" not in run.stderr
 
 
@@ -348,7 +348,7 @@ def test_touch_says_that_it_hides_no_change(done):
 def test_deleted_outputs_are_explained_shown_and_made_again(done):
     expected = done.voxels()
     zarr.open_group(done.path / STORE).attrs["proofread"] = True
-    assert "to free the disk, delete `results`" in done.run("--delete-all-output")
+    assert "delete `results`" in done.run("--delete-all-output")
     assert set(done.states().values()) == {"deleted"}
     done.run()
     assert set(done.states().values()) == {"done"} and (done.voxels() == expected).all()

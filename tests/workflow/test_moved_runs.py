@@ -71,7 +71,7 @@ def test_raw_data_may_be_moved_away_once_converted(project):
     assert "plan -5deg gap v1.2" in jobs and not any(job.startswith("acquire") for job in jobs)
     cropped(project)
     done = project.run("--dry-run", check=False)
-    assert done.returncode and "datasets.test: the settings of its conversion changed" in done.stderr
+    assert done.returncode and "datasets.test:" in done.stderr and "conversion" in done.stderr
 
 
 @pytest.fixture

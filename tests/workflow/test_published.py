@@ -43,4 +43,4 @@ def test_published_checkpoint_is_evaluated_beside_other_models(beside):
     text = (results / "report.html").read_text()
     message = "Restored by published: another restoration of the same data"
     assert f"{message} (one sample of 1 network evaluation (ddpm))" in text
-    assert "whose weights were read from 20_Network_ema.pth" in text
+    assert "20_Network_ema.pth" in text

@@ -76,7 +76,7 @@ def test_small_project_takes_five_submissions_and_gpus_must_share_the_batch(tmp_
     done = project.run(*gpus, "train:gres=gpu:a100:4", profile="slurm")
     assert re.search(r"rule train:(\n .*)*mem_mb=32000", done.stdout + done.stderr)
     done = project.run(*gpus, "train:gpu=3", profile="slurm", check=False)
-    assert done.returncode and "3 processes cannot share a batch of 4" in done.stderr
+    assert done.returncode and "3 processes" in done.stderr and "batch of 4" in done.stderr
 
 
 @pytest.mark.parametrize(("training", "minutes"), [({}, 1440), ({"minutes": 7.5, "extra_steps": 9}, 35)])

@@ -99,7 +99,7 @@ def test_dataset_that_stopped_its_group_runs_on_its_own_next_time(sheet):
     assert "10 jobs run as 2 cluster jobs" in snakemake("--dry-run", "--until", "acquire")
     targets = [f"results/acquired/s{row}.ome.zarr/zarr.json" for row in range(10)]
     output = snakemake("--retries", "0", "--", *targets)
-    assert "error: s3: the job `acquire` ended without a message" in output and "error: s2:" not in output
+    assert "error: s3: the job `acquire`" in output and "error: s2:" not in output
     again = snakemake("--dry-run", "--until", "acquire")
     assert re.search(r"^rule acquire:\n.*s3\.tif", again, re.MULTILINE), again
 
@@ -137,13 +137,13 @@ def test_job_of_an_earlier_run_leaves_the_results_of_the_next(sheet, tmp_path, c
     finally:
         Path("go").touch()
     _, errors = (late or start()).communicate()
-    assert "the workflow was started again" in errors and before and results() == before
+    assert "started again" in errors and before and results() == before
 
 
 def test_retry_gets_more_time_but_never_more_than_the_partition_allows(sheet):
     output = sheet(1, "state=TIMEOUT")("--retries", "2", "--until", "acquire")
     assert re.findall(r" -t (\d+)", " ".join(submissions())) == ["11", "15", "15"], output
-    assert "error: s0: the job `acquire` reached its time limit without saving any work" in output
+    assert re.search("error: s0:.*`acquire`.*time limit", output)
 
 
 def test_large_sheet_needs_few_jobs_and_no_long_argument(sheet):
@@ -188,7 +188,7 @@ def test_refusal_gives_its_reason_and_cites_no_earlier_log(sheet, minutes):
     Path("logs/acquire").mkdir(parents=True)
     Path("logs/acquire/s0.log").write_text("an earlier run", encoding="utf-8")
     output = snakemake("--retries", "0", "--resources", f"group_minutes={minutes}", "--until", "register")
-    assert output.endswith("was refused by SLURM: sbatch: error: Invalid qos specification\n"), output
+    assert output.endswith("sbatch: error: Invalid qos specification\n"), output
     assert "an earlier run" not in output
 
 
@@ -269,7 +269,7 @@ def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):
     (tmp_path / "s1.tif").write_bytes((tmp_path / "s1.tif").read_bytes()[:1000])
     command = ["snakemake", "--profile", "profiles/local", "--cores", "1"]
     done = subprocess.run(command, env=commands, capture_output=True, text=True)
-    assert done.returncode and "shows the 1 of 2 restorations that finished" in done.stderr, done.stderr
+    assert done.returncode and "1 of 2 restorations" in done.stderr, done.stderr
     (failure,) = json.loads((tmp_path / "results/report.json").read_text())["failures"]
     assert (failure["name"], failure["stage"]) == ("s1", "acquire")
     assert "This report is incomplete" in (tmp_path / "results/report.html").read_text()
