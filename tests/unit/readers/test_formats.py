@@ -1,6 +1,7 @@
 """MRC, HDF5, Zarr, N5 and precomputed: read box by box with their voxel size, or one sentence of error."""
 
 import json
+import socket
 
 import h5py
 import mrcfile
@@ -187,7 +188,11 @@ def test_remote_volume_is_read(tmp_path, address, write):
 
 
 def test_unreachable_url_is_reported():
-    assert "check the path and the network" in error_of("http://127.0.0.1:9/seen")
+    with socket.socket() as deaf:  # it holds a port, but does not listen
+        deaf.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{deaf.getsockname()[1]}/seen"
+        error = error_of(url)
+    assert error.startswith(url) and "network" in error
 
 
 def test_array_inside_a_store_is_selected(tmp_path):
