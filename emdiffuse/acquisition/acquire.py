@@ -45,7 +45,6 @@ from emdiffuse.imaging.slabs import slab_weights, window
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
-from emdiffuse.readers.display import display_of
 from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.outputs import require_apart, require_own_folder
@@ -60,6 +59,7 @@ from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
+from emdiffuse.writers.from_source import display_of
 from emdiffuse.writers.mrc_metadata import read_mrc_metadata
 
 logger = logging.getLogger(__name__)

@@ -35,7 +35,6 @@ from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
 from emdiffuse.runtime.threads import in_order, thread_count
-from emdiffuse.writers.from_source import voxels_of
 
 MARGIN, FIELD = 12, 2048
 """Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
@@ -66,7 +65,7 @@ class Region(NamedTuple):
     @classmethod
     def of(cls, source: Source, bounded: bool = False) -> Region:
         """Choose the region of a stack so that a small specimen fills it; see `FIELD` for a `bounded` one."""
-        voxels = voxels_of(source)
+        voxels = source.voxels
         if bounded and max(shape_of(source.valid)) > FIELD:
             box = tissue_field(voxels, FIELD, source.valid)
         else:

@@ -29,7 +29,6 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.writers.from_source import voxels_of
 
 BANDS = 4
 """Number of bands whose profiles are compared."""
@@ -63,7 +62,7 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     present = [z for z in range(source.shape[0]) if z not in source.missing]
     chosen = [present[int(i)] for i in np.unique(np.linspace(0, len(present) - 1, SAMPLED_SLICES).round())]
     centre = central_box([side.stop for side in source.valid], SIDE)
-    windows = central_windows(voxels_of(source), chosen, SIDE, len(chosen), source.valid)
+    windows = central_windows(source.voxels, chosen, SIDE, len(chosen), source.valid)
 
     def read(window: Window) -> Image:
         z, y, x = window

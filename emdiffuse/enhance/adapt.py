@@ -76,7 +76,6 @@ from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
-from emdiffuse.writers.from_source import voxels_of
 
 STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
@@ -182,7 +181,7 @@ def _adapt_to_volume(
         )
     factor = anisotropy_factor(data.size, str(source)) if TASKS[description.task].volumetric else None
     if factor and type(description.network) is NativeSpec and not _began_without("restored_planes", out):
-        model = settings_for_planes(voxels_of(data.source), factor, settings, minutes, seed)
+        model = settings_for_planes(data.source.voxels, factor, settings, minutes, seed)
     else:
         model = settings_for(description, factor, data.source.shape, settings, minutes, seed)
     with _adapting(out, record, model, settings.device, overwrite) as job:

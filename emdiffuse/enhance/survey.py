@@ -9,7 +9,6 @@ from emdiffuse.enhance.request import CHAIN, Request
 from emdiffuse.imaging.noise import slice_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
 from emdiffuse.readers.base import Source
-from emdiffuse.writers.from_source import voxels_of
 
 WINDOWS, SIDE = 9, 128
 """Number and side of the windows in the tissue whose noise is measured."""
@@ -44,7 +43,7 @@ def survey(source: Source, factor: float, request: Request) -> Survey:
 
 def _noise(source: Source) -> Iterator[float]:
     usable = sorted(set(range(source.shape[0])) - set(source.missing))
-    for z, y, x in tissue_windows(voxels_of(source), usable, SIDE, WINDOWS, source.valid):
+    for z, y, x in tissue_windows(source.voxels, usable, SIDE, WINDOWS, source.valid):
         zs = [n for n in (z, z - 1, z + 1) if n in usable]
         stack = source.read(min(zs), max(zs) + 1, y, x)[[n - min(zs) for n in zs]]
         if (ratio := slice_noise_ratio(stack, coarse_grain=True)) is not None:

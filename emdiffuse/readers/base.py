@@ -23,6 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Crop
+from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.contents import times
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.sizes import Size
@@ -148,6 +149,11 @@ class Source(ABC):
     def valid(self) -> tuple[slice, slice]:
         """Rows and columns of the image, without the data bar."""
         return slice(0, self.shape[1] - self.bar), slice(0, self.shape[2])
+
+    @property
+    def voxels(self) -> LazyVoxels:
+        """The stack as an array (z, y, x)."""
+        return LazyVoxels(self.shape, self.dtype, lambda box: self.read(box[0].start, box[0].stop, *box[1:]))
 
     @property
     def metadata(self) -> bytes:

@@ -22,7 +22,6 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.corrected import upright
-from emdiffuse.readers.display import display_of
 from emdiffuse.readers.labels import open_labels, open_segmentation, placed
 from emdiffuse.readers.ome_images import StoredImage, find_images
 from emdiffuse.readers.placing import require_overlap
@@ -31,7 +30,7 @@ from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.facts import EMPTY_LAYER, Display
 from emdiffuse.stores.placement import Step
 from emdiffuse.writers import VolumeFormat, require_writable, write
-from emdiffuse.writers.from_source import image_of_source, voxels_of
+from emdiffuse.writers.from_source import display_of, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage, Voxels
@@ -123,7 +122,7 @@ def _labels_like(
     )
     return replace(
         grid,
-        voxels=voxels_of(placed(upright(labels), mapping, volume.shape)),
+        voxels=placed(upright(labels), mapping, volume.shape).voxels,
         display=Display(),
         name=image.name,
         objects=True,
@@ -196,7 +195,7 @@ def _level(group: Path, image: StoredImage, number: int) -> Voxels:
     array = zarr.open_array(group / image.levels[number], mode="r")
     if array.ndim != 3 or array.dtype.name not in ("uint8", "uint16", "int16", "float32"):
         return array
-    return voxels_of(open_source(str(group), reading=Reading(level=number)))
+    return open_source(str(group), reading=Reading(level=number)).voxels
 
 
 def resampled(image: OutputImage, voxel_size: Sequence[float], source: Path | str) -> OutputImage:

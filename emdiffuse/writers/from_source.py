@@ -5,29 +5,29 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
-from emdiffuse.readers.display import display_of
+from emdiffuse.stores.facts import Display
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.tiff_facts import facts_of, first_slice, labels_of
 
 
-def voxels_of(source: Source) -> LazyVoxels:
-    """Return a source as an array (z, y, x)."""
-    return LazyVoxels(
-        source.shape, source.dtype, lambda box: source.read(box[0].start, box[0].stop, *box[1:])
+def display_of(source: Source) -> Display:
+    """Return whether the slices of a source are frames, the name of its channel, and its display range."""
+    interval = source.interval if source.frames else None
+    return Display(
+        frames=source.frames, interval=interval, channel=source.channel, window=source.display_range
     )
 
 
 def image_of_source(original: Source, path: Path, reading: Reading) -> OutputImage:
     """Return the image of an opened file, with all its metadata."""
     source, metadata = upright(original), facts_of(original, reading)
-    height = (source.voxel_size or (None,) * 3)[1]
+    size = source.voxel_size or (None, None, None)
     return OutputImage(
-        voxels_of(source),
-        source.voxel_size or (None, None, None),
+        source.voxels,
+        size,
         source.translation,
         volume=source.shape[0] > 1,
         display=display_of(source),
@@ -37,6 +37,6 @@ def image_of_source(original: Source, path: Path, reading: Reading) -> OutputIma
         labels=labels_of(metadata, source.shape[0], reading),
         tiff_metadata=metadata,
         mrc_metadata=mrc_metadata_of(original, first_slice(reading)),
-        bottom=None if original.upright or height is None else original.translation[1],
+        bottom=None if original.upright or size[1] is None else original.translation[1],
         placement=source.placement.of_copy(),
     )

@@ -21,7 +21,6 @@ from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.labels import Nearest, open_labels
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.writers.from_source import voxels_of
 
 STRIP_VOXELS = 2**25
 """Voxels of the original that are resampled at once, as float32."""
@@ -56,7 +55,7 @@ def nearest_voxels(labels: Voxels, steps: tuple[float, float, float]) -> LazyVox
     """Resample labels to the grid of `resample_voxels`, by nearest neighbour."""
     sides = zip(resample_voxels(labels, steps).shape, steps, labels.shape, strict=True)
     positions = [np.minimum((np.arange(new) + 0.5) * step - 0.5, old - 1) for new, step, old in sides]
-    return voxels_of(Nearest(open_labels(labels, Reading(axes="zyx")), positions))
+    return Nearest(open_labels(labels, Reading(axes="zyx")), positions).voxels
 
 
 def _resample_box(voxels: Voxels, steps: tuple[float, float, float], box: Box) -> NDArray[Any]:

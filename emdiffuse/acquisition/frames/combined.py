@@ -24,7 +24,6 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.writers.from_source import voxels_of
 
 SWITCH = "; `auto_correct: false` switches this off"
 SMALLEST_SIDE = 32
@@ -150,7 +149,7 @@ class FusedDetectors(_Combination):
 
     def __init__(self, channels: Sequence[Source], reading: Reading) -> None:
         _require_size(channels[0])
-        region = tissue_region(voxels_of(channels[0]), channels[0].valid)
+        region = tissue_region(channels[0].voxels, channels[0].valid)
         samples = [_sample(channel, region) for channel in channels]
         primary = next((number for number, patches in enumerate(samples) if shows_structure(patches)), 0)
         super().__init__(channels[primary], channels, reading)

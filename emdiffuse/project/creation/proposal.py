@@ -29,7 +29,6 @@ from emdiffuse.project.creation.survey import RawData
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.recipes import Device, disturbances_of, recipe
-from emdiffuse.writers.from_source import voxels_of
 
 PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
@@ -112,7 +111,7 @@ def with_recipe(proposal: Proposal, device: Device) -> Proposal:
         thicknesses = [data.slice_thickness for data in proposal.restored]
         thin, thick = min(thicknesses), max(thicknesses)
         volume, *isotropic = (
-            voxels_of(open_source(data.typed_path)) for data in (proposal.restored[0], *proposal.training[:1])
+            open_source(data.typed_path).voxels for data in (proposal.restored[0], *proposal.training[:1])
         )
         keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
         keys = {"thickness": thick if thin == thick else [thin, thick], **keys}

@@ -35,7 +35,6 @@ from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
 from emdiffuse.runtime.wording import plural
-from emdiffuse.writers.from_source import voxels_of
 
 Kind = Literal["volume", "images", "pairs"]
 UNKNOWN: Size = (None, None, None)
@@ -143,7 +142,7 @@ def survey(
 def _are_unrelated(stack: Source) -> bool:
     """Return whether most of some pairs of consecutive slices have no structure in common."""
     stack.look_for_data_bar()
-    windows = central_windows(voxels_of(stack), range(stack.shape[0] - 1), WINDOW, PAIRS, stack.valid)
+    windows = central_windows(stack.voxels, range(stack.shape[0] - 1), WINDOW, PAIRS, stack.valid)
     similarities = [_similarity(*stack.read(z, z + 2, y, x)) for z, y, x in windows]
     return bool(windows) and float(np.median(similarities)) < RELATED
 

@@ -41,7 +41,6 @@ from emdiffuse.registration.stacks.trajectory import TissueLimits, solve_displac
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.transforms import Transforms
-from emdiffuse.writers.from_source import voxels_of
 
 SIDE = 512
 """Maximum side of a slice at the coarsest level, in binned pixels."""
@@ -133,7 +132,7 @@ def estimate(
     journal: Journal = NO_JOURNAL,
 ) -> StackAlignment:
     """Estimate the alignment of a stack; see `align_stack.aligned` for the parameters."""
-    y, x = tissue_region(voxels_of(source))
+    y, x = tissue_region(source.voxels)
     specimen = Corrected(source, Corrections())
     specimen.crop(Crop(y=(y.start, y.stop), x=(x.start, x.stop)))
     if specimen.shape == source.shape:
@@ -163,7 +162,7 @@ def _estimate(
     coefficients = np.zeros((depth, 6))
     coefficients[:, :2] = _large_steps(shifts, SEARCH_RADIUS * binnings[0] / 2)
     stage_of_slice, order = np.zeros(depth, int), np.arange(depth)
-    padded = is_padded(voxels_of(source))
+    padded = is_padded(source.voxels)
     for number, binning in enumerate([*binnings, 1]):
         patches = PatchGrid(size, binning, padded)
         last = number == len(binnings)

@@ -17,7 +17,6 @@ from emdiffuse.registration.stacks.alignment_check import (
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.volume import Volume
-from emdiffuse.writers.from_source import voxels_of
 
 
 class Verdict(NamedTuple):
@@ -45,7 +44,7 @@ def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdi
 def measure_source(source: Source, pairs: int | Sequence[int] = PAIRS) -> MeasuredAlignment | None:
     """Apply `measure` to a source; return None if no pair of slices shows anything."""
     facts = VolumeFacts(missing=tuple(source.missing))
-    voxels: Any = voxels_of(source)
+    voxels: Any = source.voxels
     try:
         return measure(Volume(Path(source.name), voxels, (1.0, 1.0, 1.0), facts), pairs)
     except DataError:

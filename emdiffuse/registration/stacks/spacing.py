@@ -15,7 +15,6 @@ from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.progress import logger
-from emdiffuse.writers.from_source import voxels_of
 
 PAIRS, SIDE = 9, 192
 """Number of slice pairs that are compared, and the side of their field in pixels."""
@@ -31,7 +30,7 @@ def spacing_of(source: Source) -> float:
     depth, *sides = source.shape
     if depth < 2 or min(sides) < 4 * MAXIMUM_FACTOR:
         return 1.0
-    windows = central_windows(voxels_of(source), range(depth - 1), SIDE, PAIRS)
+    windows = central_windows(source.voxels, range(depth - 1), SIDE, PAIRS)
     spacing = float(np.median([_equivalent_lag(source, *window) for window in windows] or [1]))
     if spacing < MIN_ESTIMATE:
         return 1.0

@@ -23,7 +23,6 @@ from emdiffuse.runtime.files.atomic import scratch
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.stores.transforms import Transforms
-from emdiffuse.writers.from_source import voxels_of
 
 SIDE = 360
 """Side of the part of a slice that is shown, in pixels."""
@@ -39,7 +38,7 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
 
     moved = np.stack([after.transforms.displacement(z) for z in range(before.shape[0])])
     worst = _most_moved(moved, set(before.missing))
-    frames, field = [], tissue_field(voxels_of(before), SIDE)
+    frames, field = [], tissue_field(before.voxels, SIDE)
     for name, stack in (("before", before), ("after", after)):
         figure = Figure(figsize=(11, 7.4), dpi=90, layout="constrained")
         halves: Any = figure.subfigures(2, 1, height_ratios=(1, 1.5))

@@ -8,7 +8,6 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.stores.transforms import Transforms, matrix_of
-from emdiffuse.writers.from_source import voxels_of
 from emdiffuse.writers.views import resample_voxels
 
 SIZE = (150, 210)
@@ -17,16 +16,14 @@ SIZE = (150, 210)
 def aligned(source):
     matrices = np.stack([matrix_of(SIZE, (0.3 * z, 1.7), 2.5 * z) for z in range(4)])
     bends = np.random.default_rng(0).normal(0, 1, (4, 2, 3, 3)).astype(np.float32)
-    return voxels_of(
-        Aligned(source, Transforms(size=SIZE, matrices=matrices, bends=bends, order=(0, 1, 2, 3)))
-    )
+    return Aligned(source, Transforms(size=SIZE, matrices=matrices, bends=bends, order=(0, 1, 2, 3))).voxels
 
 
 VIEWS = {
-    "square rows": lambda source: voxels_of(SquarePixels(source, (8, 7.3, 4))),
-    "square columns": lambda source: voxels_of(SquarePixels(source, (8, 4, 5.1))),
-    "coarser": lambda source: resample_voxels(voxels_of(source), (1.6, 3.0, 9.7)),
-    "finer": lambda source: resample_voxels(voxels_of(source), (0.3, 1.0, 0.8)),
+    "square rows": lambda source: SquarePixels(source, (8, 7.3, 4)).voxels,
+    "square columns": lambda source: SquarePixels(source, (8, 4, 5.1)).voxels,
+    "coarser": lambda source: resample_voxels(source.voxels, (1.6, 3.0, 9.7)),
+    "finer": lambda source: resample_voxels(source.voxels, (0.3, 1.0, 0.8)),
     "aligned": aligned,
 }
 
