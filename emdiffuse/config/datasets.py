@@ -345,7 +345,9 @@ class Dataset(Reading):
         origins = (self.source, self.pairs, self.keep_every, self.degrade)
         if sum(origin is not None for origin in origins) != 1:
             raise ValueError("give exactly one of `source`, `pairs`, `keep_every` and `degrade`")
-        if self.derived is None and self.voxel_size is None and not self._may_state_voxel_size:
+        is_volume = self.source is not None and not self.images
+        is_unsized = self.derived is None and self.voxel_size is None
+        if is_unsized and (self.source is None or parse_source(self.source).kind == "raw"):
             raise ValueError("`voxel_size` is missing")
         keys = [key for key in self.reading.changed if not (self.pairs and key in PAIR_KEYS)]
         keys += ["float32"] * self.float32
@@ -354,7 +356,7 @@ class Dataset(Reading):
         if self.images and self.source is None and self.degrade is None:
             raise ValueError("`images` applies only to a `source`; remove it")
         for key in ("instrument", "slice_thickness"):
-            if getattr(self, key) and (self.source is None or self.images):
+            if getattr(self, key) and not is_volume:
                 raise ValueError(f"`{key}` applies only to a `source` that is a volume; remove it")
         if self.tissue_mask and self.holds_pairs:
             raise ValueError("`tissue_mask` does not apply to image pairs; remove it")
@@ -362,11 +364,11 @@ class Dataset(Reading):
             raise ValueError("`frames` gives a single image; also set `images: true`")
         if self.without and self.images and not self.frames:
             raise ValueError("`without` applies only to the slices of a volume; remove it")
-        if self.repairs_slices and (self.source is None or self.images):
+        if self.repairs_slices and not is_volume:
             raise ValueError("`repair` applies only to the slices of a volume; remove it")
         if self.repairs_stripes and self.source is None:
             raise ValueError("`repair: stripes` applies only to a `source`; remove it")
-        if self.repairs_brightness and (self.source is None or self.images):
+        if self.repairs_brightness and not is_volume:
             raise ValueError("`repair: brightness` applies only to a `source` that is a volume; remove it")
         name = "keep_every" if self.keep_every else "degrade"
         if self.invert and self.derived is not None:
@@ -397,10 +399,6 @@ class Dataset(Reading):
         return (self.repair,) if isinstance(self.repair, str) else self.repair
 
     @property
-    def _may_state_voxel_size(self) -> bool:
-        return self.source is not None and parse_source(self.source).kind != "raw"
-
-    @property
     def derived(self) -> KeepEvery | Degrade | None:
         """How the dataset is made from another one, if it is."""
         return self.keep_every or self.degrade
@@ -409,11 +407,6 @@ class Dataset(Reading):
     def holds_pairs(self) -> bool:
         """Whether the dataset contains image pairs."""
         return self.pairs is not None or (self.degrade is not None and not self.images)
-
-    @property
-    def holds_clean_images(self) -> bool:
-        """Whether the pairs have a clean image, unlike repeated noisy scans."""
-        return self.holds_pairs and not (self.pairs is not None and self.pairs.scans)
 
 
 def training_factors(factors: Iterable[float | Fraction]) -> tuple[int, ...]:

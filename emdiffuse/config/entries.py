@@ -60,9 +60,9 @@ class Entries(Section):
         Pairs with ground truth among its data then only evaluate the model.
         """
         settings = self.models[model]
-        return settings.task == "emdiffuse-n" and not all(
-            self.datasets[name].holds_clean_images for name in settings.datasets
-        )
+        datasets = (self.datasets[name] for name in settings.datasets)
+        clean = (each.holds_pairs and not (each.pairs and each.pairs.scans) for each in datasets)
+        return settings.task == "emdiffuse-n" and not all(clean)
 
     def calibrated_on(self, item: Restoration) -> Restoration | None:
         """Return the restoration on which another is calibrated, if any."""
@@ -110,11 +110,8 @@ class Entries(Section):
 
     def lineage(self, model: str) -> list[str]:
         """Return a model, the model it starts from, and so on to the first."""
-        models = [model]
-        while (name := self.models[models[-1]].training.init_from) in self.models:
-            assert name is not None
-            models.append(name)
-        return models
+        start = self.models[model].training.init_from or ""
+        return [model, *self.lineage(start)] if start in self.models else [model]
 
     def origin(self, dataset: str) -> str:
         """Return the raw dataset that a dataset derives from (itself if it is raw)."""
@@ -137,10 +134,8 @@ class Entries(Section):
 
     def holds_images(self, dataset: str) -> bool:
         """Return whether a dataset contains separate images, rather than the slices of a volume."""
-        keep_every = self.datasets[dataset].keep_every
-        return self.datasets[dataset].images or (
-            keep_every is not None and self.datasets[keep_every.dataset].images
-        )
+        own = self.datasets[dataset]
+        return own.images or (own.keep_every is not None and self.datasets[own.keep_every.dataset].images)
 
     def truth(self, item: Restoration) -> str | None:
         """Return the dataset that is the ground truth of a restoration, if any."""

@@ -2,7 +2,7 @@
 
 Every persistent file states its format version under `KEY`; without it, the version is 1 (commit efc07a6).
 When a format changes, a function in `STEPS` migrates its content before validation. A new key needs no
-migration; see `config.settings.added_field`. `formats_before_1` handles still older files.
+migration; see `config.settings.added_field`. `migrations_before_1` handles still older files.
 """
 
 from __future__ import annotations
@@ -56,10 +56,8 @@ def migrate(
     content, versioned = dict(content), KEY in content
     version = content.pop(KEY, None)
     if version is None:
-        legacy_version = content.get("version") if kind in ("plan", "model") else None
-        version = (
-            legacy_version if type(legacy_version) is int and legacy_version > LAST_LEGACY_VERSION else 1
-        )
+        legacy = content.get("version") if kind in ("plan", "model") else None
+        version = legacy if type(legacy) is int and legacy > LAST_LEGACY_VERSION else 1
     if type(version) is not int or version < 1:
         raise error_type(f"{path}: `{KEY}` is {version!r}, which is not a version; restore the file")
     if version > latest(kind):

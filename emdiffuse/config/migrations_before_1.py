@@ -84,7 +84,7 @@ def evaluation(content: Content) -> Content:
 
 
 MOVED = {("report", "title"): "title", ("evaluation", "lpips"): "lpips"}
-DROPPED = {("report", "percentiles"), ("report", "width")}
+DROPPED = (("report", "percentiles"), ("report", "width"))
 """Keys of sections that no longer exist; these changed only the look of the report."""
 
 
@@ -99,11 +99,8 @@ def configuration(content: Content) -> Content:
         content[section] = {name: entry for name, entry in entries.items() if name != key}
         if new_key is not None and value is not None:
             content.setdefault(new_key, value)
-        changes.append(
-            f"`{section}.{key}` is now `{new_key}`"
-            if new_key
-            else f"`{section}.{key}` has no effect any more"
-        )
+        fate = f"is now `{new_key}`" if new_key else "has no effect any more"
+        changes.append(f"`{section}.{key}` {fate}")
     for section in ("report", "evaluation"):
         if content.get(section) == {}:
             del content[section]

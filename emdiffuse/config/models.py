@@ -23,6 +23,9 @@ from emdiffuse.config.tasks import TASKS
 
 Steps = Annotated[int, Field(ge=1)]
 Reach = Annotated[int, Field(ge=0, le=16)]
+Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
+Multipliers = Annotated[tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(min_length=1, max_length=8)]
+Blocks = Annotated[int, Field(ge=1, le=16)]
 
 
 class Patches(Section):
@@ -83,14 +86,9 @@ class Examples(Section):
 class MeanNetwork(Section):
     """A separate network for the posterior mean, without biases and norms."""
 
-    channels: int = Field(32, ge=8, le=2048, multiple_of=8, description="Channels at half resolution.")
-    multipliers: tuple[Annotated[int, Field(ge=1, le=64)], ...] = Field(
-        (1, 2, 4), min_length=1, max_length=8, description="Channels of each level, in units of `channels`."
-    )
-    blocks: int = Field(2, ge=1, le=16, description="Residual blocks per level, each way.")
-
-
-Blocks = Annotated[int, Field(ge=1, le=16)]
+    channels: Channels = Field(32, description="Channels at half resolution.")
+    multipliers: Multipliers = Field((1, 2, 4), description="Channels of each level, in units of `channels`.")
+    blocks: Blocks = Field(2, description="Residual blocks per level, each way.")
 
 
 class Network(Section):
@@ -103,17 +101,11 @@ class Network(Section):
         "3-D, which restores all slices of a gap together (volumes, one factor); or the name that a "
         "plug-in registers.",
     )
-    channels: int = Field(
-        32,
-        ge=8,
-        le=2048,
-        multiple_of=8,
-        description="Channels at the finest level (for native, at half resolution).",
+    channels: Channels = Field(
+        32, description="Channels at the finest level (for native, at half resolution)."
     )
-    multipliers: tuple[Annotated[int, Field(ge=1, le=64)], ...] | None = Field(
+    multipliers: Multipliers | None = Field(
         None,
-        min_length=1,
-        max_length=8,
         description="Channels of each level, in units of `channels`; by default [1, 2, 4], for U-Nets [1, "
         "2, 4, 8].",
     )
@@ -330,17 +322,16 @@ class Model(Section):
             return self
         if not self.datasets:
             raise ValueError("`datasets` is missing: name the training data, or give `weights`")
-        if TASKS[self.task].volumetric and not self.factor:
+        volumetric = TASKS[self.task].volumetric
+        if volumetric and not self.factor:
             raise ValueError(f"`factor` is missing: {self.task} needs the anisotropy factors to train for")
-        if not TASKS[self.task].volumetric and self.factor is not None:
+        if not volumetric and self.factor is not None:
             raise ValueError(f"`factor` is for volumes, but {self.task} restores images; remove it")
-        if not TASKS[self.task].volumetric and self.thickness:
+        if not volumetric and self.thickness:
             raise ValueError(f"`thickness` is for volumes, but {self.task} restores images; remove it")
-        if not TASKS[self.task].volumetric and self.augmentation.disturbances:
+        if not volumetric and self.augmentation.disturbances:
             raise ValueError("`augmentation.disturbances` is for volumes; for images, use `scan_noise`")
-        if self.augmentation.denoiser and not (
-            TASKS[self.task].volumetric and self.network.architecture == "native"
-        ):
+        if self.augmentation.denoiser and not (volumetric and self.network.architecture == "native"):
             raise ValueError("`augmentation.denoiser` is for native networks that fill gaps; remove it")
         if unknown := set(self.patches.validation_datasets) - set(self.datasets):
             raise ValueError(
@@ -361,7 +352,7 @@ class Model(Section):
             raise ValueError("`training.uncertainty_share: 1` leaves no steps for the mean; lower it")
         if self.training.blind_spot and self.task != "emdiffuse-n":
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
-        if self.network.mean and (TASKS[self.task].volumetric or self.patches.context):
+        if self.network.mean and (volumetric or self.patches.context):
             raise ValueError("`network.mean` is for single images; remove it")
         return self
 

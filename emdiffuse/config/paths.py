@@ -75,11 +75,8 @@ def _candidates(text: str, folders: Folders) -> list[str]:
     scheme, separator, rest = text.partition("://")
     prefix, path = (scheme + separator, rest) if scheme in SCHEMES and separator else ("", text)
     expanded = os.path.expanduser(os.path.expandvars(path))  # noqa: PTH111 (it may be a URL)
-    relative = (
-        []
-        if "://" in expanded or Path(expanded).is_absolute()
-        else [f"{folder}/{expanded}" for folder in folders]
-    )
+    is_absolute = "://" in expanded or Path(expanded).is_absolute()
+    relative = [] if is_absolute else [f"{folder}/{expanded}" for folder in folders]
     return [text, *(prefix + candidate for candidate in (expanded, *relative))]
 
 
@@ -124,9 +121,13 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
                 f"{key}.weights: there is no '{weights}'{searched(weights, folders)}; give a shipped model "
                 f"({shipped}), the folder of a model, or a published checkpoint (.pth)"
             )
-        if missing := _missing_file(model_folder(path)):
-            raise ConfigError(f"{key}.weights: '{weights}' is not the folder of a model: it has no {missing}")
-        return model if path == weights else model.model_copy(update={"weights": path})
+        folder = model_folder(path)
+        for name in ("model.json", "model.safetensors"):
+            if folder.is_dir() and not model_file(folder, name).is_file():
+                raise ConfigError(
+                    f"{key}.weights: '{weights}' is not the folder of a model: it has no {name}"
+                )
+        return model.model_copy(update={"weights": path})
     if init_from is None or init_from in config.models:
         return model
     if str(init_from).partition("@")[0] == "linear":
@@ -140,10 +141,4 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
             f"shipped one ({shipped}), nor the folder of one{searched(init_from, folders)}; check the name"
         )
     training = model.training.model_copy(update={"init_from": path})
-    return model if path == init_from else model.model_copy(update={"training": training})
-
-
-def _missing_file(folder: Path) -> str | None:
-    """Return the first model file that a folder lacks; None if it is complete, or not a folder."""
-    names = ("model.json", "model.safetensors") if folder.is_dir() else ()
-    return next((name for name in names if not model_file(folder, name).is_file()), None)
+    return model.model_copy(update={"training": training})

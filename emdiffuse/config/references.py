@@ -10,13 +10,11 @@ from typing import Any
 
 from emdiffuse.config.datasets import anisotropy_factor
 from emdiffuse.config.entries import Entries
+from emdiffuse.config.models import Model
 from emdiffuse.config.registry import PLUGIN
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.tasks import TASKS
-
-ARCHITECTURE_KEYS = {"architecture", "channels", "multipliers", "options"}
-"""Network keys that must match for weights to fit; a native network may differ in its blocks."""
 
 
 def require_names_differ(config: Entries) -> None:
@@ -57,9 +55,7 @@ def require_restoration_fits(config: Entries, index: int) -> None:
     item, key = config.restorations[index], f"restorations.{index}"
     _require_known(f"{key}.dataset", item.dataset, config.datasets)
     _require_known(f"{key}.model", item.model, config.models)
-    if any(
-        (item.dataset, item.model) == (other.dataset, other.model) for other in config.restorations[:index]
-    ):
+    if (item.dataset, item.model) in ((other.dataset, other.model) for other in config.restorations[:index]):
         raise ValueError(f"{key}: '{item.dataset}' with '{item.model}' is listed twice")
     _check_restorable(config, key, item)
     if item.real_slices is not None:
@@ -142,20 +138,18 @@ def _check_init_from(config: Entries, name: str) -> None:
         chain.append(ancestor)
         if config.models[ancestor].weights is not None:
             return  # training checks that network when it reads the folder
-        models = config.models[name], config.models[ancestor]
-        architecture, other = (
-            (
-                TASKS[model.task].volumetric,
-                model.patches.context,
-                *model.network.model_dump(include=ARCHITECTURE_KEYS).values(),
-            )
-            for model in models
-        )
-        native = models[0].network.architecture == "native"
-        if architecture != other or not (native or models[0].network.blocks == models[1].network.blocks):
+        if _structure(config.models[name]) != _structure(config.models[ancestor]):
             raise ValueError(
                 f"models.{name}.training.init_from: '{ancestor}' has a different network; make both the same"
             )
+
+
+def _structure(model: Model) -> tuple[object, ...]:
+    """Return what must match for weights to fit; a native network may differ in its blocks."""
+    network = model.network
+    blocks = None if network.architecture == "native" else network.blocks
+    sizes = (network.channels, network.multipliers, blocks, network.options)
+    return (TASKS[model.task].volumetric, model.patches.context, network.architecture, *sizes)
 
 
 def _require_known(key: str, name: str, names: dict[str, Any]) -> None:
@@ -206,10 +200,9 @@ def _location(config: Entries, dataset: str) -> str | None:
 def _check_denoiser(config: Entries, key: str, item: Restoration, model: str) -> None:
     """Refuse a model that cannot denoise the slices before their gaps are filled."""
     _require_known(key, model, config.models)
-    if not TASKS[config.models[item.model].task].volumetric:
-        raise ValueError(
-            f"{key}: {config.models[item.model].task} already restores every slice; remove this key"
-        )
+    task = config.models[item.model].task
+    if not TASKS[task].volumetric:
+        raise ValueError(f"{key}: {task} already restores every slice; remove this key")
     if config.models[model].task != "emdiffuse-n":
         raise ValueError(f"{key}: '{model}' is not an emdiffuse-n model; name a denoiser")
 

@@ -248,17 +248,17 @@ class Restoration(Section):
         return self
 
     @model_validator(mode="after")
-    def _samples(self) -> Restoration:
-        if self.calibration is not None and not self.sampler.has_map:
+    def _can_be_calibrated(self) -> Restoration:
+        if self.calibration is None:
+            return self
+        if not self.sampler.has_map:
             raise ValueError("`calibration` needs `sampler.samples` of 2 or more, or `sampler.uncertainty`")
-        for key in ("texture", "sharpen"):
-            if self.calibration is not None and getattr(self.sampler, key):
-                raise ValueError(
-                    f"`calibration` sets intervals around the mean; remove it or `sampler.{key}`"
-                )
-        if self.calibration is not None and self.sampler.even:
+        if self.sampler.texture or self.sampler.sharpen:
+            key = "texture" if self.sampler.texture else "sharpen"
+            raise ValueError(f"`calibration` sets intervals around the mean; remove it or `sampler.{key}`")
+        if self.sampler.even:
             raise ValueError("`calibration` cannot cover the slices that `sampler.even` replaces; remove one")
-        for key in ("real_slices", "denoiser"):
-            if self.calibration is not None and getattr(self, key):
-                raise ValueError(f"`calibration` cannot cover the slices that `{key}` restores; remove one")
+        if self.real_slices or self.denoiser:
+            key = "real_slices" if self.real_slices else "denoiser"
+            raise ValueError(f"`calibration` cannot cover the slices that `{key}` restores; remove one")
         return self

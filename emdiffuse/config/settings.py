@@ -22,7 +22,7 @@ from typing import Annotated, Any, ClassVar, TypeVar, get_args
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 
 from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.config.text import read_text
+from emdiffuse.config.text import ExpectedValue, read_text
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, printable
 
 
@@ -184,7 +184,7 @@ def _first_problem(
     location = _location(values, first["loc"])
     message = first["msg"].removeprefix("Value error, ")
     if first["type"] == "extra_forbidden":
-        known = _keys_at(section, first["loc"][:-1])
+        known = ExpectedValue.of(section).keys_at(first["loc"][:-1])
         similar = difflib.get_close_matches(str(first["loc"][-1]), known, n=1)
         hint = f"did you mean '{similar[0]}'?" if similar else f"known keys: {', '.join(known)}"
         message = f"unknown key; {hint}"
@@ -211,33 +211,3 @@ def _location(values: Any, location: tuple[int | str, ...]) -> list[int | str]:
             keys.append(part)
             node = node[part]
     return keys
-
-
-def _keys_at(section: type[Section], location: tuple[Any, ...]) -> list[str]:
-    """Return the keys known at a location of the configuration."""
-    schema: dict[str, Any] = section.model_json_schema()
-    node = schema
-    for part in location:
-        node = _resolve(schema, node)
-        tagged = node.get("discriminator", {}).get("mapping", {})
-        if part in tagged:  # the tag of a union member
-            node = {"$ref": tagged[part]}
-        elif isinstance(part, int):
-            node = node.get("items", {})
-        else:
-            value_schemas = [
-                *node.get("patternProperties", {}).values(),
-                node.get("additionalProperties") or {},
-            ]
-            node = node.get("properties", {}).get(part) or value_schemas[0]
-    return list(_resolve(schema, node).get("properties", {}))
-
-
-def _resolve(schema: dict[str, Any], node: dict[str, Any]) -> dict[str, Any]:
-    """Follow references and optional wrappers in a JSON schema."""
-    for option in node.get("anyOf", []):
-        if "$ref" in option:
-            node = option
-    if "$ref" in node:
-        node = schema["$defs"][node["$ref"].rsplit("/", 1)[1]]
-    return node

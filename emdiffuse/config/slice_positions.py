@@ -1,9 +1,7 @@
 """Positions of unevenly spaced slices, in nanometers: a list, ``0,50,110``, or a text file of numbers.
 
-Conventions
------------
-* A file is read by `tables`. Its header line, its title or a comment may state a unit, and its first column
-  may count the slices.
+A file is read by `tables`. Its header line, its title or a comment may state a unit, and its first column may
+count the slices.
 """
 
 from __future__ import annotations

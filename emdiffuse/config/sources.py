@@ -144,20 +144,22 @@ def _inner_path(path: str) -> str:
     return as_posix(path).strip("/")
 
 
-def kind_of(file: str) -> Kind:
-    """Return the format by the extension of a file; "image" if unknown."""
-    name = file.lower()
+def _extension(name: str) -> str | None:
+    """Return the key of `ENDINGS` with which the name of a file ends, also if the file is packed."""
+    name = name.lower()
     for packed in PACKED:
         name = name.removesuffix(packed)
-    return next((kind for ending, kind in ENDINGS.items() if name.endswith(ending)), "image")
+    return next((ending for ending in ENDINGS if name.endswith(ending)), None)
+
+
+def kind_of(file: str) -> Kind:
+    """Return the format by the extension of a file; "image" if unknown."""
+    return ENDINGS.get(_extension(file) or "", "image")
 
 
 def is_slice(file: Path) -> bool:
     """Return whether a file of a folder may be a slice of a series, judged by its name."""
-    name = file.name.lower()
-    for packed in PACKED:
-        name = name.removesuffix(packed)
-    return not name.startswith(".") and name.endswith(tuple(ENDINGS)) and file.is_file()
+    return not file.name.startswith(".") and _extension(file.name) is not None and file.is_file()
 
 
 def is_pattern(location: str) -> bool:
@@ -245,19 +247,15 @@ def _require_one_format(location: str, files: list[Path]) -> list[Path]:
         kinds[_ending(file)].append(file)
     if len(kinds) == 1:
         return files
-    (_, majority), *others = sorted(kinds.items(), key=lambda item: -len(item[1]))
-    stray = next(iter(others[0][1]))
+    majority, stray, *_ = (group[0] for group in sorted(kinds.values(), key=len, reverse=True))
     raise DataError(
-        f"{location}: there are files of several formats, such as '{majority[0].name}' and '{stray.name}'; "
-        "select one stack "
-        f"by a pattern such as '*{majority[0].suffix}'"
+        f"{location}: there are files of several formats, such as '{majority.name}' and '{stray.name}'; "
+        f"select one stack by a pattern such as '*{majority.suffix}'"
     )
 
 
 def _ending(file: Path) -> str:
     name = file.name.lower()
-    return (
-        "tiff"
-        if name.endswith(SUFFIXES)
-        else next((ending for ending in ENDINGS if name.endswith(ending)), kind_of(name))
-    )
+    if name.endswith(SUFFIXES):
+        return "tiff"
+    return next((ending for ending in ENDINGS if name.endswith(ending)), kind_of(name))

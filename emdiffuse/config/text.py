@@ -15,7 +15,7 @@ from __future__ import annotations
 import codecs
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -120,7 +120,8 @@ class ExpectedValue:
     def __init__(self, node: dict[str, Any], definitions: dict[str, Any]) -> None:
         self._definitions = definitions
         self._options = list(self._resolved(node))
-        self._named = {key for option in self._options for key in option.get("properties", ())}
+        self._named = dict.fromkeys(key for option in self._options for key in option.get("properties", ()))
+        self._tagged = node.get("discriminator", {}).get("mapping", {})
         self._inner: dict[str, ExpectedValue] = {}
         types = {option.get("type", "any") for option in self._options} - {"null", "array", "object"}
         self.text = types == {"string"}
@@ -156,6 +157,15 @@ class ExpectedValue:
                 expected if isinstance(expected, dict) else {}, self._definitions
             )
         return self._inner[name]
+
+    def keys_at(self, location: Sequence[int | str]) -> list[str]:
+        """Return the keys that are known at the location of one of pydantic's errors."""
+        if not location:
+            return list(self._named)
+        part, *rest = location
+        if part in self._tagged:  # a member of a union
+            return ExpectedValue({"$ref": self._tagged[part]}, self._definitions).keys_at(rest)
+        return self.inside(None if isinstance(part, int) else part).keys_at(rest)
 
 
 def _require_within_limits(events: Iterable[yaml.Event]) -> None:

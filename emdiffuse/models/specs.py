@@ -8,14 +8,11 @@ from pydantic import Field, JsonValue, model_validator
 
 from emdiffuse.config import MAXIMUM_FACTOR
 from emdiffuse.config.datasets import Thickness
-from emdiffuse.config.models import Reach
+from emdiffuse.config.models import Blocks, Channels, Multipliers, Reach
 from emdiffuse.config.registry import NAME_PATTERN
 from emdiffuse.config.settings import Record, added_field
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
-Multipliers = Annotated[tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(min_length=1, max_length=8)]
-Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
-Blocks = Annotated[int, Field(ge=1, le=16)]
 TrainedFactor = Annotated[float, Field(ge=1, le=MAXIMUM_FACTOR)]
 FILTERS = {"keep_periodic", "drop_faint"}
 """The fields of `MeanSpec` that switch on filters of its result."""

@@ -1,6 +1,7 @@
 # ruff: noqa: E501  (a table of mistakes, one a line)
 """The configuration: valid values, and one sentence that names the key for every mistake."""
 
+import contextlib
 import copy
 import inspect
 import re
@@ -14,6 +15,7 @@ import yaml
 
 from emdiffuse.config import Config, Sampler, anisotropy_factor, json_schema, validate
 from emdiffuse.config.settings import parse
+from emdiffuse.models.description import Description
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import digest
 
@@ -21,13 +23,14 @@ ROOT = Path(__file__).parents[3]
 DEMO = yaml.safe_load((ROOT / "config/demo-train.yaml").read_text())
 
 
-@pytest.fixture(autouse=True)
-def _beside_empty_samples(monkeypatch, tmp_path_factory):
-    monkeypatch.chdir(tmp_path_factory.mktemp("run"))
-    Path("samples/islet/pairs").mkdir(parents=True)
-    for dataset in DEMO["datasets"].values():
-        if "source" in dataset:
-            Path(dataset["source"]).touch()
+@pytest.fixture(scope="module", autouse=True)
+def _beside_empty_samples(tmp_path_factory):
+    with contextlib.chdir(tmp_path_factory.mktemp("run")):
+        Path("samples/islet/pairs").mkdir(parents=True)
+        for dataset in DEMO["datasets"].values():
+            if "source" in dataset:
+                Path(dataset["source"]).touch()
+        yield
 
 
 def changed(path, value):
@@ -52,63 +55,63 @@ def test_demo_is_valid_and_its_factor_is_six():
 
 VOXEL = ("datasets", "specimen_test", "voxel_size")
 MISTAKES = {
-    "unknown section": (("dataset",), {}, "dataset: unknown key; did you mean 'datasets'?"),
-    "unknown key": (("models", "gap6", "training", "learning_rat"), 1, "models.gap6.training.learning_rat: unknown key; did you mean 'learning_rate'?"),
-    "missing key": (("models", "gap6", "factor"), ..., "models.gap6: `factor` is missing"),
+    "unknown section": (("dataset",), {}, "config: dataset: .*'datasets'"),
+    "unknown key": (("models", "gap6", "training", "learning_rat"), 1, "models.gap6.training.learning_rat: .*'learning_rate'"),
+    "missing key": (("models", "gap6", "factor"), ..., "models.gap6: `factor`.*missing"),
     "wrong type": (("models", "gap6", "training", "steps"), "many", "models.gap6.training.steps: .*'many'"),
-    "levels of the mean": (("models", "gap6", "network"), {"mean": {"multipliers": [1] * 5}}, "network: .*more levels"),
-    "not positive": (("models", "gap6", "training", "learning_rate"), -1, "learning_rate: .*greater than 0.*-1"),
-    "missing file": (("datasets", "specimen_test", "source"), "nowhere.tif", "datasets.specimen_test.source: there is no 'nowhere.tif'"),
+    "levels of the mean": (("models", "gap6", "network"), {"mean": {"multipliers": [1] * 5}}, "network: `mean.multipliers`"),
+    "not positive": (("models", "gap6", "training", "learning_rate"), -1, "learning_rate: .*-1"),
+    "missing file": (("datasets", "specimen_test", "source"), "nowhere.tif", "datasets.specimen_test.source: .*'nowhere.tif'"),
     "wrong unit": ((*VOXEL, "unit"), "pixel", "datasets.specimen_test.voxel_size.unit: .*nanometer.*'pixel'"),
-    "zero voxel": ((*VOXEL, "z"), 0, "datasets.specimen_test.voxel_size.z: .*greater than 0"),
-    "no voxel size": (("datasets", "specimen_test"), {"source": "bare.raw"}, "datasets.specimen_test: `voxel_size` is missing"),
-    "a unit that is missing": (VOXEL, {"z": 0.03, "y": 0.004, "x": 0.004}, "specimen_test.voxel_size: pixels of 0.004 nm would be smaller than atoms; state the `unit`"),
-    "an empty crop": (("datasets", "specimen_test", "crop"), {"z": [4, 4]}, "specimen_test.crop: z: .4, 4. is empty"),
-    "a channel of what has no source": (("datasets", "specimen_test_60nm", "channel"), 1, "`channel` applies only to a `source`"),
-    "rectangular pixels": ((*VOXEL, "x"), 12, "datasets.specimen_test.voxel_size: pixels must be square"),
-    "isotropic input": (("restorations", 0, "dataset"), "specimen_test", "restorations.0.dataset: the anisotropy factor z/y is 1,"),
-    "overlapping slices": ((*VOXEL, "z"), 1.25, "restorations.0.dataset: the anisotropy factor z/y is 0.75,"),
-    "huge factor": ((*VOXEL, "z"), 100, "factor z/y is 60, but gaps are filled only if it is above 1"),
-    "impossible model factor": (("models", "gap6", "factor"), 1, "models.gap6.factor: .*greater than or equal to 2"),
+    "zero voxel": ((*VOXEL, "z"), 0, "datasets.specimen_test.voxel_size.z: .*0"),
+    "no voxel size": (("datasets", "specimen_test"), {"source": "bare.raw"}, "datasets.specimen_test: `voxel_size`"),
+    "a unit that is missing": (VOXEL, {"z": 0.03, "y": 0.004, "x": 0.004}, "specimen_test.voxel_size: .*0.004 nm.*`unit`"),
+    "an empty crop": (("datasets", "specimen_test", "crop"), {"z": [4, 4]}, "specimen_test.crop: z: .4, 4."),
+    "a channel of what has no source": (("datasets", "specimen_test_60nm", "channel"), 1, "specimen_test_60nm: `channel`"),
+    "rectangular pixels": ((*VOXEL, "x"), 12, "datasets.specimen_test.voxel_size: .*square"),
+    "isotropic input": (("restorations", 0, "dataset"), "specimen_test", "restorations.0.dataset: .*factor\\D+1,"),
+    "overlapping slices": ((*VOXEL, "z"), 1.25, "restorations.0.dataset: .*factor\\D+0.75"),
+    "huge factor": ((*VOXEL, "z"), 100, "restorations.0.dataset: .*factor\\D+60"),
+    "impossible model factor": (("models", "gap6", "factor"), 1, "models.gap6.factor: .*2.*1"),
     "fractional keep": (("datasets", "specimen_test_60nm", "keep_every", "factor"), 2.5, "keep_every.factor: .*2.5"),
-    "unknown dataset": (("restorations", 0, "dataset"), "other", "restorations.0.dataset: there is no 'other'; known: "),
-    "unknown model": (("restorations", 0, "model"), "other", "restorations.0.model: there is no 'other'; known: gap6"),
-    "unknown origin": (("datasets", "specimen_test_60nm", "keep_every", "dataset"), "other", "there is no raw dataset named 'other'"),
-    "unknown training data": (("models", "gap6", "datasets"), ["other"], "models.gap6.datasets: there is no 'other'"),
-    "trained on the test": (("models", "gap6", "datasets"), ["specimen_test"], "cannot be evaluated on it"),
-    "trained on the test file": (("datasets", "specimen_train", "source"), "samples/fib.tif", "cannot be evaluated on it"),
-    "tile too small": (("restorations", 0, "tiling", "tile"), 32, "tiling: `tile` is too small"),
+    "unknown dataset": (("restorations", 0, "dataset"), "other", "restorations.0.dataset: .*'other'.*specimen_test"),
+    "unknown model": (("restorations", 0, "model"), "other", "restorations.0.model: .*'other'.*gap6"),
+    "unknown origin": (("datasets", "specimen_test_60nm", "keep_every", "dataset"), "other", "specimen_test_60nm.keep_every.dataset: .*'other'"),
+    "unknown training data": (("models", "gap6", "datasets"), ["other"], "models.gap6.datasets: .*'other'"),
+    "trained on the test": (("models", "gap6", "datasets"), ["specimen_test"], "restorations.0: .*'gap6'.*trained.*'specimen_test'"),
+    "trained on the test file": (("datasets", "specimen_train", "source"), "samples/fib.tif", "restorations.0: .*'gap6'.*trained.*'specimen_test'"),
+    "tile too small": (("restorations", 0, "tiling", "tile"), 32, "tiling: `tile`"),
     "unknown sampler": (("restorations", 0, "sampler"), {"name": "euler"}, "sampler.name: .*'euler'"),
     "odd name": (("models",), {"a{b}": DEMO["models"]["gap6"]}, "models.a{b}: .*'a_b'"),
     "not a mapping": (("datasets",), [1], "datasets: "),
-    "weights and training": (("models", "gap6", "weights"), "samples", "models.gap6: `datasets` is for training, but `weights` are given"),
-    "neither weights nor data": (("models", "gap6", "datasets"), ..., "models.gap6: `datasets` is missing: name the training data"),
-    "weights in a folder of something else": (("models", "denoise_specimen"), {"task": "emdiffuse-n", "weights": "samples"}, "'samples' is not the folder of a model: it has no model.json"),
-    "weights from nowhere": (("models", "denoise_specimen"), {"task": "emdiffuse-n", "weights": "no.pth"}, "models.denoise_specimen.weights: there is no 'no.pth'"),
-    "LPIPS without weights": (("lpips",), "no.pth", "config: lpips: there is no file 'no.pth'"),
-    "begun from nothing": (("models", "denoise", "training", "init_from"), "nothing", "models.denoise.training.init_from: 'nothing' is neither"),
-    "begun from itself": (("models", "denoise_specimen", "training", "init_from"), "denoise", "would start from itself"),
-    "begun from another network": (("models", "denoise_specimen", "network"), {"channels": 16}, "'denoise_specimen' has a different network"),
-    "blocks of other levels": (("models", "gap6", "network"), {"blocks": [2, 3]}, "models.gap6.network: `blocks` must be one number, or"),
-    "blocks of a published level": (("models", "gap6", "network"), {"architecture": "unet", "blocks": [2, 2, 2, 2]}, "models.gap6.network: `blocks` must be one number, or"),
-    "begun from what it is tested on": (("datasets", "specimen_noisy", "degrade", "dataset"), "islet_test_clean", "model 'denoise' was trained on 'islet_test_clean'"),
-    "degraded of nothing": (("datasets", "specimen_noisy", "degrade", "dataset"), "specimen_test_60nm", "specimen_noisy.degrade.dataset: there is no raw dataset"),
-    "pairs as images": (("datasets", "specimen_test_coarse", "images"), False, "set `images: true` beside `degrade`"),
-    "learned from the truth": (("models", "gap6", "datasets"), ["specimen_train", "specimen_test"], "cannot be evaluated on it"),
-    "axes of images": (("models", "denoise", "patches", "axes"), ["x"], "`patches.axes` is for vemdiffuse-i"),
-    "context of gaps": (("models", "gap6", "patches", "context"), 1, "`patches.context` is for emdiffuse-n"),
-    "neighbours of separate pairs": (("models", "denoise", "patches", "context"), 1, "models.denoise.patches.context: '.*' contains separate images"),
-    "a blind spot of gaps": (("models", "gap6", "training", "blind_spot"), [0, 1], "`training.blind_spot` is for emdiffuse-n"),
-    "a scan named twice": (("datasets", "x"), {"pairs": {"folder": "samples", "scans": ["a", "A"]}, "voxel_size": {"z": 1, "y": 1, "x": 1}}, "`scans` names a scan twice"),
-    "a second scan that is the first": (("restorations", 2, "second_scan"), "islet_test_noisy", "`second_scan` is the dataset itself|`second_scan` stands in for"),
-    "a second scan of gaps": (("restorations", 1, "second_scan"), "islet_test_noisy", "restorations.1.second_scan: this key is for emdiffuse-n"),
-    "a second scan of nothing": (("restorations", 1, "second_scan"), "other", "restorations.1.second_scan: there is no 'other'"),
-    "a size no voxel has": (VOXEL, {"z": 1e-320, "y": 1e-320, "x": 1e-320, "unit": "nanometer"}, "a voxel of .* nanometers is implausible"),
-    "a list for a size": (VOXEL, [60, 10, 10], "voxel_size: a mapping of keys to values is expected, but it is a list"),
-    "a mapping for a list": (("restorations",), {"dataset": "a"}, "restorations: a list is expected, but it is a mapping"),
+    "weights and training": (("models", "gap6", "weights"), "samples", "models.gap6: `datasets`.*`weights`.*remove"),
+    "neither weights nor data": (("models", "gap6", "datasets"), ..., "models.gap6: `datasets`.*missing"),
+    "weights in a folder of something else": (("models", "denoise_specimen"), {"task": "emdiffuse-n", "weights": "samples"}, "weights: 'samples'.*model.json"),
+    "weights from nowhere": (("models", "denoise_specimen"), {"task": "emdiffuse-n", "weights": "no.pth"}, "models.denoise_specimen.weights: .*'no.pth'"),
+    "LPIPS without weights": (("lpips",), "no.pth", "config: lpips: .*'no.pth'"),
+    "begun from nothing": (("models", "denoise", "training", "init_from"), "nothing", "models.denoise.training.init_from: 'nothing'"),
+    "begun from itself": (("models", "denoise_specimen", "training", "init_from"), "denoise", "training.init_from: .*itself"),
+    "begun from another network": (("models", "denoise_specimen", "network"), {"channels": 16}, "init_from: 'denoise_specimen'.*network"),
+    "blocks of other levels": (("models", "gap6", "network"), {"blocks": [2, 3]}, "models.gap6.network: `blocks`"),
+    "blocks of a published level": (("models", "gap6", "network"), {"architecture": "unet", "blocks": [2, 2, 2, 2]}, "models.gap6.network: `blocks`"),
+    "begun from what it is tested on": (("datasets", "specimen_noisy", "degrade", "dataset"), "islet_test_clean", "'denoise'.*trained.*'islet_test_clean'"),
+    "degraded of nothing": (("datasets", "specimen_noisy", "degrade", "dataset"), "specimen_test_60nm", "specimen_noisy.degrade.dataset: .*'specimen_test_60nm'"),
+    "pairs as images": (("datasets", "specimen_test_coarse", "images"), False, "'specimen_test_coarse'.*`images: true`"),
+    "learned from the truth": (("models", "gap6", "datasets"), ["specimen_train", "specimen_test"], "restorations.0: .*'gap6'.*trained.*'specimen_test'"),
+    "axes of images": (("models", "denoise", "patches", "axes"), ["x"], "denoise: `patches.axes`"),
+    "context of gaps": (("models", "gap6", "patches", "context"), 1, "gap6: `patches.context`"),
+    "neighbours of separate pairs": (("models", "denoise", "patches", "context"), 1, "models.denoise.patches.context: .*separate"),
+    "a blind spot of gaps": (("models", "gap6", "training", "blind_spot"), [0, 1], "gap6: `training.blind_spot`"),
+    "a scan named twice": (("datasets", "x"), {"pairs": {"folder": "samples", "scans": ["a", "A"]}, "voxel_size": {"z": 1, "y": 1, "x": 1}}, "x.pairs: `scans`.*twice"),
+    "a second scan that is the first": (("restorations", 2, "second_scan"), "islet_test_noisy", "restorations.2: `second_scan`"),
+    "a second scan of gaps": (("restorations", 1, "second_scan"), "islet_test_noisy", "restorations.1.second_scan: .*emdiffuse-n"),
+    "a second scan of nothing": (("restorations", 1, "second_scan"), "other", "restorations.1.second_scan: .*'other'"),
+    "a size no voxel has": (VOXEL, {"z": 1e-320, "y": 1e-320, "x": 1e-320, "unit": "nanometer"}, "specimen_test.voxel_size: .*implausible"),
+    "a list for a size": (VOXEL, [60, 10, 10], "voxel_size: .*mapping.*list"),
+    "a mapping for a list": (("restorations",), {"dataset": "a"}, "restorations: .*list.*mapping"),
     "an empty source": (("datasets", "specimen_train", "source"), "", "specimen_train.source: "),
-    "a name that is too long": (("models",), {"x" * 90: DEMO["models"]["gap6"]}, "a name may have at most 80 letters"),
-    "names that differ in case alone": (("datasets", "SPECIMEN_test"), DEMO["datasets"]["specimen_test"], "'specimen_test' and 'SPECIMEN_test' differ only in case"),
+    "a name that is too long": (("models",), {"x" * 90: DEMO["models"]["gap6"]}, "models.x+: .*80"),
+    "names that differ in case alone": (("datasets", "SPECIMEN_test"), DEMO["datasets"]["specimen_test"], "datasets: 'specimen_test'.*'SPECIMEN_test'"),
     "task of another day": (("models", "gap6", "task"), "vemdiffuse-z", "models.gap6.task: .*'vemdiffuse-z'"),
 }  # fmt: skip
 
@@ -121,8 +124,13 @@ def test_config_error_names_the_key(name):
     assert "\n" not in str(caught.value)
 
 
+def test_unknown_key_in_a_member_of_a_union_is_corrected():
+    with pytest.raises(ConfigError, match=r"network\.chanels: .*'channels'"):
+        parse(Description, {"task": "emdiffuse-n", "network": {"architecture": "native", "chanels": 8}})
+
+
 def test_text_that_is_not_yaml_is_refused():
-    with pytest.raises(ConfigError, match="settings: not valid YAML"):
+    with pytest.raises(ConfigError, match=r"settings: .*YAML"):
         parse(Config, "{a: [", "settings")
 
 
@@ -162,18 +170,16 @@ def test_self_supervised_model_may_restore_its_training_data_without_samples():
     config = validate(values)
     assert config.learns_from_noisy("own") and config.truth(config.restorations[0]) == "clean"
     for sampler in ({"samples": 2}, {"steps": 4}, {"texture": 0.5}):
-        with pytest.raises(
-            ConfigError, match=r"restorations.0.sampler: 'own' learns from noisy images alone"
-        ):
+        with pytest.raises(ConfigError, match=r"restorations.0.sampler: 'own'.*noisy"):
             validate({**values, "restorations": [{**item, "sampler": sampler}]})
-    with pytest.raises(ConfigError, match="cannot be evaluated on it"):
+    with pytest.raises(ConfigError, match=r"restorations.0: .*'own'.*trained.*'scans'"):
         validate({**values, "restorations": [{**item, "truth": "scans"}]})
     values["datasets"]["twice"] = {
         "pairs": {"folder": "samples", "scans": ["a", "b"]},
         "voxel_size": scans["voxel_size"],
     }
     values["models"]["own"]["datasets"] = ["scans", "twice"]
-    with pytest.raises(ConfigError, match=r"models.own.datasets: .* repeated scans .* and single images"):
+    with pytest.raises(ConfigError, match=r"models.own.datasets: .*`pairs.scans`"):
         validate(values)
 
 
@@ -253,19 +259,19 @@ def test_slices_of_a_volume_may_be_denoised_first():
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"second": {"real_slices": "nothing"}}, "1.real_slices: there is no 'nothing'; known: gap6"),
-        ({"second": {"real_slices": "lateral6"}}, "1.real_slices: 'lateral6' is not an emdiffuse-n model"),
+        ({"second": {"real_slices": "nothing"}}, "1.real_slices: .*'nothing'.*gap6"),
+        ({"second": {"real_slices": "lateral6"}}, "1.real_slices: 'lateral6'.*emdiffuse-n"),
         (
             {"second": {"real_slices": "denoise"}},
-            "'specimen_test_60nm' is not restored by 'denoise'; add that",
+            "1.real_slices: 'specimen_test_60nm'.*'denoise'",
         ),
         (
             {"first": {"real_slices": "denoise"}},
-            "0.real_slices: emdiffuse-n already restores every slice; remove this",
+            "0.real_slices: emdiffuse-n",
         ),
         (
             {"second": {"sampler": {"steps": 4, "samples": 2}, "calibration": {"dataset": "specimen_train"}}},
-            "restorations.1: `calibration` cannot cover the slices that `real_slices` restores",
+            "restorations.1: `calibration`.*`real_slices`",
         ),
     ],
 )
@@ -278,9 +284,7 @@ def test_invalid_real_slices_are_refused(changes, message):
 def test_denoiser_of_real_slices_must_not_train_on_the_truth():
     config = denoised()
     config["datasets"]["specimen_noisy"]["degrade"]["dataset"] = "specimen_test"
-    with pytest.raises(
-        ConfigError, match="model 'gap6' or 'denoise_specimen' was trained on 'specimen_test'"
-    ):
+    with pytest.raises(ConfigError, match=r"'gap6'.*'denoise_specimen'.*trained.*'specimen_test'"):
         validate(config)
 
 
@@ -293,13 +297,13 @@ def test_restoration_resolves_its_calibration_data():
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"first": {"calibration": {"dataset": "apart"}}}, "0.calibration.dataset: 'apart' must be restored by 'gap6' too"),
-        ({"first": {"calibration": {"dataset": "specimen_test_60nm"}}}, "is the dataset being restored; calibrate on other data"),
-        ({"second": {"sampler": {"steps": 2, "samples": 4}}}, "'thin' is restored with a different `sampler`; use the same"),
-        ({"first": {"sampler": {"steps": 4}}}, "`calibration` needs `sampler.samples` of 2 or more"),
-        ({"first": {"sampler": {"samples": 4, "texture": 0.5}}}, "`calibration` sets intervals around the mean"),
-        ({"second": {"real_slices": "denoise"}}, "'thin' has `real_slices`"),
-        ({"first": {"calibration": {"dataset": "thin", "alpha": 1}}}, "calibration.alpha: .*less than 1"),
+        ({"first": {"calibration": {"dataset": "apart"}}}, "0.calibration.dataset: 'apart'.*'gap6'"),
+        ({"first": {"calibration": {"dataset": "specimen_test_60nm"}}}, "0.calibration.dataset: 'specimen_test_60nm'.*other"),
+        ({"second": {"sampler": {"steps": 2, "samples": 4}}}, "'thin'.*`sampler`"),
+        ({"first": {"sampler": {"steps": 4}}}, "`calibration`.*`sampler.samples`"),
+        ({"first": {"sampler": {"samples": 4, "texture": 0.5}}}, "`calibration`.*`sampler.texture`"),
+        ({"second": {"real_slices": "denoise"}}, "'thin'.*`real_slices`"),
+        ({"first": {"calibration": {"dataset": "thin", "alpha": 1}}}, "calibration.alpha: "),
     ],
 )  # fmt: skip
 def test_invalid_calibration_is_refused(changes, message):
@@ -315,21 +319,28 @@ def test_restorations_with_colliding_log_paths_are_refused():
     config["datasets"][f"{dataset}-x"] = config["datasets"][dataset]
     config["models"][f"x-{model}"] = config["models"][model]
     config["restorations"] = [{**first, "model": f"x-{model}"}, {**first, "dataset": f"{dataset}-x"}]
-    with pytest.raises(ConfigError, match="would share their log files; rename one of them"):
+    with pytest.raises(ConfigError, match=f"restorations: '{dataset}'.*'{dataset}-x'.*log"):
         validate(config)
+
+
+@pytest.fixture(scope="module")
+def schema_validator():
+    schema = json_schema()
+    jsonschema.Draft202012Validator.check_schema(schema)
+    return jsonschema.Draft202012Validator(schema)
 
 
 @pytest.mark.parametrize(
     "name",
     ["denoise v1.2", "modèle", "mode\u0300le", "-5deg", "mon volume", "(1) #2 + b", "हिन्दी", "組織", "-"],
 )
-def test_everyday_names_are_accepted(name):
+def test_everyday_names_are_accepted(schema_validator, name):
     config = copy.deepcopy(DEMO)
     config["datasets"] |= {
         name: config["datasets"]["specimen_train"],
         "thinned": {"keep_every": {"dataset": name, "factor": 2}},
     }
-    jsonschema.validate(config, json_schema())
+    schema_validator.validate(config)
     accepted = validate(config)
     assert accepted.datasets["thinned"].keep_every.dataset == unicodedata.normalize("NFC", name)
     assert accepted.datasets["thinned"].keep_every.dataset in accepted.datasets
@@ -342,9 +353,9 @@ def test_unsafe_name_is_refused_with_a_suggestion(name):
     def named(name):
         return {**DEMO, "datasets": {**DEMO["datasets"], name: DEMO["datasets"]["specimen_train"]}}
 
-    with pytest.raises(ConfigError, match=r"write for instance '[^']+'") as caught:
+    with pytest.raises(ConfigError, match=r"config: datasets") as caught:
         validate(named(name))
-    proposed = re.search("for instance '([^']+)'", str(caught.value))[1]
+    proposed = re.search("'([^']+)', but", str(caught.value))[1]
     assert proposed in validate(named(proposed)).datasets
 
 

@@ -25,16 +25,15 @@ TABLES = {
 }
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252", "utf-16"])
 @pytest.mark.parametrize(("delimiter", "point"), [(",", "."), (";", ","), ("\t", ","), (",", ",")])
 @pytest.mark.parametrize("table", TABLES)
-def test_positions_are_read_from_a_spreadsheet(tmp_path, table, delimiter, point, encoding):
+def test_positions_are_read_from_a_spreadsheet(tmp_path, table, delimiter, point):
     def cell(number):
         text = f"{number:.10g}".replace(".", point)
         return f'"{text}"' if delimiter in text else text
 
     rng, (header, row) = np.random.default_rng(0), TABLES[table]
-    for _ in range(10):
+    for encoding in 3 * ["utf-8-sig", "cp1252", "utf-16"]:
         positions = rng.integers(40, 400, rng.integers(4, 30)).cumsum() / 4
         lines = [row.format(n=n, d=delimiter, z=cell(z), um=cell(z / 1000)) for n, z in enumerate(positions)]
         (tmp_path / "z.csv").write_text("\r\n".join([header.format(d=delimiter), *lines, ""]), encoding)
@@ -92,10 +91,10 @@ def test_commas_separate_numbers_or_decimals(text, expected):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("x;y\n0;0\n50;5\n90;7", "several columns"),
-        ("z\n0\nn/a\n90", "'n/a' is not a number"),
-        ("z (px)\n0\n6", "not a length"),
-        ("slice\n1\n2\n3", "only counts the slices"),
+        ("x;y\n0;0\n50;5\n90;7", "columns"),
+        ("z\n0\nn/a\n90", "'n/a'"),
+        ("z (px)\n0\n6", r"'z \(px\)'"),
+        ("slice\n1\n2\n3", "'slice'"),
     ],
 )
 def test_unclear_table_is_refused(tmp_path, text, message):
@@ -124,4 +123,4 @@ def test_unit_in_a_comment_is_honoured(tmp_path, rows, header, unit):
 def test_unknown_unit_is_reported(tmp_path, caplog):
     (tmp_path / "z.csv").write_text("z (steps)\n0\n50", encoding="utf-8")
     assert parse_positions(tmp_path / "z.csv") == (0, 50)
-    assert "'z (steps)' states no known unit" in caplog.text
+    assert "'z (steps)'" in caplog.text

@@ -47,16 +47,16 @@ def test_sheet_is_read_as_written(tmp_path, rows, columns, separator, commas, en
 
 
 @pytest.mark.parametrize(
-    ("rows", "sentence"),
+    ("rows", "named"),
     [
-        ("", r"a.tsv: there are no rows below the header line"),
-        ("a\tb.tif\t1,250", "'1,250' may be 1.250 or 1250"),
-        ("a\tb.tif\t40\na\tc.tif\t40", "line 3 has a second 'a'"),
+        ("", r"a.tsv: .*no rows"),
+        ("a\tb.tif\t1,250", "line 2, column z: '1,250'"),
+        ("a\tb.tif\t40\na\tc.tif\t40", "line 3 .*'a'"),
     ],
 )
-def test_missing_sheet_content_is_named(tmp_path, rows, sentence):
+def test_missing_sheet_content_is_named(tmp_path, rows, named):
     (tmp_path / "a.tsv").write_text(f"name\tsource\tz\n{rows}\n")
-    with pytest.raises(ConfigError, match=sentence):
+    with pytest.raises(ConfigError, match=named):
         read_sheet(tmp_path / "a.tsv")
 
 

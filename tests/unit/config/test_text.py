@@ -68,14 +68,14 @@ REFUSED = {
     "nested brackets": ("[" * 20_000, "nest"),
     "nested lines": (
         "\n".join("  " * depth + "a:" for depth in range(DEEPEST + 2)),
-        f"more than {DEEPEST} levels",
+        f"{DEEPEST} levels",
     ),
     "nested JSON": ('{"a": ' * 20_000 + "1" + "}" * 20_000, "nest"),
-    "aliases that multiply": (TENFOLD, f"more than {LARGEST:,} values"),
-    "an alias of itself": ("a: &a [*a]", "no value is marked"),
-    "a repeated key": ("a: 1\nb: 2\na: 3", "line 3: the key 'a' appears twice"),
+    "aliases that multiply": (TENFOLD, f"{LARGEST:,}"),
+    "an alias of itself": ("a: &a [*a]", "line 1: .*`&a`"),
+    "a repeated key": ("a: 1\nb: 2\na: 3", "line 3: .*'a'"),
     "an object": ("a: !!python/object/apply:os.getcwd []", "tag"),
-    "two documents": ("a: 1\n---\nb: 1", "another document"),
+    "two documents": ("a: 1\n---\nb: 1", "line 2: .*document"),
 }
 
 

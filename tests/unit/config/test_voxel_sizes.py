@@ -1,5 +1,7 @@
 """Voxel sizes that people type: in any spelling, never silently in the wrong unit or order."""
 
+import re
+
 import numpy as np
 import pytest
 from hypothesis import given, settings
@@ -32,9 +34,9 @@ def test_wrong_unit_or_order_is_refused_with_a_correction(pixel, ratio, scale, r
     pixel = float(f"{pixel:.3g}")
     right = [float(f"{pixel * ratio:.3g}"), pixel, pixel]
     typed = [side / scale for side in (right[::-1] if reverse else right)]
-    with pytest.raises(ConfigError, match="did you mean") as caught:
+    with pytest.raises(ConfigError, match="--voxel-size") as caught:
         parse_voxel_size(",".join(f"{side:.12f}" for side in typed), "--voxel-size")
-    suggested = str(caught.value).split("did you mean ")[1].split("?")[0]
+    suggested = re.search(r"(\S+)\?", str(caught.value))[1]
     assert parse_voxel_size(suggested) == pytest.approx(right, rel=1e-4)
 
 
@@ -42,7 +44,7 @@ def test_wrong_unit_or_order_is_refused_with_a_correction(pixel, ratio, scale, r
     "text", ["", "sixty", "1,2,3,4", "60,10", "0,1,1", "-5,1,1", "nan", "inf,1,1", "60,10,10 miles", None]
 )
 def test_invalid_voxel_size_is_refused_with_an_example(text):
-    with pytest.raises(ConfigError, match="such as 60,10,10"):
+    with pytest.raises(ConfigError, match=r"voxel_size: .*Z,Y,X"):
         parse_voxel_size(text)
 
 
