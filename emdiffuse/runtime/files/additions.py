@@ -90,13 +90,9 @@ def additions(folder: Path, written: Collection[str]) -> Iterator[Path]:
         parent = Path(directory)
         relative = parent.relative_to(folder)
         for path in [parent / name for name in folders if "c" not in relative.parts]:
-            node = not path.is_symlink() and _is_node(path)
-            ours = (
-                path.relative_to(folder).as_posix() in written
-                if written
-                else STANDARD_NODES.fullmatch(path.name)
-            )
-            if path.is_symlink() or (node and not ours):
+            name = path.relative_to(folder).as_posix()
+            ours = name in written if written else STANDARD_NODES.fullmatch(path.name)
+            if path.is_symlink() or (_is_node(path) and not ours):
                 folders.remove(path.name)
                 yield path
         holds_chunks = _holds_chunks(relative, written)
@@ -118,13 +114,8 @@ def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
 
 def added_attributes(node: Path) -> dict[str, Any]:
     """Return the attributes of a group or array that emdiffuse did not write."""
-    files = (node / name for name in (ADDED, KEPT, *_ATTRIBUTE_FILES))
-    return {
-        key: value
-        for file in files
-        for key, value in _attributes(file).items()
-        if key not in RESERVED_ATTRIBUTES
-    }
+    items = (item for name in (ADDED, KEPT, *_ATTRIBUTE_FILES) for item in _attributes(node / name).items())
+    return {key: value for key, value in items if key not in RESERVED_ATTRIBUTES}
 
 
 def _attributes(file: Path) -> dict[str, Any]:
@@ -229,9 +220,8 @@ def _add_attributes(node: Path, values: dict[str, Any]) -> None:
     for file in (node / KEPT, *(node / name for name in _ATTRIBUTE_FILES)):
         if not (content := _read_json(file)):
             continue
-        if file.name != ".zattrs":
-            content["attributes"] = {**values, **content.get("attributes", {})}
-        file.write_text(
-            json.dumps(content if file.name != ".zattrs" else {**values, **content}, indent=2),
-            encoding="utf-8",
-        )
+        if file.name == ".zattrs":
+            content = values | content
+        else:
+            content["attributes"] = values | content.get("attributes", {})
+        file.write_text(json.dumps(content, indent=2), encoding="utf-8")

@@ -24,7 +24,7 @@ import stat
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Any, TextIO
+from typing import Any
 
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import OutputError
@@ -49,15 +49,14 @@ Check = Callable[[], object] | None
 
 def write_atomically(path: Path, text: str, check: Check = None) -> None:
     """Write a text file atomically: readers see the complete new or the old version."""
-    with replaced_file(path, check) as temporary, _open_text(temporary) as file:
+    with (
+        replaced_file(path, check) as temporary,
+        # paths in the text may contain bytes that are not UTF-8
+        temporary.open("w", encoding="utf-8", errors="backslashreplace", newline="\n") as file,
+    ):
         file.write(text)
         file.flush()
         os.fsync(file.fileno())
-
-
-def _open_text(path: Path) -> TextIO:
-    """Open a text file for writing; paths in the text may contain bytes that are not UTF-8."""
-    return path.open("w", encoding="utf-8", errors="backslashreplace", newline="\n")
 
 
 @contextlib.contextmanager
@@ -65,27 +64,19 @@ def replaced_file(path: Path, check: Check = None) -> Iterator[Path]:
     """Yield a file beside `path` to write to; it replaces `path` if the body and the check succeed."""
     if not path.name:
         raise OutputError(f"'{path}': this is a folder; give the name of a file")
-    if check:
-        check()  # before any folder is created
-    with _checked_on_failure(check), _temporary_sibling(path) as temporary:
-        temporary.touch()
-        mode = stat.S_IMODE(temporary.stat().st_mode)
-        yield temporary
-        temporary.chmod(mode)  # a library may have replaced the file
-        if check:
-            check()
-        require_latest_run()
-        move(temporary, path)
-
-
-@contextlib.contextmanager
-def _checked_on_failure(check: Check) -> Iterator[None]:
-    """Let a check give the reason if a file could not be written: another run may have removed it."""
+    check = check or (lambda: None)
+    check()  # before any folder is created
     try:
-        yield
-    except OSError:
-        if check:
+        with _temporary_sibling(path) as temporary:
+            temporary.touch()
+            mode = stat.S_IMODE(temporary.stat().st_mode)
+            yield temporary
+            temporary.chmod(mode)  # a library may have replaced the file
             check()
+            require_latest_run()
+            move(temporary, path)
+    except OSError:
+        check()  # it gives the reason if another run has removed the file
         raise
 
 

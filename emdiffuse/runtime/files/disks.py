@@ -46,7 +46,8 @@ def describe_failure(path: Path | str, action: str, code: int, message: str = ""
     """Describe a system failure. `action` is "read" or "written"; `message` is used if the errno is 0."""
     cause = os.strerror(code) if code else message or "the cause is unknown"
     if code in FULL:
-        mount = disk_of(Path(path))
+        file = Path(path).absolute()  # which need not exist
+        mount = next(filter(os.path.ismount, (file, *file.parents)), file.anchor)
         return f"{path}: cannot be {action}: the disk at {mount} is full; free space there and start again"
     if code in (errno.ENOENT, errno.EINVAL) and system.is_too_long(path, HIDDEN_NAME):
         return f"{path}: cannot be {action}: {LONG_PATH}"
@@ -105,11 +106,3 @@ def read_regular_file(path: Path, limit: int = 2**28) -> bytes:
             f"{path}: {status.st_size} bytes are too many for this kind of file; is it the right one?"
         )
     return path.read_bytes()
-
-
-def disk_of(path: Path) -> Path:
-    """Return the mount point of the file system of a path, which need not exist."""
-    mount = path.absolute()
-    while not os.path.ismount(mount) and mount != mount.parent:
-        mount = mount.parent
-    return mount

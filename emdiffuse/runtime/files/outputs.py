@@ -19,7 +19,8 @@ import json
 import os
 import struct
 import zipfile
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -162,9 +163,14 @@ def _signed_tiff(file: Path) -> bool:
         return bool(tif.pages.first.software == PROGRAM)
 
 
-def _signed_png(file: Path) -> bool:
-    with file.open("rb") as png:
-        return f"tEXtSoftware\0{PROGRAM}".encode() in png.read(4096)
+def _has_bytes(signature: str, start: int, stop: int, file: Path) -> bool:
+    with file.open("rb") as binary:
+        return signature.encode() in binary.read(stop)[start:]
+
+
+def _has_text(signature: str, file: Path) -> bool:
+    with file.open(encoding="utf-8") as text:
+        return signature in text.read(4096)
 
 
 def _signed_json(file: Path) -> bool:
@@ -181,17 +187,6 @@ def _signed_safetensors(file: Path) -> bool:
     return bool(header["__metadata__"]["program"] == PROGRAM)
 
 
-def _signed_markdown(file: Path) -> bool:
-    """Check the header of a model card."""
-    with file.open(encoding="utf-8") as text:
-        return f"library_name: {PROGRAM}\n" in text.read(4096)
-
-
-def _signed_html(file: Path) -> bool:
-    with file.open(encoding="utf-8") as text:
-        return f'<meta name="generator" content="{PROGRAM}">' in text.read(4096)
-
-
 def _signed_csv(file: Path) -> bool:
     with file.open(encoding="utf-8") as text:
         return text.readline().strip() in HEADINGS
@@ -202,12 +197,6 @@ def _signed_zip(file: Path) -> bool:
         return archive.comment.partition(b" ")[0] == PROGRAM.encode()
 
 
-def _signed_mrc(file: Path) -> bool:
-    """Check the text lines of the header."""
-    with file.open("rb") as mrc:
-        return f"{PROGRAM}: ".encode() in mrc.read(1024)[224:]
-
-
 def _signed_hdf5(file: Path) -> bool:
     import h5py
 
@@ -215,19 +204,16 @@ def _signed_hdf5(file: Path) -> bool:
         return bool(hdf5.attrs["program"] == PROGRAM)
 
 
-_SIGNATURE_CHECKS = {
-    ".tif": _signed_tiff,
-    ".tiff": _signed_tiff,
-    ".btf": _signed_tiff,
-    ".tf8": _signed_tiff,
-    ".png": _signed_png,
+_SIGNATURE_CHECKS: dict[str, Callable[[Path], bool]] = {
+    **dict.fromkeys((".tif", ".tiff", ".btf", ".tf8"), _signed_tiff),
+    ".png": partial(_has_bytes, f"tEXtSoftware\0{PROGRAM}", 0, 4096),
     ".json": _signed_json,
-    ".md": _signed_markdown,
-    ".html": _signed_html,
+    ".md": partial(_has_text, f"library_name: {PROGRAM}\n"),  # the header of a model card
+    ".html": partial(_has_text, f'<meta name="generator" content="{PROGRAM}">'),
     ".csv": _signed_csv,
     ".safetensors": _signed_safetensors,
-    ".zip": _signed_zip,
-    ".pt2": _signed_zip,
-    **dict.fromkeys((".mrc", ".rec", ".map", ".st"), _signed_mrc),
+    **dict.fromkeys((".zip", ".pt2"), _signed_zip),
+    # the text lines of the header
+    **dict.fromkeys((".mrc", ".rec", ".map", ".st"), partial(_has_bytes, f"{PROGRAM}: ", 224, 1024)),
     **dict.fromkeys((".h5", ".hdf5", ".hdf"), _signed_hdf5),
 }

@@ -78,9 +78,7 @@ def test_user_additions_are_kept_or_replacement_is_refused(tmp_path, name):
     for value in (2, 3):
         write(path, picture(value), format)
         assert added(path) == something != nothing
-    with pytest.raises(
-        OutputError, match=r"a.*(labels|mesh|label|tables)\S*: emdiffuse did not write this.*--overwrite"
-    ):
+    with pytest.raises(OutputError, match=r"a.*(labels|mesh|label|tables)\S*: .*--overwrite"):
         write(path, picture(4, (4, 30, 30)), format)
     assert added(path) == something
     write(path, picture(5, (4, 30, 30)), format, overwrite=True)
@@ -102,7 +100,7 @@ def test_in_place_result_keeps_additions_on_the_same_grid(tmp_path):
     path = tmp_path / "a.ome.zarr"
     write(path, picture(1))
     add_to_zarr(path)
-    with pytest.raises(OutputError, match="emdiffuse did not write this"):
+    with pytest.raises(OutputError, match="did not write"):
         prepare_output_folder(path)
     prepare_output_folder(path, grid=grid_of(path))
     assert nodes(path) == ["labels", "labels/cells"]

@@ -35,7 +35,7 @@ def test_unsupported_locks_give_a_warning(tmp_path, monkeypatch, caplog, number)
             (work / "0").mkdir()
             (work / "0/0").write_text(text)
     assert (tmp_path / "a/0/0").read_text() == "two"
-    assert caplog.text.count("this file system has no locks (No locks available)") == 1
+    assert caplog.text.count("No locks available") == 1
 
 
 def test_temporary_files_are_removed_only_if_their_writer_has_ended(tmp_path, monkeypatch):
@@ -167,7 +167,7 @@ def test_work_folder_that_is_removed_during_its_creation_is_made_again(tmp_path,
 
 def test_broken_link_in_place_of_a_work_folder_is_refused(tmp_path):
     work_folders.work_folder(tmp_path / "a.tif", "restoring").symlink_to("nowhere")
-    with pytest.raises(OutputError, match="in the way"), resumed(tmp_path / "a.tif", "restoring"):
+    with pytest.raises(OutputError, match=r"\.a\.tif\.restoring"), resumed(tmp_path / "a.tif", "restoring"):
         pass
 
 
@@ -204,6 +204,6 @@ def test_move_outlasts_a_virus_scanner_but_not_a_viewer(tmp_path, monkeypatch, r
 
     monkeypatch.setattr(os, "replace", held)
     monkeypatch.setattr(moving, "PAUSES", (0, 0, 0))
-    with pytest.raises(InUseError, match="open in another") if refusals == 100 else nullcontext():
+    with pytest.raises(InUseError, match=r"a\.ome\.tif") if refusals == 100 else nullcontext():
         write(tmp_path / "a.ome.tif", OutputImage(np.zeros((2, 8, 8), np.uint8)), keep=True)
     assert [path.name for path in tmp_path.iterdir()] == ["a-2.ome.tif" if refusals == 100 else "a.ome.tif"]

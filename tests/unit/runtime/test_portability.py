@@ -1,16 +1,17 @@
 """Rules that keep the package working on Windows, checked without Wine."""
 
 import ast
+import re
 
-import pytest
 from helpers import ROOT
 
+SOURCES = {path: path.read_text(encoding="utf-8") for path in (ROOT / "emdiffuse").rglob("*.py")}
 
-@pytest.fixture(scope="module")
-def package():
-    """All nodes of the package's syntax trees, with their files."""
-    files = (ROOT / "emdiffuse").rglob("*.py")
-    return [(path, node) for path in files for node in ast.walk(ast.parse(path.read_bytes()))]
+
+def nodes_of_files_with(pattern):
+    """Return the syntax nodes of the files that contain a pattern, with their files."""
+    trees = {path: ast.parse(text) for path, text in SOURCES.items() if re.search(pattern, text)}
+    return [(path, node) for path, tree in trees.items() for node in ast.walk(tree)]
 
 
 def opens_text(call):
@@ -21,17 +22,16 @@ def opens_text(call):
     return (method, len(arguments)) in (("read_text", 0), ("write_text", 1), ("open", 0))
 
 
-def test_text_files_are_opened_with_an_encoding(package):
+def test_text_files_are_opened_with_an_encoding():
     """Ruff checks this only where it can infer that the object is a path."""
-    calls = [(path, node) for path, node in package if isinstance(node, ast.Call) and opens_text(node)]
+    nodes = nodes_of_files_with(r"\.(open|read_text|write_text)\(")
+    calls = [(path, node) for path, node in nodes if isinstance(node, ast.Call) and opens_text(node)]
     implicit = [
         f"{path}:{call.lineno}" for path, call in calls if "encoding" not in {k.arg for k in call.keywords}
     ]
     assert calls and not implicit
 
 
-def test_only_the_system_module_imports_modules_of_unix(package):
-    nodes = [node for path, node in package if path.name != "system.py"]
-    imported = {name.name for node in nodes if isinstance(node, ast.Import) for name in node.names}
-    imported |= {node.module for node in nodes if isinstance(node, ast.ImportFrom)}
-    assert "os" in imported and not imported & {"fcntl", "grp", "pwd", "resource", "termios"}
+def test_only_the_system_module_imports_modules_of_unix():
+    unix = re.compile(r"^ *(import|from) (fcntl|grp|pwd|resource|termios)\b", re.MULTILINE)
+    assert [path.name for path, text in SOURCES.items() if unix.search(text)] == ["system.py"]
