@@ -30,14 +30,8 @@ class EmdiffuseError(ValueError):
         self.path = path
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickle with all attributes, to pass between processes."""
-        return _unpickle, (type(self), self.args[0], dict(self.__dict__))
-
-
-def _unpickle(cls: type[EmdiffuseError], message: str, attributes: dict[str, object]) -> EmdiffuseError:
-    error = cls.__new__(cls, message)
-    error.__dict__.update(attributes)
-    return error
+        """Pickle with all attributes, and bypass `__init__`, whose arguments differ among subclasses."""
+        return ValueError.__new__, (type(self), self.args[0]), self.__dict__
 
 
 class DataError(EmdiffuseError):

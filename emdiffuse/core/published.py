@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 
 import torch
@@ -11,15 +10,9 @@ from torch import Tensor, nn
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device, widest_float
 from emdiffuse.core.errors import DataError
-from emdiffuse.core.objectives import as_denoiser, difficulty_aware, split_difficulty
+from emdiffuse.core.objectives import NetworkFunction, as_denoiser, difficulty_aware, split_difficulty
 from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
-from emdiffuse.core.schedules import (
-    PUBLISHED_TRAIN,
-    Levels,
-    linear_gammas,
-    log_snr_levels,
-    q_sample,
-)
+from emdiffuse.core.schedules import PUBLISHED_TRAIN, Levels, linear_gammas, log_snr_levels, q_sample
 
 PUBLISHED_GAMMAS = (4.3859782361332086e-5, 1.0 - 1e-4)
 """Noisiest training level of the published networks, and the least noisy level of their own sampling
@@ -69,18 +62,13 @@ class PublishedProcess:
         DataError
             If the factor is not an integer, because the network identifies slices by index.
         """
-        if batch.condition.shape[1] > 1 and bool((batch.factor != batch.factor.round()).any()):
-            raise DataError("a published network only fills gaps of integer factors; use a native model")
-        predict = _published_call(network, batch)
+        predict = self._bind(network, batch)
 
         def call(x: Tensor, gamma: Tensor) -> Tensor:
             return split_difficulty(predict(x, gamma))[0] if self.difficulty_map else predict(x, gamma)
 
-        def noise(step: int) -> Tensor:
-            return white(step).reshape(-1, 1, *batch.shape[2:])
-
         denoise = as_denoiser(call, "epsilon", clip=(-1.0, 1.0))
-        images = run_sampler(sampler, denoise, published_levels(sampler), noise)
+        images = run_sampler(sampler, denoise, published_levels(sampler), lambda n: self._arrange(white(n)))
         return images.reshape(batch.shape)
 
     def difficulty(
@@ -114,11 +102,25 @@ class PublishedProcess:
         """
         if not self.difficulty_map:
             raise DataError("this network has no difficulty map: train with `training.loss: difficulty`")
-        call = _published_call(network, batch)
-        levels = torch.full((restored.shape[0] * restored.shape[1],), gamma, device=restored.device)
-        shape = (len(levels), 1, *restored.shape[2:])
-        output = call(q_sample(restored.reshape(shape), levels, eps.reshape(shape)), levels)
+        x0 = self._arrange(restored)
+        levels = torch.full((len(x0),), gamma, device=restored.device)
+        output = self._bind(network, batch)(q_sample(x0, levels, self._arrange(eps)), levels)
         return split_difficulty(output)[1].reshape(restored.shape)
+
+    def _arrange(self, slices: Tensor) -> Tensor:
+        """Return slices (N, D, H, W) as the network takes them: as separate images (N D, 1, H, W)."""
+        return slices.reshape(-1, 1, *slices.shape[-2:])
+
+    def _bind(self, network: nn.Module, batch: Batch) -> NetworkFunction:
+        """Bind the network to its condition; the result takes slices that were arranged."""
+        count, depth = batch.positions.shape
+        condition = _published_condition(batch.condition).repeat_interleave(depth, 0)
+        if condition.shape[1] == 1:
+            return lambda x, gamma: network(torch.cat([condition, x], 1), gamma)
+        if (batch.factor != batch.factor.round()).any():
+            raise DataError("a published network only fills gaps of integer factors; use a native model")
+        index = torch.arange(depth, device=condition.device).repeat(count)
+        return lambda x, gamma: network(torch.cat([condition, x], 1), gamma, index)
 
 
 @dataclass(frozen=True)
@@ -142,28 +144,13 @@ class JointProcess(PublishedProcess):
         present = ~wanted[:, 0, :, 0, 0].isnan()
         return super().loss(output.movedim(2, 1)[present], wanted.movedim(2, 1)[present])
 
-    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
-        """See `Process`; the levels are those of `PublishedProcess`."""
-        call = _joint_call(network, batch)
+    def _arrange(self, slices: Tensor) -> Tensor:
+        """Return slices (N, D, H, W) as volumes (N, 1, D, H, W)."""
+        return slices[:, None]
 
-        def predict_noise(x: Tensor, gamma: Tensor) -> Tensor:
-            return split_difficulty(call(x, gamma))[0] if self.difficulty_map else call(x, gamma)
-
-        def noise(step: int) -> Tensor:
-            return white(step)[:, None]
-
-        denoise = as_denoiser(predict_noise, "epsilon", clip=(-1.0, 1.0))
-        return run_sampler(sampler, denoise, published_levels(sampler), noise)[:, 0]
-
-    def difficulty(
-        self, network: nn.Module, batch: Batch, restored: Tensor, gamma: float, eps: Tensor
-    ) -> Tensor:
-        """See `PublishedProcess.difficulty`."""
-        if not self.difficulty_map:
-            raise DataError("this network has no difficulty map: train with `training.loss: difficulty`")
-        levels = torch.full((len(restored),), gamma, device=restored.device)
-        output = _joint_call(network, batch)(q_sample(restored, levels, eps)[:, None], levels)
-        return split_difficulty(output)[1][:, 0]
+    def _bind(self, network: nn.Module, batch: Batch) -> NetworkFunction:
+        condition = _joint_condition(batch)
+        return lambda x, gamma: network(torch.cat([condition, x], 1), gamma)
 
 
 def published_levels(sampler: Sampler) -> Levels:
@@ -182,34 +169,9 @@ def _trained_levels(draws: Draws, device: torch.device) -> Tensor:
     return gamma.to(device, widest_float(device))
 
 
-def _published_call(network: nn.Module, batch: Batch) -> Callable[[Tensor, Tensor], Tensor]:
-    """Bind a published network to its condition, for slices as separate images (N D, 1, H, W)."""
-    count, depth = batch.positions.shape
-    condition = _published_condition(batch.condition).repeat_interleave(depth, 0)
-    index = torch.arange(depth, device=condition.device).repeat(count)
-
-    def call(x: Tensor, gamma: Tensor) -> Tensor:
-        inputs = torch.cat([condition, x], 1)
-        out: Tensor = network(inputs, gamma) if condition.shape[1] == 1 else network(inputs, gamma, index)
-        return out
-
-    return call
-
-
 def _published_condition(condition: Tensor) -> Tensor:
     """Return a published network's condition: the image, or the slice after a gap, then the one before."""
     return condition if condition.shape[1] == 1 else condition[:, 1:3].flip(1)
-
-
-def _joint_call(network: nn.Module, batch: Batch) -> Callable[[Tensor, Tensor], Tensor]:
-    """Bind a 3-D network to its condition, for the slices of gaps (N, 1, D, H, W)."""
-    condition = _joint_condition(batch)
-
-    def call(x: Tensor, gamma: Tensor) -> Tensor:
-        out: Tensor = network(torch.cat([condition, x], 1), gamma)
-        return out
-
-    return call
 
 
 def _joint_condition(batch: Batch) -> Tensor:

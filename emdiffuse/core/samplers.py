@@ -133,12 +133,7 @@ def _batch(level: float, x: Tensor) -> Tensor:
 
 def _validate_levels(gammas: Gammas) -> list[float]:
     levels = np.asarray(gammas, np.float64)
-    if (
-        levels.ndim != 1
-        or not levels.size
-        or levels[0] < 0
-        or levels[-1] >= 1
-        or not (np.diff(levels) > 0).all()
-    ):
+    increasing = levels.ndim == 1 and levels.size > 0 and (np.diff(levels) > 0).all()
+    if not increasing or levels[0] < 0 or levels[-1] >= 1:
         raise ValueError("a sampler needs levels in [0, 1) that increase from noise to data")
     return levels.tolist()

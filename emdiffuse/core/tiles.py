@@ -18,13 +18,13 @@ import itertools
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, ceil_to
+from emdiffuse.core.boxes import Box, ceil_to, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 
 Bounds = tuple[tuple[int, int], ...]
@@ -86,7 +86,7 @@ class TileAxis:
 
     def overlapping(self, side: slice) -> range:
         """Return the tiles whose windows are not zero somewhere in a range of voxels."""
-        return _overlapping(len(self.starts), lambda n: self.support(n, n + 1), side)
+        return _overlapping(len(self.starts), lambda n: slice(*self.support(n, n + 1)), side)
 
     def window(self, index: int) -> NDArray[np.float32]:
         """Return a tile's weights over its support; at raised-cosine seams, neighbours add up to one."""
@@ -102,25 +102,18 @@ class TileAxis:
 
 @dataclass(frozen=True)
 class Block:
-    """A box of tiles at `index` (z, y, x) in the grid of blocks; `begin` and `end` delimit its support."""
+    """A box of tiles at `index` (z, y, x) in the grid of blocks; `box` is its support."""
 
     index: tuple[int, int, int]
     gaps: range
     rows: range
     columns: range
-    begin: tuple[int, int, int]
-    end: tuple[int, int, int]
+    box: Box
 
     @property
-    def box(self) -> Box:
-        """The support, as slices."""
-        return tuple(map(slice, self.begin, self.end))
-
-    @property
-    def shape(self) -> tuple[int, int, int]:
+    def shape(self) -> tuple[int, ...]:
         """Shape of the support."""
-        z, y, x = (e - b for b, e in zip(self.begin, self.end, strict=True))
-        return (z, y, x)
+        return shape_of(self.box)
 
 
 @dataclass(frozen=True)
@@ -140,8 +133,7 @@ class BlockGrid:
     @property
     def counts(self) -> tuple[int, int, int]:
         """Number of blocks along z, y and x."""
-        units = (self.z.gaps, len(self.y.starts), len(self.x.starts))
-        z, y, x = (-(-unit // size) for unit, size in zip(units, self.block, strict=True))
+        z, y, x = (-(-tiles // size) for tiles, size in zip(self._tile_counts, self.block, strict=True))
         return (z, y, x)
 
     def __len__(self) -> int:
@@ -154,34 +146,30 @@ class BlockGrid:
         counts = self.counts
         regular = isinstance(self.z, ImageStack) or not (self.z.missing or self.z.offsets)
         period = min(counts[0], self.z.factor.denominator + 1) if regular else counts[0]
-        spans = (self._span_z(i) for i in {*range(period), counts[0] - 1})
-        depth = max(end - begin for begin, end in spans)
-        height = max(e - b for b, e in (self._span(self.y, i, 1) for i in range(counts[1])))
-        width = max(e - b for b, e in (self._span(self.x, i, 2) for i in range(counts[2])))
-        return (depth, height, width)
+        candidates = ([*range(period), counts[0] - 1], list(range(counts[1])), list(range(counts[2])))
+        spans = ([self._span(axis, i) for i in numbers] for axis, numbers in enumerate(candidates))
+        z, y, x = (max(span.stop - span.start for span in along) for along in spans)
+        return (z, y, x)
 
-    def _units(self, i: int, axis: int, count: int) -> range:
-        return range(i * self.block[axis], min((i + 1) * self.block[axis], count))
+    @cached_property
+    def _tile_counts(self) -> tuple[int, int, int]:
+        return (self.z.gaps, self.y.count, self.x.count)
 
-    def _span_z(self, i: int) -> tuple[int, int]:
-        gaps = self._units(i, 0, self.z.gaps)
-        return self.z.first(gaps.start), min(self.z.first(gaps.stop), self.z.length)
+    def _tiles(self, axis: int, i: int) -> range:
+        """Return the numbers of the tiles in the `i`-th block along an axis."""
+        return range(i * self.block[axis], min((i + 1) * self.block[axis], self._tile_counts[axis]))
 
-    def _span(self, axis: TileAxis, i: int, number: int) -> tuple[int, int]:
-        tiles = self._units(i, number, len(axis.starts))
-        return axis.support(tiles.start, tiles.stop)
+    def _span(self, axis: int, i: int) -> slice:
+        """Return the support of the `i`-th block along an axis."""
+        tiles = self._tiles(axis, i)
+        if axis == 0:
+            return slice(self.z.first(tiles.start), min(self.z.first(tiles.stop), self.z.length))
+        return slice(*(self.y if axis == 1 else self.x).support(tiles.start, tiles.stop))
 
     def at(self, index: tuple[int, int, int]) -> Block:
         """Return the block at a position (z, y, x) of the grid."""
-        spans = (self._span_z(index[0]), self._span(self.y, index[1], 1), self._span(self.x, index[2], 2))
-        return Block(
-            index,
-            self._units(index[0], 0, self.z.gaps),
-            self._units(index[1], 1, len(self.y.starts)),
-            self._units(index[2], 2, len(self.x.starts)),
-            (spans[0][0], spans[1][0], spans[2][0]),
-            (spans[0][1], spans[1][1], spans[2][1]),
-        )
+        gaps, rows, columns = map(self._tiles, range(3), index)
+        return Block(index, gaps, rows, columns, tuple(map(self._span, range(3), index)))
 
     def __getitem__(self, number: int) -> Block:
         if not 0 <= number < len(self):
@@ -198,20 +186,15 @@ class BlockGrid:
 
     def overlapping(self, box: Box) -> Iterator[Block]:
         """Yield the blocks whose support overlaps a box, in the order of their numbers."""
-        spans: tuple[Callable[[int], tuple[int, int]], ...] = (
-            self._span_z,
-            lambda i: self._span(self.y, i, 1),
-            lambda i: self._span(self.x, i, 2),
-        )
-        hits = map(_overlapping, self.counts, spans, box)
+        hits = (_overlapping(n, partial(self._span, axis), box[axis]) for axis, n in enumerate(self.counts))
         for z, y, x in itertools.product(*hits):
             yield self.at((z, y, x))
 
 
-def _overlapping(count: int, span: Callable[[int], tuple[int, int]], side: slice) -> range:
-    """Return the numbers of the ordered spans (begin, end) that overlap a range of voxels."""
-    first = bisect_right(range(count), side.start, key=lambda n: span(n)[1])
-    return range(first, bisect_left(range(count), side.stop, key=lambda n: span(n)[0]))
+def _overlapping(count: int, span: Callable[[int], slice], side: slice) -> range:
+    """Return the numbers of the ordered spans that overlap a range of voxels."""
+    first = bisect_right(range(count), side.start, key=lambda n: span(n).stop)
+    return range(first, bisect_left(range(count), side.stop, key=lambda n: span(n).start))
 
 
 class Tile(NamedTuple):
@@ -234,7 +217,7 @@ def tiles_in(grid: BlockGrid, box: Box) -> list[Tile]:
     Tiles of equal depth are consecutive, so that they fill batches, and so are tiles that share input slices.
     """
     zs = box[0]
-    candidates = _overlapping(grid.z.gaps, lambda n: (grid.z.first(n), grid.z.first(n + 1)), zs)
+    candidates = _overlapping(grid.z.gaps, lambda n: slice(grid.z.first(n), grid.z.first(n + 1)), zs)
     slices = {gap: grid.z.restored(gap) for gap in candidates}
     gaps = [gap for gap, own in slices.items() if max(own.start, zs.start) < min(own.stop, zs.stop)]
     depths = {gap: len(grid.z.generated(gap)) for gap in gaps}

@@ -133,7 +133,7 @@ def test_scan_noise_levels_are_log_uniform():
 
 
 def test_validation_uses_the_added_noise(specimen, tmp_path):
-    write_pairs(tmp_path / "pairs.zarr", [(specimen[z, :96, :96],) * 2 for z in (0, 40)])
+    write_pairs(tmp_path / "pairs.zarr", [(specimen[z, :96, :48],) * 2 for z in (0, 40)])
     settings = {"steps": 1, "batch": 2, "warmup": 0, "validate_every": 1}
     model = Model.model_validate(
         {

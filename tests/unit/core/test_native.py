@@ -8,7 +8,6 @@ from benchmarks.support.plain_unet import random_weights
 from emdiffuse.core.batch import linear_interpolation
 from emdiffuse.models.networks.build import NativeNetwork, load_network
 from emdiffuse.models.networks.growth import grow
-from emdiffuse.models.sharing import export_network
 
 
 @pytest.fixture
@@ -188,6 +187,6 @@ def test_deepened_network_keeps_its_output(conditions, depth, blocks):
 @pytest.mark.slow
 def test_exported_network_equals_the_eager_one(network):
     x, gamma, *rest = inputs()
-    graph = export_network(network, x, gamma, *rest).module()
     with torch.no_grad():
+        graph = torch.export.export(network, (x, gamma, *rest)).module()
         torch.testing.assert_close(graph(2 * x, gamma / 2, *rest), network(2 * x, gamma / 2, *rest))

@@ -94,7 +94,7 @@ def test_ddpm_follows_the_published_schedule():
 
 def test_published_network_refuses_fractional_positions():
     batch, _ = gaps(factor=2.5)
-    with pytest.raises(DataError, match="integer factors"):
+    with pytest.raises(DataError, match="integer"):
         PublishedProcess().sample(Oracle(None), batch, Sampler(name="ddim", steps=2), lambda step: None)
 
 

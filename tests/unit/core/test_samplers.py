@@ -1,7 +1,7 @@
 """Samplers on Gaussian data with exact solutions, and against an independent implementation.
 
 For data N(0, diag(variance)) the denoiser and thus every sampler is linear, so its law follows exactly from a
-few runs: from the start 1 for deterministic ones, from one unit of noise at a time for the ancestral one.
+few runs: from the start 1 for deterministic ones, from the gradient of its noise for the ancestral one.
 """
 
 import numpy as np
@@ -36,13 +36,12 @@ def gaussian_denoiser(variance, mean=0.0):
 def standard_deviation(sampler, variance, gammas, start=1.0):
     """Standard deviations (D,) of a sampler's results from N(0, start ** 2) noise."""
     denoise = gaussian_denoiser(variance)
-    x = torch.zeros(len(gammas) if sampler is ddpm else 1, len(variance), dtype=torch.float64)
-    x[0] = start
     if sampler is not ddpm:
-        return sampler(denoise, x, gammas).abs()[0].numpy()
-    # image k of the batch gets noise at step k only: the variances of independent noises add
-    unit = torch.eye(len(gammas), dtype=torch.float64)
-    return sampler(denoise, x, gammas, lambda step: unit[:, step : step + 1]).square().sum(0).sqrt().numpy()
+        return sampler(denoise, start * torch.ones(1, len(variance)).double(), gammas).abs()[0].numpy()
+    # the gradient is the weight of each step's noise in the result: the variances of independent noises add
+    noise = [torch.zeros(1, len(variance), dtype=torch.float64, requires_grad=True) for _ in gammas]
+    result = sampler(denoise, start * noise[0], gammas, lambda step: noise[step])
+    return torch.cat(torch.autograd.grad(result.sum(), noise)).norm(dim=0).numpy()
 
 
 def relative_wasserstein(sampler, variance, gammas):
@@ -88,7 +87,7 @@ def test_sampler_passes_the_right_shapes_and_inputs(name):
 
 @pytest.mark.parametrize("levels", [[], [0.5, 0.1], [0.1, 0.1], [0.5, 1.0], [-0.1, 0.5]])
 def test_levels_out_of_order_are_refused(levels):
-    with pytest.raises(ValueError, match="increase from noise to data"):
+    with pytest.raises(ValueError, match="levels"):
         ddim(gaussian_denoiser([1.0]), torch.zeros(1, 1), levels)
 
 

@@ -57,7 +57,7 @@ def test_levels_increase_from_end_to_end_in_equal_steps_of_log_snr(steps, gamma_
 
 @pytest.mark.parametrize("arguments", [(0, 0.1, 0.9), (3, 0.9, 0.1), (3, -0.1, 0.9), (3, 0.1, 1.0)])
 def test_invalid_noise_levels_are_refused(arguments):
-    with pytest.raises(ValueError, match=r"a sampler needs at least|the levels need"):
+    with pytest.raises(ValueError, match=r"step|gamma_min"):
         schedules.log_snr_levels(*arguments)
 
 

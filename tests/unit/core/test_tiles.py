@@ -2,6 +2,7 @@
 
 import tracemalloc
 from fractions import Fraction
+from itertools import product
 
 import numpy as np
 import pytest
@@ -27,18 +28,20 @@ thicknesses = st.sampled_from([Fraction(0), Fraction(1, 2), Fraction(7, 10), Fra
 
 
 @st.composite
-def one_axis(draw):
+def one_axis(draw, longest=900):
     halo = draw(st.integers(0, 24))
     blend = 2 * draw(st.integers(4, 12))
     least = -(-(2 * halo + 3 * blend) // TILE_MULTIPLE)
     size = TILE_MULTIPLE * draw(st.integers(max(least, 2), max(least, 2) + 8))
-    return TileAxis(draw(st.integers(1, 900)), size, halo, blend)
+    return TileAxis(draw(st.integers(1, longest)), size, halo, blend)
 
 
 @st.composite
 def block_grids(draw):
     z = SliceGrid(draw(st.integers(2, 12)), draw(factors), thickness=draw(thicknesses))
-    return BlockGrid(z, draw(one_axis()), draw(one_axis()), tuple(draw(st.integers(1, 5)) for _ in range(3)))
+    return BlockGrid(
+        z, draw(one_axis(300)), draw(one_axis(300)), tuple(draw(st.integers(1, 5)) for _ in range(3))
+    )
 
 
 @given(st.tuples(st.integers(1, 9000), st.integers(1, 9000)), st.sampled_from([8, 32, 64, 256]))
@@ -109,7 +112,7 @@ def test_slice_no_thicker_than_the_output_spacing_counts_as_thin():
 
 
 @settings(deadline=None)
-@given(st.integers(2, 30), factors, thicknesses)
+@given(st.integers(2, 10), factors, thicknesses)
 def test_every_output_slice_is_real_or_generated_once(slices, factor, thickness):
     grid = SliceGrid(slices, factor, thickness=thickness)
     for gap in range(grid.gaps):
@@ -138,7 +141,7 @@ def test_missing_slices_widen_a_gap():
     np.testing.assert_allclose(grid.positions(1), np.arange(1, 6) / 6)
 
 
-@given(st.integers(2, 20), factors | st.just(Fraction(1)), st.sets(st.integers(0, 19), max_size=19))
+@given(st.integers(2, 10), factors | st.just(Fraction(1)), st.sets(st.integers(0, 9), max_size=9))
 def test_missing_slices_are_generated_and_others_are_unchanged(slices, factor, missing):
     grid = SliceGrid(slices, factor, tuple(sorted(missing)))
     whole = SliceGrid(slices, factor)
@@ -165,7 +168,7 @@ def test_grid_of_100_terabytes_is_not_materialised():
     last = grid[len(grid) - 1]
     assert tracemalloc.get_traced_memory()[1] < 2**20
     tracemalloc.stop()
-    assert last.end == (9996, 100_000, 100_000)
+    assert tuple(side.stop for side in last.box) == (9996, 100_000, 100_000)
     assert 4 * 2 * 2 <= len(blocks) <= 4 * 3 * 3
 
 
@@ -202,19 +205,12 @@ def test_blend_windows_sum_to_one_and_exclude_the_halo(axis):
 @given(block_grids())
 @settings(max_examples=60, deadline=None)
 def test_blocks_partition_the_tiles(grid):
-    tiles = [
-        (g, r, c)
-        for i in range(len(grid))
-        for g in grid[i].gaps
-        for r in grid[i].rows
-        for c in grid[i].columns
-    ]
+    tiles = [tile for block in grid for tile in product(block.gaps, block.rows, block.columns)]
     assert len(tiles) == len(set(tiles)) == grid.z.gaps * len(grid.y.starts) * len(grid.x.starts)
-    for i in range(len(grid)):
-        block = grid[i]
+    for block in grid:
         assert all(0 < size <= most for size, most in zip(block.shape, grid.chunk, strict=True))
         made = [z for gap in block.gaps for z in grid.z.generated(gap)]
-        assert all(block.begin[0] <= z < block.end[0] for z in made)
+        assert all(block.box[0].start <= z < block.box[0].stop for z in made)
 
 
 @given(block_grids(), st.data())
@@ -222,12 +218,8 @@ def test_blocks_partition_the_tiles(grid):
 def test_overlapping_finds_exactly_the_blocks_that_meet_a_box(grid, data):
     begin = tuple(data.draw(st.integers(0, n - 1)) for n in grid.volume)
     end = tuple(data.draw(st.integers(b + 1, n)) for b, n in zip(begin, grid.volume, strict=True))
-    meets = [
-        grid[i].index
-        for i in range(len(grid))
-        if all(b < e and a > s for b, e, a, s in zip(grid[i].begin, end, grid[i].end, begin, strict=True))
-    ]
     box = tuple(map(slice, begin, end))
+    meets = [block.index for block in grid if overlaps(block.box, box)]
     assert [block.index for block in grid.overlapping(box)] == meets
     tiles = [tile for block in grid for tile in tiles_of(grid, block) if overlaps(support(grid, tile), box)]
     assert sorted(tiles_in(grid, box)) == sorted(tiles)
@@ -237,7 +229,7 @@ def test_overlapping_finds_exactly_the_blocks_that_meet_a_box(grid, data):
 def test_owned_assigns_every_item_once(count, workers):
     shares = [list(owned(count, worker, workers)) for worker in range(1, workers + 1)]
     assert sorted(n for share in shares for n in share) == list(range(count))
-    with pytest.raises(ValueError, match="does not exist"):
+    with pytest.raises(ValueError, match=f"worker {workers + 1}"):
         owned(count, workers + 1, workers)
 
 

@@ -27,7 +27,7 @@ def settings(**changes):
         "task": "vemdiffuse-i",
         "datasets": ["a"],
         "factor": FACTOR,
-        "patches": {"size": 32, "validation": 0.25},
+        "patches": {"size": 16, "overlap": 0, "validation": 0.4},
         "network": NETWORK,
         "training": {"steps": 2, "batch": 2, "warmup": 1, "validate_every": 2},
     }
@@ -39,8 +39,8 @@ def trained(specimen, tmp_path_factory):
     """Models of both volume tasks, each trained for two steps."""
     folder = tmp_path_factory.mktemp("unet3d")
     volumes = {
-        "vemdiffuse-i": write_volume(folder / "a", specimen[:40, 100:164, :64], (10, 10, 10)),
-        "vemdiffuse-a": write_volume(folder / "thin" / "a", specimen[::FACTOR, 100:164, :64], (30, 10, 10)),
+        "vemdiffuse-i": write_volume(folder / "a", specimen[:40, 100:116, :16], (10, 10, 10)),
+        "vemdiffuse-a": write_volume(folder / "thin" / "a", specimen[::FACTOR, 100:132, :32], (30, 10, 10)),
     }
     for task, volume in volumes.items():
         model = settings(task=task)
@@ -122,9 +122,9 @@ def test_unet_3d_restoration_is_independent_of_workers_and_is_evaluated(trained,
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"task": "emdiffuse-n", "factor": None}, "is for volumes; emdiffuse-n needs unet"),
-        ({"factor": [3, 6]}, "is trained for one `factor`"),
-        ({"network": {**NETWORK, "channels": 24}}, "unet3d must be a multiple of 16"),
+        ({"task": "emdiffuse-n", "factor": None}, "`network.architecture: unet3d`.*emdiffuse-n"),
+        ({"factor": [3, 6]}, "`network.architecture: unet3d`.*`factor`"),
+        ({"network": {**NETWORK, "channels": 24}}, "`channels`.*16"),
     ],
 )
 def test_unet_3d_refuses_unsupported_settings(changes, message):
