@@ -5,7 +5,7 @@ from __future__ import annotations
 import typer
 
 from emdiffuse.cli.app import TOOLS, app
-from emdiffuse.config.shipped import versions
+from emdiffuse.config.shipped import SHIPPED, model_folder, versions
 
 PURPOSES = {
     "emdiffuse-n": ("Removes noise from images and stacks. The default.", "scan.tif"),
@@ -33,18 +33,20 @@ app.add_typer(
 @models.callback()
 def list_models(context: typer.Context) -> None:
     """List the shipped models; their names can be used wherever a model folder is expected."""
-    from emdiffuse.models.shipped import shipped_models
+    from emdiffuse.models.description import WEIGHTS_FILE
+    from emdiffuse.models.shipped import licences
 
     if context.invoked_subcommand is None:
-        for model in shipped_models():
-            purpose, example = PURPOSES.get(model.name, (model.title, f"INPUT --model {model.name}"))
-            print(f"{model.name}\n  {purpose}\n  emdiffuse enhance {example}")
-            named = ", ".join(licence for licence in model.data_licenses if " " not in licence)
-            data = f"training data under {named}" if model.data_licenses else "no training data"
-            print(f"  {model.size / 2**20:.1f} MiB, licence {model.license}, {data}")
-            if earlier := versions(model.name)[1:]:
+        for name in SHIPPED:
+            folder, (purpose, example) = model_folder(name), PURPOSES[name]
+            print(f"{name}\n  {purpose}\n  emdiffuse enhance {example}")
+            licence, of_data = licences(folder)
+            named = ", ".join(each for each in of_data if " " not in each)
+            data = f"training data under {named}" if of_data else "no training data"
+            print(f"  {(folder / WEIGHTS_FILE).stat().st_size / 2**20:.1f} MiB, licence {licence}, {data}")
+            if earlier := versions(name)[1:]:
                 print(f"  earlier versions: {', '.join(earlier)}")
-            print(f"  training data, results and limits: {model.folder / 'README.md'}\n")
+            print(f"  training data, results and limits: {folder / 'README.md'}\n")
 
 
 @models.command()

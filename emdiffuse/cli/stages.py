@@ -152,13 +152,13 @@ def restore(
 
     Batch size and compilation change the volume only by rounding.
     """
-    from emdiffuse.models.gpus import claimed_device
+    from emdiffuse.models.gpus import claimed_devices
     from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.restoration.running.worker import restore as run
 
     keep_freed_memory()
     (number, workers), tiles = parse_share(worker), parse_batch(batch)
-    with claimed_device(device, number) as chosen:
+    with claimed_devices(device, 1, number) as (chosen,):
         run(
             read_plan(plan),
             number,

@@ -73,7 +73,7 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
 def _usage(description: Description) -> list[str]:
     """Return how the model is run."""
     network = description.network.model_dump(exclude={"residual_scale"})
-    factor_option = "--factor N " if TASKS[description.task].volumetric else ""
+    factor_option = "--factor N " if description.fills_gaps else ""
     calls = plural(description.sampler.steps, "network evaluation")
     sampling = f"A sample takes {calls} ({description.sampler.name}) by default."
     if description.mean_only:
@@ -100,55 +100,51 @@ def _sources(sources: Sequence[SourceFile]) -> list[str]:
 
 
 def _quality(description: Description, metrics: dict[str, Any] | None) -> list[str]:
-    """Return the validation scores beside their baseline."""
+    """Return the validation scores of the weights that were kept, beside their baseline."""
     if metrics is None:
         return ["Not measured here: the weights were imported."]
-    if "validation_psnr" not in metrics["history"][-1]:
-        return _quality_without_truth(description, metrics)
-    entry = _kept(metrics) or max(metrics["history"], key=lambda e: e["validation_psnr"])
-    baseline = "linear interpolation" if TASKS[description.task].volumetric else "the (enlarged) input"
-    first, outlook = metrics["history"][0], metrics.get("outlook")
-    initial = [first] if first["step"] == 0 else []
+    history, outlook = metrics["history"], metrics.get("outlook") or {}
+    kept = next((entry for entry in history if entry["step"] == outlook.get("kept_step")), None)
+    if "validation_psnr" in history[-1]:
+        best = kept or max(history, key=lambda entry: entry["validation_psnr"])
+        caption, *table = _scores(description, best, history[0])
+    else:
+        best = kept or min(history, key=lambda entry: entry["validation_loss"])
+        caption, *table = _scores_without_truth(description, best)
     return [
-        f"{metrics['steps']} steps in {clock(metrics['seconds'])} on {metrics['device']}. On held-out "
-        "patches of its datasets:",
+        f"{metrics['steps']} steps in {clock(metrics['seconds'])} on {metrics['device']}. {caption}",
         "",
-        "| | PSNR (dB) | SSIM |",
-        "| --- | --- | --- |",
-        f"| this model | {entry['validation_psnr']:.2f} | {entry['validation_ssim']:.3f} |",
-        *(
-            f"| the starting model | {e['validation_psnr']:.2f} | {e['validation_ssim']:.3f} |"
-            for e in initial
-        ),
-        # infinite if an earlier version validated only on pairs of identical images
-        f"| {baseline} | {entry['plain_psnr'] or inf:.2f} | {entry['plain_ssim']:.3f} |",
+        *table,
         *(["", *(f"* {sentence}." for sentence in outlook["sentences"])] if outlook else []),
     ]
 
 
-def _kept(metrics: dict[str, Any]) -> dict[str, float] | None:
-    """Return the validation of the weights that were kept, if the model records them."""
-    step = metrics.get("outlook", {}).get("kept_step")
-    return next((entry for entry in metrics["history"] if entry["step"] == step), None)
-
-
-def _quality_without_truth(description: Description, metrics: dict[str, Any]) -> list[str]:
-    """Return the error against noisy pixels, the only available reference."""
-    entry = _kept(metrics) or min(metrics["history"], key=lambda e: e["validation_loss"])
-    hidden, outlook = description.learned_from == "hidden pixels", metrics.get("outlook")
-    noisy, baseline = (
-        ("hidden noisy pixels", "the pixels around them") if hidden else ("the second scan", "the first")
-    )
+def _scores(description: Description, best: dict[str, float], first: dict[str, float]) -> list[str]:
+    """Return the caption and the table of a validation against clean images."""
+    baseline = "linear interpolation" if description.fills_gaps else "the (enlarged) input"
+    rows = {"this model": best} | ({"the starting model": first} if first["step"] == 0 else {})
     return [
-        f"{metrics['steps']} steps in {clock(metrics['seconds'])} on {metrics['device']}. There were no "
-        "clean images to compare with. On held-out patches of its datasets, squared error against "
-        f"{noisy}, which includes the noise variance (intensities in [-1, 1]):",
-        "",
+        "On held-out patches of its datasets:",
+        "| | PSNR (dB) | SSIM |",
+        "| --- | --- | --- |",
+        *(f"| {row} | {e['validation_psnr']:.2f} | {e['validation_ssim']:.3f} |" for row, e in rows.items()),
+        # infinite if an earlier version validated only on pairs of identical images
+        f"| {baseline} | {best['plain_psnr'] or inf:.2f} | {best['plain_ssim']:.3f} |",
+    ]
+
+
+def _scores_without_truth(description: Description, best: dict[str, float]) -> list[str]:
+    """Return the caption and the table of the error against noisy pixels, the only available reference."""
+    noisy, baseline = "the second scan", "the first"
+    if description.learned_from == "hidden pixels":
+        noisy, baseline = "hidden noisy pixels", "the pixels around them"
+    return [
+        "There were no clean images to compare with. On held-out patches of its datasets, squared error "
+        f"against {noisy}, which includes the noise variance (intensities in [-1, 1]):",
         "| | squared error |",
         "| --- | --- |",
-        f"| this model | {entry['validation_loss']:.5f} |",
-        f"| {baseline} | {entry['plain_loss']:.5f} |",
-        *(["", *(f"* {sentence}." for sentence in outlook["sentences"])] if outlook else []),
+        f"| this model | {best['validation_loss']:.5f} |",
+        f"| {baseline} | {best['plain_loss']:.5f} |",
     ]
 
 
@@ -172,6 +168,6 @@ def _limits(description: Description) -> list[str]:
             f"* It assumes that noise is independent beyond {x} pixels along x, the fast scan axis, and {y} "
             "along y. Noise correlated over longer distances remains in its images."
         )
-    if TASKS[description.task].volumetric and description.factors:
+    if description.fills_gaps and description.factors:
         limits.append(f"* Anisotropy factors from {min(description.factors)} to {max(description.factors)}.")
     return limits

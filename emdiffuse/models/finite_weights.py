@@ -11,41 +11,42 @@ Conventions
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import numpy as np
+from safetensors import SafetensorError, safe_open
 
 from emdiffuse.runtime.errors import ModelError
 
 EXPONENTS = {"F16": ("<u2", 0x7C00), "BF16": ("<u2", 0x7F80), "F32": ("<u4", 0x7F800000)}
 """For each type, the integer type of its bits, and the mask of the exponent."""
 BUFFER_TYPES = ("BOOL", "U8", "I8", "I16", "I32", "I64")
-LARGEST_HEADER = 100_000_000
 
 
 def require_finite_weights(path: Path, buffers: bool = False) -> None:
     """Refuse non-finite weights or an unsupported type; with `buffers`, counters and masks are accepted."""
+    with read_errors(path), path.open("rb") as file, safe_open(path, "np"):  # which validates the header
+        length = int.from_bytes(file.read(8), "little")
+        header = json.loads(file.read(length))
+        header.pop("__metadata__", None)
+        for name, entry in header.items():
+            begin, end = entry["data_offsets"]
+            file.seek(8 + length + begin)
+            if not (buffers and entry["dtype"] in BUFFER_TYPES):
+                _require_finite(path, name, entry["dtype"], file.read(end - begin))
+
+
+@contextmanager
+def read_errors(path: Path) -> Iterator[None]:
+    """Turn errors in reading weights into one sentence."""
     try:
-        with path.open("rb") as file:
-            length = int.from_bytes(file.read(8), "little")
-            if length > LARGEST_HEADER:
-                raise ValueError(length)
-            header = json.loads(file.read(length))
-            header.pop("__metadata__", None)
-            for name, entry in header.items():
-                begin, end = entry["data_offsets"]
-                file.seek(8 + length + begin)
-                content = file.read(end - begin)
-                if len(content) != end - begin:
-                    raise ValueError(name)
-                if not (buffers and entry["dtype"] in BUFFER_TYPES):
-                    _require_finite(path, name, entry["dtype"], content)
+        yield
     except OSError as error:
         raise ModelError(f"{path} cannot be read: {error.strerror or error}", path) from error
-    except ModelError:
-        raise
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise ModelError(f"{path} is not a complete safetensors file", path) from error
+    except SafetensorError as error:
+        raise ModelError(f"{path} is not a complete safetensors file: {error}", path) from error
 
 
 def _require_finite(path: Path, name: str, dtype: str, content: bytes) -> None:

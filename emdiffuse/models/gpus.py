@@ -19,18 +19,12 @@ SHARES = 16
 
 
 @contextmanager
-def claimed_device(device: str, worker: int = 1) -> Iterator[str]:
-    """Yield the device of a worker, counted from 1; "auto" becomes one of several GPUs, if there are any.
-
-    A worker takes the GPU with the fewest workers, and among equals the one with its own number, or the next.
-    """
-    with claimed_devices(device, 1, worker) as (claimed,):
-        yield claimed
-
-
-@contextmanager
 def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[list[str]]:
-    """Yield a different GPU for each of several processes, if there are enough; see `claimed_device`."""
+    """Yield the device of each process; "auto" becomes a different GPU for each, if there are enough.
+
+    A worker, counted from 1, takes the GPU with the fewest workers, and among equals the one with its own
+    number, or the next.
+    """
     count = torch.cuda.device_count() if device == "auto" and torch.cuda.is_available() else 0
     usable = [number for number in range(count) if count > 1 and unusable(number) is None]
     if len(usable) < processes:

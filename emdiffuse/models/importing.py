@@ -1,9 +1,6 @@
 """Import of models trained elsewhere: published checkpoints, and model folders.
 
-Conventions
------------
-* Weights are checked against the network when read, and nothing is executed (see
-  `emdiffuse.models.networks.weights`).
+Weights are checked against the network when read, and nothing is executed (see `networks.weights`).
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import GAMMA_LAST, NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.unet import UNet
+from emdiffuse.core.objectives import masked_mse
 from emdiffuse.core.process import Draws, Process, Sampler, White
 from emdiffuse.core.published import JointProcess, PublishedProcess, published_levels
 from emdiffuse.models.description import Description
@@ -65,8 +66,7 @@ class DirectProcess:
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
         """Return the mean squared error."""
-        loss: Tensor = LOSSES.load("mse")(output, wanted)
-        return loss
+        return masked_mse(output, wanted)
 
     def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
         """See `Process`; the result is always the same."""

@@ -5,7 +5,7 @@ Conventions
 * The exported quantity is the *posterior mean in one evaluation* of a native model. Sampling, tiling and the
   choice of real slices are not part of the graph.
 * Images are (N, C, H, W), float32, in [-1, 1], where -1 and 1 are the 0.5 and 99.5 percentiles of a dataset.
-  A gap's channels are the real slices at `tasks.CONDITION_OFFSETS`, and its output's the slices of the gap.
+  A gap's channels are the real slices at `CONDITION_OFFSETS`, and its output's the slices of the gap.
 * H and W are multiples of the network's stride (before enlarging, of half of it for super-resolution).
 """
 
@@ -24,7 +24,6 @@ import numpy as np
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
-from torch.export import ExportedProgram
 
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
@@ -109,7 +108,8 @@ def export_torch(
     mean = load_mean(model, factor)
     if not 1 <= side <= LARGEST_SIDE or side % mean.multiple:
         raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {LARGEST_SIDE}")
-    graph = export_network(mean, example(mean, side))
+    with torch.no_grad():
+        graph = torch.export.export(mean, (example(mean, side),))
     with replaced_file(out) as partial:
         partial.write_bytes(_serialize(torch.export.save, graph))
         _sign(partial, model, out, overwrite)
@@ -163,11 +163,10 @@ def export_bioimageio(
         (folder / "weights.pt").write_bytes(graph)
         np.save(folder / "test_input.npy", condition.numpy())
         np.save(folder / "test_output.npy", restored.numpy())
-        (folder / "cover.png").write_bytes(_cover(condition, restored))
-        card = card_text(model, None) if not (model / CARD_FILE).exists() else ""
-        (folder / CARD_FILE).write_text(
-            card or (model / CARD_FILE).read_text(encoding="utf-8"), encoding="utf-8"
-        )
+        _draw_cover(folder / "cover.png", condition, restored)
+        card = model / CARD_FILE
+        text = card.read_text(encoding="utf-8") if card.exists() else card_text(model, None)
+        (folder / CARD_FILE).write_text(text, encoding="utf-8")
         try:
             package = _describe(model, mean, folder, license_id)
         except ValidationError as error:
@@ -247,20 +246,10 @@ def _describe_output(mean: PosteriorMean, channels: list[str], example: Any) -> 
     )
 
 
-def _cover(condition: Tensor, restored: Tensor) -> bytes:
+def _draw_cover(path: Path, condition: Tensor, restored: Tensor) -> None:
     """Draw the test image and its restoration as a PNG with the zoo's 2:1 aspect ratio."""
     from matplotlib import image
 
     pictures = [F.interpolate(values[:, :1], (256, 256), mode="nearest") for values in (condition, restored)]
     pixels = ((torch.cat(pictures, 3)[0, 0] + 1) / 2).clamp(0, 1).numpy()
-    buffer = io.BytesIO()
-    image.imsave(buffer, pixels, cmap="gray", vmin=0, vmax=1, format="png")
-    return buffer.getvalue()
-
-
-def export_network(network: nn.Module, *inputs: Tensor) -> ExportedProgram:
-    """Trace a network in eval mode; the example inputs fix the shapes, dtypes and devices of the graph."""
-    if network.training:
-        raise ValueError("a network is exported for inference; call eval() first")
-    with torch.no_grad():
-        return torch.export.export(network, inputs)
+    image.imsave(path, pixels, cmap="gray", vmin=0, vmax=1)

@@ -12,54 +12,24 @@ Conventions
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import yaml
 
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, model_folder
-from emdiffuse.config.tasks import TASKS
+from emdiffuse.config.shipped import SHIPPED_FOLDER
 from emdiffuse.models.card import CARD_FILE
-from emdiffuse.models.description import WEIGHTS_FILE, read_description
 from emdiffuse.runtime.errors import ModelError
 
 SUMS = "SHA256SUMS"
 
 
-@dataclass(frozen=True)
-class ShippedModel:
-    """A shipped model; `size` is that of its weights in bytes."""
-
-    name: str
-    title: str
-    folder: Path
-    size: int
-    license: str
-    data_licenses: tuple[str, ...]
-
-
-def shipped_models() -> list[ShippedModel]:
-    """Return the shipped models, in the order of the tasks."""
-    models = []
-    for name in SHIPPED:
-        folder = model_folder(name)
-        task = TASKS[read_description(folder).task]
-        card = front_matter(folder)
-        data = tuple(sorted({str(data["license"]) for data in card.get("training_data", [])}))
-        size = (folder / WEIGHTS_FILE).stat().st_size
-        models.append(
-            ShippedModel(name, task.title, folder, size, str(card.get("license", "not stated")), data)
-        )
-    return models
-
-
-def front_matter(folder: Path) -> dict[str, Any]:
-    """Return the front matter of a model card, including licences; empty without a card."""
+def licences(folder: Path) -> tuple[str, list[str]]:
+    """Return the licence of a shipped model and those of its training data, as its card states them."""
     card = folder / CARD_FILE
     parts = card.read_text(encoding="utf-8").split("---\n", 2) if card.is_file() else []
-    content: dict[str, Any] = yaml.safe_load(parts[1]) if len(parts) == 3 else {}
-    return content
+    front_matter = yaml.safe_load(parts[1]) if len(parts) == 3 else {}
+    of_data = {str(data["license"]) for data in front_matter.get("training_data", [])}
+    return str(front_matter.get("license", "not stated")), sorted(of_data)
 
 
 def verify_shipped(folder: Path = SHIPPED_FOLDER) -> int:

@@ -5,6 +5,8 @@ Source: identity transfer of Chen et al. 2016 (Net2Net, arXiv 1511.05641), with 
 
 from __future__ import annotations
 
+from itertools import groupby
+
 import torch
 from torch import nn
 
@@ -23,27 +25,14 @@ def grow(small: NativeNetwork, large: NativeNetwork, with_mean: bool = True) -> 
     shared = {name: tensor for name, tensor in small.state_dict().items() if not name.startswith(others)}
     large.load_state_dict(shared, strict=False)
     for shallow, deep in ((small.down, large.down), (small.up, large.up)):
-        for source, target in zip(_samplers(shallow), _samplers(deep), strict=True):
-            target.load_state_dict(source.state_dict())
-        for level, deeper in zip(_levels(shallow), _levels(deep), strict=True):
-            for source, target in zip(level, deeper, strict=False):
+        for stage, deeper in zip(_stages(shallow), _stages(deep), strict=True):
+            for source, target in zip(stage, deeper, strict=False):
                 target.load_state_dict(source.state_dict())
-            for added in deeper[len(level) :]:
-                for parameter in added.conv2.parameters():
+            for added in deeper[len(stage) :]:
+                for parameter in added.get_submodule("conv2").parameters():
                     nn.init.zeros_(parameter)
 
 
-def _samplers(path: nn.ModuleList) -> list[nn.Module]:
-    """Return the layers that change the resolution, in order."""
-    return [module for module in path if not isinstance(module, NativeBlock)]
-
-
-def _levels(path: nn.ModuleList) -> list[list[NativeBlock]]:
-    """Return the blocks between the changes of resolution."""
-    levels: list[list[NativeBlock]] = [[]]
-    for module in path:
-        if isinstance(module, NativeBlock):
-            levels[-1].append(module)
-        else:
-            levels.append([])
-    return levels
+def _stages(path: nn.ModuleList) -> list[list[nn.Module]]:
+    """Return the blocks of each level, and between them the layers that change the resolution."""
+    return [list(modules) for _, modules in groupby(path, lambda module: isinstance(module, NativeBlock))]

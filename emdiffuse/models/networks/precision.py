@@ -73,7 +73,10 @@ def arithmetic(device: torch.device, precision: str = "auto", reproducible: bool
             if precision in ("float32", "tf32"):
                 _set_convolutions(undo, tf32=precision == "tf32")
             if reproducible:
-                _set(undo, torch.backends.cudnn, deterministic=True, benchmark=False)
+                cudnn = torch.backends.cudnn
+                for name, value in {"deterministic": True, "benchmark": False}.items():
+                    undo.callback(setattr, cudnn, name, getattr(cudnn, name))
+                    setattr(cudnn, name, value)
         yield
 
 
@@ -97,12 +100,6 @@ def _set_convolutions(undo: ExitStack, tf32: bool) -> None:
         undo.callback(setattr, cudnn, "allow_tf32", allowed)
         cudnn.allow_tf32 = tf32
         cudnn.conv.fp32_precision = cudnn.rnn.fp32_precision = "tf32" if tf32 else "ieee"
-
-
-def _set(undo: ExitStack, settings: object, **values: object) -> None:
-    for name, value in values.items():
-        undo.callback(setattr, settings, name, getattr(settings, name))
-        setattr(settings, name, value)
 
 
 def _remember(undo: ExitStack, *operations: Any) -> None:

@@ -11,18 +11,18 @@ Conventions
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from pathlib import Path
 
 import torch
-from safetensors import SafetensorError, safe_open
+from safetensors import safe_open
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.networks.unet import UNet
+from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
     MAX_INLINE_SOURCES,
@@ -32,7 +32,7 @@ from emdiffuse.models.description import (
     Description,
     Objective,
 )
-from emdiffuse.models.finite_weights import invalid_weight, require_finite_weights
+from emdiffuse.models.finite_weights import invalid_weight, read_errors, require_finite_weights
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically
@@ -73,13 +73,11 @@ def save_model(directory: Path | str, network: nn.Module, description: Descripti
         (directory / SOURCES_FILE).unlink(missing_ok=True)
 
 
-def require_model_folder(
-    directory: Path, inputs: Iterable[Path] = (), overwrite: bool = False, card: str = "README.md"
-) -> None:
+def require_model_folder(directory: Path, inputs: Iterable[Path] = (), overwrite: bool = False) -> None:
     """Refuse a folder in which a model's files would replace an input or foreign files."""
     inputs = list(inputs)
     replaceable = is_own_file(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
-    for name in (WEIGHTS_FILE, DESCRIPTION_FILE, card):
+    for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
         require_free(directory / name, inputs, overwrite or replaceable)
 
 
@@ -89,17 +87,12 @@ def load_weights(directory: Path | str, network: nn.Module, skip_prefix: tuple[s
     Weights whose names begin with `skip_prefix` keep their current values.
     """
     path = model_file(directory, WEIGHTS_FILE)
-    with _read_errors(path):
+    with read_errors(path):
         weights = load_file(path)
     require_finite_weights(path, buffers=any(not buffer.is_floating_point() for buffer in network.buffers()))
-    if skip_prefix:
-        retained = {
-            name: tensor for name, tensor in network.state_dict().items() if name.startswith(skip_prefix)
-        }
-        weights = {
-            name: tensor for name, tensor in weights.items() if not name.startswith(skip_prefix)
-        } | retained
-    _load_state(network, weights, path)
+    loaded = {name: tensor for name, tensor in weights.items() if not name.startswith(skip_prefix)}
+    kept = {name: tensor for name, tensor in network.state_dict().items() if name.startswith(skip_prefix)}
+    _load_state(network, loaded | kept, path)
 
 
 def require_weights(directory: Path | str, network: nn.Module) -> None:
@@ -109,20 +102,9 @@ def require_weights(directory: Path | str, network: nn.Module) -> None:
     description cannot exhaust the memory.
     """
     path = model_file(directory, WEIGHTS_FILE)
-    with _read_errors(path), safe_open(path, framework="pt") as file:
+    with read_errors(path), safe_open(path, framework="pt") as file:
         shapes = {name: tuple(file.get_slice(name).get_shape()) for name in file.keys()}  # noqa: SIM118
     _require_shapes(network, shapes, path)
-
-
-@contextmanager
-def _read_errors(path: Path) -> Iterator[None]:
-    """Turn errors in reading weights into one sentence."""
-    try:
-        yield
-    except OSError as error:
-        raise ModelError(f"{path} cannot be read: {error.strerror or error}", path) from error
-    except SafetensorError as error:
-        raise ModelError(f"{path} is not a complete safetensors file: {error}", path) from error
 
 
 def import_published(path: Path | str, task: str) -> tuple[UNet, Description]:

@@ -18,11 +18,13 @@ def workstation(monkeypatch, tmp_path):
 
 
 def test_workers_take_free_gpus_before_sharing_one(workstation):
-    claim = gpus.claimed_device
+    def claim(device, worker):
+        return gpus.claimed_devices(device, 1, worker)
+
     with claim("auto", 2) as first, claim("auto", 2) as second, claim("auto", 2) as third:
-        assert (first, second, third) == ("cuda:1", "cuda:0", "cuda:1")
+        assert first + second + third == ["cuda:1", "cuda:0", "cuda:1"]
     with claim("auto", 1) as first, claim("cpu", 2) as second:
-        assert (first, second) == ("cuda:0", "cpu")
+        assert first + second == ["cuda:0", "cpu"]
 
 
 def test_training_runs_spread_evenly_over_the_gpus(workstation, monkeypatch):

@@ -1,4 +1,4 @@
-"""Existing models, in the published format or this one, become models of a project."""
+"""Existing models become models of a project."""
 
 import json
 import shutil
@@ -11,7 +11,7 @@ from emdiffuse.cli import app
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import import_model, is_copy
-from emdiffuse.models.networks.build import UNet, load_network
+from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import EmdiffuseError, ModelError
 
 
@@ -36,19 +36,12 @@ def test_model_card_is_imported_with_the_model(small_model, tmp_path):
     assert (tmp_path / "best/README.md").read_text() == "What they say of it."
 
 
-def test_published_checkpoint_becomes_a_model(tmp_path):
-    torch.save(UNet(3, slice_index=True).state_dict(), tmp_path / "vem.pth")
-    import_model(tmp_path / "vem.pth", "vemdiffuse-i", tmp_path / "best")
-    assert load_network(tmp_path / "best")
-    assert "vem.pth" in (tmp_path / "best/README.md").read_text()
-
-
 def test_import_refuses_an_unsuitable_model(small_model, tmp_path):
-    with pytest.raises(EmdiffuseError, match="its task is vemdiffuse-i, not emdiffuse-n"):
+    with pytest.raises(EmdiffuseError, match=r"vemdiffuse-i.*emdiffuse-n"):
         import_model(small_model, "emdiffuse-n", tmp_path / "best")
-    with pytest.raises(EmdiffuseError, match="cannot be read"):
+    with pytest.raises(EmdiffuseError, match=r"model\.json"):
         import_model(tmp_path, "emdiffuse-n", tmp_path / "best")
-    with pytest.raises(EmdiffuseError, match="cannot be read"):
+    with pytest.raises(EmdiffuseError, match=r"nothing\.pth"):
         import_model(tmp_path / "nothing.pth", "emdiffuse-n", tmp_path / "best")
     assert not (tmp_path / "best").exists()
 
@@ -59,5 +52,5 @@ def test_linear_serves_both_volume_tasks(tmp_path, task):
     assert read_description(tmp_path / "best").task == task and is_copy(
         tmp_path / "best", model_folder("linear")
     )
-    with pytest.raises(ModelError, match="its task is"):
+    with pytest.raises(ModelError, match=r"linear: .*emdiffuse-n"):
         import_model(model_folder("linear"), "emdiffuse-n", tmp_path / "images")

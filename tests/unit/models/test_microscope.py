@@ -29,7 +29,7 @@ def correlation(values, axis, lag=1):
 
 
 def test_slice_without_disturbances_is_unchanged():
-    assert not changes(RAMP).any()
+    assert np.array_equal(disturbed_slice(RAMP, Disturbances(), 10, 3), RAMP)
 
 
 @pytest.mark.parametrize("along_scan", [0, 0.6])

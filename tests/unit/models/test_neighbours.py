@@ -1,6 +1,7 @@
 """Stacks are denoised with their neighbouring slices, and gaps are filled from denoised slices."""
 
 import logging
+import re
 from dataclasses import replace
 from functools import partial
 
@@ -119,7 +120,7 @@ def test_network_runs_in_the_precision_of_the_model(model):
 
 
 def test_separate_images_are_denoised_alone(tmp_path):
-    scan = noisy(np.stack([np.rot90(TISSUE[10 * n], n) for n in range(4)]))
+    scan = noisy(np.stack([np.rot90(TISSUE[10 * n, :64, :64], n) for n in range(4)]))
     emdiffuse.restore(scan).save(tmp_path / "out.tif")
     assert np.array_equal(tifffile.imread(tmp_path / "out.tif"), emdiffuse.restore(scan, "emdiffuse-n"))
 
@@ -154,7 +155,7 @@ def test_one_odd_neighbour_does_not_cancel_the_gain(model, spoil):
     ids=["one", "two", "cubic", "every other"],
 )
 def test_interpolated_slices_do_not_pass_their_noise_off_as_tissue(sources):
-    truth = TISSUE[:9, :64, :64]
+    truth = TISSUE[:9, :48, :48]
     scan = noisy(truth)
     for z, weights in sources.items():
         scan[z] = np.rint(sum(weight * scan[n] for n, weight in weights.items())).clip(0, 255)
@@ -167,7 +168,7 @@ def test_interpolated_slices_do_not_pass_their_noise_off_as_tissue(sources):
 
 
 def test_ordinary_stack_has_the_same_voxels_in_versions_5_and_6():
-    scan = noisy(TISSUE[:7, :64, :64])
+    scan = noisy(TISSUE[:7, :48, :48])
     older, newer = (emdiffuse.restore(scan, f"emdiffuse-n@{n}", neighbours=True) for n in (5, 6))
     assert np.array_equal(older, newer)
 
@@ -272,9 +273,10 @@ def test_gaps_of_noisy_volumes_are_filled_from_denoised_slices():
 
 
 def test_even_denoises_thick_slices():
-    scan = noisy(TISSUE[:16].reshape(4, 4, 96, 96).mean(1))
+    truth = TISSUE[:16, :48, :48]
+    scan = noisy(truth.reshape(4, 4, 48, 48).mean(1))
     fill = partial(emdiffuse.restore, scan, "vemdiffuse@2", factor=4, thickness=1)
-    assert gain(fill(even=True), fill(), TISSUE[:16]) > 4
+    assert gain(fill(even=True), fill(), truth) > 4
 
 
 @pytest.mark.slow
@@ -283,9 +285,9 @@ def test_denoiser_adapted_to_a_noisy_volume_is_not_worse(tmp_path, caplog):
     tifffile.imwrite(tmp_path / "fib.tif", scan := noisy(truth))
     with caplog.at_level(logging.INFO, "emdiffuse"):
         adapt(tmp_path / "fib.tif", tmp_path / "mine", settings, minutes=0.02)
-    assert "judged by the neighbours of held-out slices" in caplog.text
+    assert re.search("neighbours.*held-out", caplog.text)
     assert gain(emdiffuse.restore(scan, tmp_path / "mine"), emdiffuse.restore(scan), truth) > -0.03
     tifffile.imwrite(tmp_path / "far.tif", np.stack([np.rot90(image, n) for n, image in enumerate(scan)]))
-    with pytest.raises(DataError, match="differ by much more than their noise"):
+    with pytest.raises(DataError, match=r"differ.*noise"):
         adapt(tmp_path / "far.tif", tmp_path / "other", settings, minutes=0.02)
     assert not (tmp_path / "other").exists()

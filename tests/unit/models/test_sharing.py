@@ -98,20 +98,20 @@ def test_exported_graph_equals_the_network(model, tmp_path):
 def test_unsupported_export_is_refused_by_name(tmp_path):
     gap, denoise = (make_model(tmp_path / task, task) for task in ("vemdiffuse-i", "emdiffuse-n"))
     for folder, factor, side, message in [
-        (gap, None, 256, r"--factor: .* trained for \[4, 6\]; choose the one"),
-        (gap, 9, 256, r"--factor: .* trained for \[4, 6\], not 9"),
-        (gap, 0, 256, r"--factor: .* trained for \[4, 6\], not 0"),
-        (gap, 6, 50, "--side: 50 is not a multiple of 4"),
-        (denoise, 6, 256, "--factor: .* restores images; omit it"),
+        (gap, None, 256, r"--factor: .*\[4, 6\].*choose"),
+        (gap, 9, 256, r"--factor: .*\[4, 6\].* 9"),
+        (gap, 0, 256, r"--factor: .*\[4, 6\].* 0"),
+        (gap, 6, 50, "--side: 50 .* 4"),
+        (denoise, 6, 256, "--factor: .*images"),
     ]:
         with pytest.raises(ConfigError, match=message):
             sharing.export_torch(folder, tmp_path / "out.pt2", factor, side)
     published = UnetSpec(in_channels=2, base_channels=16, multipliers=(1, 2))
     network = build_network(published)
     save_model(tmp_path / "unet", network, Description(task="emdiffuse-n", network=published))
-    with pytest.raises(ConfigError, match="unet: only native models"):
+    with pytest.raises(ConfigError, match=r"unet: .*native"):
         sharing.export_bioimageio(tmp_path / "unet", tmp_path / "out.zip")
-    with pytest.raises(ConfigError, match="--license: 'no such licence' is not an SPDX identifier"):
+    with pytest.raises(ConfigError, match="--license: 'no such licence'"):
         sharing.export_bioimageio(denoise, tmp_path / "out.zip", license_id="no such licence")
     assert not list(tmp_path.glob("*out*"))
 

@@ -18,7 +18,7 @@ from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, model_folder
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.networks.build import load_network
-from emdiffuse.models.shipped import shipped_models, verify_shipped
+from emdiffuse.models.shipped import verify_shipped
 from emdiffuse.runtime.errors import ModelError
 
 
@@ -60,10 +60,10 @@ def test_modified_model_files_are_detected(tmp_path):
         last = file.read(1)
         file.seek(-1, 2)
         file.write(bytes([last[0] ^ 1]))
-    with pytest.raises(ModelError, match=r"model\.safetensors differs from the file that was shipped"):
+    with pytest.raises(ModelError, match=r"model\.safetensors.*differs"):
         verify_shipped(tmp_path / "weights")
     (tmp_path / "weights" / "emdiffuse-n" / CARD_FILE).unlink()
-    with pytest.raises(ModelError, match=r"README\.md cannot be read"):
+    with pytest.raises(ModelError, match=r"README\.md.*No such file"):
         verify_shipped(tmp_path / "weights")
 
 
@@ -71,7 +71,7 @@ def test_models_command_lists_and_verifies():
     listed = CliRunner().invoke(app, ["models"])
     assert listed.exit_code == 0
     lines = [line for line in listed.output.splitlines() if line[:1].strip()]
-    assert [line.split()[0] for line in lines] == [m.name for m in shipped_models()]
+    assert [line.split()[0] for line in lines] == list(SHIPPED)
     assert listed.output.count("licence mit, training data under ") == len(lines) - 1  # but for linear
     assert "are intact" in CliRunner().invoke(app, ["models", "verify"]).output
 

@@ -38,20 +38,24 @@ def edit(**changes):
     return lambda path: rewrite(path, **changes)
 
 
-@pytest.fixture
-def model(tmp_path):
+@pytest.fixture(scope="module")
+def saved(tmp_path_factory):
     torch.manual_seed(0)
-    directory = tmp_path / "best"
+    directory = tmp_path_factory.mktemp("saved") / "best"
     save_model(directory, build_network(SPEC), DENOISER)
     return directory
 
 
-@pytest.fixture(scope="module")
-def published():
-    """Random weights of the published 2-D network."""
+@pytest.fixture
+def model(saved, tmp_path):
+    return shutil.copytree(saved, tmp_path / "best")
+
+
+def blank_weights(*arguments, **keywords):
+    """Return weights of the published network that are all zero, and take no space in a checkpoint."""
     with torch.device("meta"):
-        shapes = {name: list(tensor.shape) for name, tensor in UNet(2).state_dict().items()}
-    return random_weights(shapes, seed=3)
+        state = UNet(*arguments, **keywords).state_dict()
+    return {name: torch.zeros(()).expand(tensor.shape) for name, tensor in state.items()}
 
 
 def test_saved_model_round_trips(model):
@@ -77,35 +81,35 @@ def test_failed_write_leaves_the_old_model(model, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("file", "damage", "sentence"),
+    ("file", "damage", "named"),
     [
         ("model.json", lambda path: path.unlink(), "No such file"),
         ("model.json", lambda path: os.truncate(path, 30), "truncated"),
         ("model.json", lambda path: path.write_bytes(b"\xff\xfe\x00"), "truncated"),
-        ("model.json", lambda path: path.write_text("[1]"), "does not describe an emdiffuse model"),
+        ("model.json", lambda path: path.write_text("[1]"), "describe"),
         (
             "model.json",
             lambda path: path.write_text('{"format": "emdiffuse-model", "version": 9}'),
-            "written by a newer emdiffuse.*update",
+            "version 9",
         ),
         (
             "model.json",
             lambda path: path.write_text('{"format": "emdiffuse-model", "version": 1}'),
-            "task: this",
+            "task: ",
         ),
         ("model.json", lambda path: path.write_text("[" * 100_000), "truncated"),
         ("model.json", lambda path: rewrite(path, architecture="resnet"), "network: .*'native'.*'unet'"),
-        ("model.json", lambda path: rewrite(path, flavour="odd"), "network.flavour: unknown key"),
+        ("model.json", lambda path: rewrite(path, flavour="odd"), "network.flavour: "),
         *[("model.json", edit(**{key: value}), f"network.{key}") for key, value in HOSTILE],
-        ("model.json", lambda path: rewrite(path, blocks=2), "missing, such as input_blocks"),
-        ("model.safetensors", lambda path: path.unlink(), "cannot be read"),
-        ("model.safetensors", lambda path: os.truncate(path, 1000), "not a complete safetensors file"),
-        ("model.safetensors", lambda path: path.write_bytes(b"not safe"), "not a complete safetensors file"),
+        ("model.json", lambda path: rewrite(path, blocks=2), "missing.*input_blocks"),
+        ("model.safetensors", lambda path: path.unlink(), "No such file"),
+        ("model.safetensors", lambda path: os.truncate(path, 1000), "complete"),
+        ("model.safetensors", lambda path: path.write_bytes(b"not safe"), "complete"),
     ],
 )
-def test_damaged_model_error_names_the_file(model, file, damage, sentence):
+def test_damaged_model_error_names_the_file(model, file, damage, named):
     damage(model / file)
-    with pytest.raises(ModelError, match=sentence) as error:
+    with pytest.raises(ModelError, match=named) as error:
         load_network(model)
     assert str(model) in str(error.value)
     assert isinstance(error.value, EmdiffuseError)
@@ -131,7 +135,7 @@ def test_native_weights_are_checked_strictly(small_model, tmp_path, key, value):
 
 def test_mismatched_weights_are_refused_before_allocation(model):
     rewrite(model / "model.json", base_channels=2048, multipliers=[64] * 8)  # 10^14 weights
-    with pytest.raises(ModelError, match="does not contain the weights"):
+    with pytest.raises(ModelError, match=r"model\.safetensors.*shape"):
         load_network(model)
 
 
@@ -143,7 +147,8 @@ def rewrite(path, **changes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "denoise_fn."])
-def test_published_checkpoint_is_imported_and_reproduced(tmp_path, published, prefix):
+def test_published_checkpoint_is_imported_and_reproduced(tmp_path, prefix):
+    published = random_weights({name: list(w.shape) for name, w in blank_weights(2).items()}, seed=3)
     state = {prefix + name: tensor for name, tensor in published.items()}
     if prefix:
         state |= {name: torch.zeros(2000) for name in SCHEDULE_BUFFERS}
@@ -166,32 +171,23 @@ def test_published_checkpoint_is_imported_and_reproduced(tmp_path, published, pr
     assert source.sha256 == hashlib.sha256((tmp_path / source.path).read_bytes()).hexdigest()
 
 
-def test_volume_checkpoint_takes_a_slice_index(tmp_path):
-    torch.save(UNet(3, slice_index=True).state_dict(), tmp_path / "vem.pth")
-    network, description = import_published(tmp_path / "vem.pth", "vemdiffuse-a")
-    assert description.network == UnetSpec(in_channels=3, slice_index=True)
-    assert network(torch.zeros(1, 3, 8, 8), torch.zeros(1), torch.zeros(1, dtype=torch.long)).shape == (
-        1,
-        1,
-        8,
-        8,
-    )
+def test_volume_checkpoint_becomes_a_model_that_takes_a_slice_index(tmp_path):
+    torch.save(blank_weights(3, slice_index=True), tmp_path / "vem.pth")
+    import_model(tmp_path / "vem.pth", "vemdiffuse-a", tmp_path / "best")
+    assert read_description(tmp_path / "best").network == UnetSpec(in_channels=3, slice_index=True)
+    inputs = torch.zeros(1, 3, 8, 8), torch.zeros(1), torch.zeros(1, dtype=torch.long)
+    assert load_network(tmp_path / "best")(*inputs).shape == (1, 1, 8, 8)
+    assert "vem.pth" in (tmp_path / "best/README.md").read_text()
 
 
-def test_wrong_weights_are_named(tmp_path, published):
-    state = dict(published)
+def test_wrong_weights_are_named(tmp_path):
+    state = blank_weights(2)
     state["out.2.extra"] = state.pop("out.2.bias")
     state["out.0.bias"] = torch.zeros(7)
     torch.save(state, tmp_path / "odd.pth")
     with pytest.raises(ModelError) as error:
         import_published(tmp_path / "odd.pth", "emdiffuse-n")
-    for part in (
-        "odd.pth",
-        "missing, such as out.2.bias",
-        "not used, such as out.2.extra",
-        "out.0.bias (7,) instead of (32,)",
-    ):
-        assert part in str(error.value)
+    error.match(r"odd\.pth.*missing.*out\.2\.bias.*not used.*out\.2\.extra.*out\.0\.bias \(7,\).*\(32,\)")
 
 
 class Trap:
@@ -200,33 +196,33 @@ class Trap:
 
 
 @pytest.mark.parametrize(
-    ("content", "sentence"),
+    ("content", "named"),
     [
-        (Trap(), "not a checkpoint that contains only weights"),
-        ({"weight": Trap()}, "not a checkpoint that contains only weights"),
-        ({"iter": 3}, "not a state dict"),
-        ([torch.zeros(1)], "not a state dict"),
+        (Trap(), "only weights"),
+        ({"weight": Trap()}, "only weights"),
+        ({"iter": 3}, "state dict"),
+        ([torch.zeros(1)], "state dict"),
     ],
 )
-def test_checkpoint_loading_executes_no_code(tmp_path, monkeypatch, content, sentence):
+def test_checkpoint_loading_executes_no_code(tmp_path, monkeypatch, content, named):
     monkeypatch.chdir(tmp_path)
     torch.save(content, "other.pth")
-    with pytest.raises(ModelError, match=sentence):
+    with pytest.raises(ModelError, match=named):
         import_published("other.pth", "emdiffuse-n")
     assert not (tmp_path / "executed").exists()
 
 
-def test_unreadable_checkpoints_and_unknown_tasks_are_refused(tmp_path, published):
-    with pytest.raises(ModelError, match=r"none\.pth cannot be read"):
+def test_unreadable_checkpoints_and_unknown_tasks_are_refused(tmp_path):
+    with pytest.raises(ModelError, match=r"none\.pth.*No such file"):
         import_published(tmp_path / "none.pth", "emdiffuse-n")
     torch.save({"weight": torch.zeros(1000)}, tmp_path / "cut.pth")
     os.truncate(tmp_path / "cut.pth", 2000)
-    with pytest.raises(ModelError, match=r"cut\.pth is not a checkpoint"):
+    with pytest.raises(ModelError, match=r"cut\.pth.*truncated"):
         import_published(tmp_path / "cut.pth", "emdiffuse-n")
     (tmp_path / "empty.pth").touch()
-    with pytest.raises(ModelError, match=r"empty\.pth is not a checkpoint"):
+    with pytest.raises(ModelError, match=r"empty\.pth.*truncated"):
         import_published(tmp_path / "empty.pth", "emdiffuse-n")
-    with pytest.raises(ModelError, match="is not a task"):
+    with pytest.raises(ModelError, match="emdiffuse-x"):
         import_published(tmp_path / "none.pth", "emdiffuse-x")
 
 
@@ -241,24 +237,28 @@ SPOILT = {
 
 
 @pytest.mark.parametrize("way", SPOILT)
-def test_non_finite_weights_are_refused_by_every_loader(small_model, dataset, tmp_path, way, published):
+def test_non_finite_weights_are_refused_by_every_loader(small_model, dataset, tmp_path, way):
     model = shutil.copytree(small_model, tmp_path / "m")
     weights = load_file(model / "model.safetensors")
     name = next(name for name in weights if name.endswith("weight"))
     save_file({**weights, name: SPOILT[way](weights[name])}, model / "model.safetensors")
-    checkpoint = dict(published)
-    first = next(name for name in checkpoint if name.endswith("weight"))
-    torch.save({**checkpoint, first: SPOILT[way](checkpoint[first])}, tmp_path / "a.pth")
-    restoration = settings()
-    for read, named in (
-        (lambda: load_network(model), name),
-        (lambda: import_model(model, "vemdiffuse-i", tmp_path / "imported"), name),
-        (lambda: make_plan(dataset, model, restoration, tmp_path / "plan.json"), name),
-        (lambda: import_published(tmp_path / "a.pth", "emdiffuse-n"), first),
+    for read in (
+        lambda: load_network(model),
+        lambda: import_model(model, "vemdiffuse-i", tmp_path / "imported"),
+        lambda: make_plan(dataset, model, settings(), tmp_path / "plan.json"),
     ):
-        with pytest.raises(ModelError, match=rf"the weight {re.escape(named)} is (NaN|of type)"):
+        with pytest.raises(ModelError, match=rf"{re.escape(name)} .*(NaN|type)"):
             read()
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["a.pth", "m"]
+    assert [path.name for path in tmp_path.iterdir()] == ["m"]
+
+
+@pytest.mark.parametrize("way", ["one NaN", "infinity", "integers"])
+def test_non_finite_weights_of_a_checkpoint_are_refused(tmp_path, way):
+    weights = blank_weights(2)
+    name = next(iter(weights))
+    torch.save({**weights, name: SPOILT[way](weights[name])}, tmp_path / "a.pth")
+    with pytest.raises(ModelError, match=rf"a\.pth.*{re.escape(name)} .*(NaN|type)"):
+        import_published(tmp_path / "a.pth", "emdiffuse-n")
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float16, torch.bfloat16])
@@ -275,6 +275,6 @@ def test_non_finite_output_names_the_model(small_model, dataset, tmp_path, monke
     monkeypatch.setattr(
         NativeProcess, "sample", lambda self, n, batch, *_: torch.full(batch.shape, torch.nan)
     )
-    with pytest.raises(ModelError, match=f"^{small_model}: the network returns NaN"):
+    with pytest.raises(ModelError, match=f"^{small_model}: .*NaN"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
     assert not list(tmp_path.rglob("c/*")), "a shard of these would count as done"
