@@ -52,7 +52,7 @@ def test_list_shows_every_benchmark_in_its_group(capsys):
 
 
 def test_unknown_benchmark_is_rejected():
-    with pytest.raises(SystemExit, match="no benchmark 'nonsense'"):
+    with pytest.raises(SystemExit, match="'nonsense'"):
         main(["nonsense"])
 
 

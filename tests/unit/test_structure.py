@@ -1,6 +1,7 @@
 """The structure of the project: imports in one direction only, and a matching conda environment."""
 
 import ast
+import functools
 import graphlib
 import importlib
 import json
@@ -23,9 +24,16 @@ STAGES = ["acquisition", "registration", "patches", "training", "restoration", "
 FOUNDATIONS = {"models", "readers", "writers", "stores", "imaging", "compat", "config", "runtime", "core"}
 
 
+@functools.cache
+def import_statements(path):
+    """Return the imports of a file, also those inside functions."""
+    nodes = ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+    return [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
 def imported_modules(path):
     """Yield the names of the package's modules that a file imports, without the leading `emdiffuse.`."""
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in import_statements(path):
         names = []
         if isinstance(node, ast.ImportFrom):
             names = [f"{node.module}.{alias.name}" for alias in node.names]
@@ -36,7 +44,7 @@ def imported_modules(path):
 
 def imported_libraries(path):
     """Yield the top-level names of all that a file imports."""
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in import_statements(path):
         if isinstance(node, ast.ImportFrom):
             yield (node.module or "").split(".")[0]
         elif isinstance(node, ast.Import):
