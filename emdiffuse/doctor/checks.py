@@ -48,8 +48,7 @@ PURPOSES = {
     "remote": "Zarr stores with rare codecs on s3:// and gs://",
     "pairs": "registering pairs of images",
 }
-
-
+"""What each extra is for."""
 LIBRARIES = {
     "libGL.so.1": "libgl1",
     "libEGL.so.1": "libegl1",
@@ -204,8 +203,7 @@ def _disk(folder: Path) -> Iterator[Check]:
         "small files per second"
     )
     slow = rate < SLOW_BYTES or files < SLOW_FILES
-    advice = "slow: keep the results on a faster disk" if slow else ""
-    yield Check("disk", finding, advice)
+    yield Check("disk", finding, "slow: keep the results on a faster disk" if slow else "")
 
 
 def _write_rate(folder: Path) -> float:
@@ -265,9 +263,7 @@ def _slurm() -> Iterator[Check]:
 
 
 def _limit(minutes: int | None) -> str:
-    if minutes is None:
-        return "no time limit"
-    return f"up to {minutes / 60:g} h"
+    return "no time limit" if minutes is None else f"up to {minutes / 60:g} h"
 
 
 def _browser() -> Check:

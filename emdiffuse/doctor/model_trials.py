@@ -31,13 +31,6 @@ class Trial(NamedTuple):
     options: Mapping[str, Any]
 
 
-class Outcome(NamedTuple):
-    """The differences from the CPU's voxels, None on a CPU, and voxels of output per second."""
-
-    differences: NDArray[np.int16] | None
-    rate: float
-
-
 GAPS = {"factor": 6, "denoise_first": False}
 TRIALS = {
     "linear": Trial("linear", 3, 3, {"factor": 6}),
@@ -49,8 +42,8 @@ TRIALS = {
 }
 
 
-def run_trial(trial: Trial, device: str) -> Outcome:
-    """Restore a specimen as a user would, from reading it to the finished voxels."""
+def run_trial(trial: Trial, device: str) -> tuple[NDArray[np.int16] | None, float]:
+    """Restore a specimen; return its differences from the CPU's, None on a CPU, and voxels per second."""
     first, _ = _restore(trial, SIDES[0], device)  # also loads the model
     differences = None
     if device != "cpu":
@@ -61,7 +54,7 @@ def run_trial(trial: Trial, device: str) -> Outcome:
         result, seconds = _restore(trial, side, device)
         if seconds >= SECONDS:
             break
-    return Outcome(differences, result.size / seconds)
+    return differences, result.size / seconds
 
 
 def _restore(trial: Trial, side: int, device: str) -> tuple[NDArray[np.uint8], float]:

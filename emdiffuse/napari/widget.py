@@ -23,7 +23,7 @@ from emdiffuse.config import LARGEST_FACTOR
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.decision import default_model
+from emdiffuse.enhance.decision import DENOISER, default_model
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.enhance.survey import Survey
@@ -34,16 +34,15 @@ from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.mentions import forwarded, python_wording
 from emdiffuse.runtime.progress import Stopped, clock, followed
 
-DENOISER, GAP_FILLER = "emdiffuse-n", "vemdiffuse"
 OTHER = "Another model …"
 WIDTH = 420
 """Maximum width of the widget in screen pixels, since model names are long."""
 KEY = "B"
 """Key that switches between before and after."""
 PURPOSES = {
-    DENOISER: "denoising",
+    "emdiffuse-n": "denoising",
     "emdiffuse-r": "super-resolution (2x)",
-    GAP_FILLER: "isotropic volumes",
+    "vemdiffuse": "isotropic volumes",
     "linear": "plain interpolation, for comparison",
 }
 INSTRUMENTS = {
@@ -69,7 +68,7 @@ class RestoreWidget(qt.QWidget):
         self._pair: tuple[Image, Image] | None = None  # before and after
         self._worker: FunctionWorker[Any] | None = None
         self._cancelled = False
-        self._preselected: str | None = str(model_folder(DENOISER))  # None once the user has chosen a model
+        self._preselected: str | None = str(DENOISER)  # None once the user has chosen a model
         self.layers, self.models, self.options = qt.QComboBox(), qt.QComboBox(), Options()
         self.state, self.bar, self.command = qt.QLabel(), qt.QProgressBar(), qt.QPlainTextEdit()
         self.messages = qt.QLabel()
@@ -221,7 +220,7 @@ class RestoreWidget(qt.QWidget):
     def update_controls(self, event: Any = None) -> None:
         """Enable the applicable controls, and show a hint or the progress."""
         layer, model = self.layer, self.description
-        gaps = model is not None and TASKS[model.task].volumetric
+        gaps = model is not None and model.fills_gaps
         hint = ""
         if layer is None:
             hint = "Open an image or a volume; there are some in File → Open Sample → emdiffuse."
@@ -244,9 +243,8 @@ class RestoreWidget(qt.QWidget):
         if layer is None or not model:
             return
         settings, spacing = self.options.settings(), self.options.spacing(spacing_of(layer))
-        chosen_by_instrument = self.options.instrument and model == self._preselected
-        # an unnamed denoiser may also use neighbouring slices
-        if not chosen_by_instrument and (model != str(model_folder(DENOISER)) or self.options.instrument):
+        default = self._preselected if self.options.instrument else str(DENOISER)
+        if model != default:  # an unnamed denoiser may also use neighbouring slices
             settings["model"] = model
 
         def prepare() -> Restored:
@@ -391,7 +389,7 @@ class Options(qt.QFormLayout):
 
     def offer(self, model: Description) -> None:
         """Show the results and settings of a model."""
-        self._fills_gaps = TASKS[model.task].volumetric
+        self._fills_gaps = model.fills_gaps
         self.choices.clear()
         for name, settings in choices_of(model).items():
             self.choices.addItem(name, settings)
