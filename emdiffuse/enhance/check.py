@@ -32,10 +32,9 @@ from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
-from emdiffuse.evaluation.checks.left_out import compare_with_interpolation
+from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, side_view
 from emdiffuse.evaluation.checks.removed import Removal, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, displacement
-from emdiffuse.evaluation.checks.side_view import side_view
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description

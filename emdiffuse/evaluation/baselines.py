@@ -26,6 +26,7 @@ from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.core.boxes import expand, relative_to
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
@@ -56,13 +57,12 @@ def compute_baseline(
     return interpolate(source, grid, range(z.start, z.stop), name, window)
 
 
-def kernel(kind: str, position: float) -> tuple[float, ...]:
-    """Return the weights of the four real slices around a position, from 0 to 1, in a gap.
+def kernel(kind: str, t: float) -> tuple[float, ...]:
+    """Return the weights of the four real slices around a position `t`, from 0 to 1, in a gap.
 
     ``nearest`` takes the earlier slice on a tie. ``cubic`` is the cubic convolution of Keys 1981 (doi
     10.1109/TASSP.1981.1163711) with a = -1/2, which is the Catmull-Rom spline.
     """
-    t = position
     if kind in ("input", "nearest"):
         return (0, 1, 0, 0) if t <= 0.5 else (0, 0, 1, 0)
     if kind == "linear":
@@ -71,11 +71,7 @@ def kernel(kind: str, position: float) -> tuple[float, ...]:
 
 
 def interpolate(
-    slices: Voxels,
-    grid: SliceGrid,
-    z_range: range,
-    kind: str,
-    window: Sequence[slice] = _EVERYTHING,
+    slices: Voxels, grid: SliceGrid, z_range: range, kind: str, window: Sequence[slice] = _EVERYTHING
 ) -> NDArray[Any]:
     """Interpolate the output slices `z_range` (step 1) between the real `slices` (z, y, x), in their dtype.
 
@@ -92,29 +88,25 @@ def interpolate(
 
 def weights_of(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray[np.float64]]:
     """Return the first real slice used, and the weights (output slices, real slices)."""
-    if kind == "spline":
-        return _spline_weights(grid, z_range)
-    gaps = [grid.gap_of(z) for z in z_range]
-    first, stop = grid.around(gaps[0])[0], grid.around(gaps[-1])[-1] + 1
-    weights = np.zeros((len(z_range), stop - first))
-    for row, (z, gap) in enumerate(zip(z_range, gaps, strict=True)):
-        t = min(max(float(grid.position(gap, z)), 0.0), 1.0)
-        for index, weight in zip(grid.around(gap), kernel(kind, t), strict=True):
-            weights[row, index - first] += weight
+    mixtures = [_mixture(grid, z, kind) for z in z_range]
+    first, last = min(real[0] for real, _ in mixtures), max(real[-1] for real, _ in mixtures)
+    weights = np.zeros((len(z_range), last + 1 - first))
+    for row, (real, shares) in zip(weights, mixtures, strict=True):
+        np.add.at(row, np.subtract(real, first), shares)  # at the ends, a slice occurs several times
     return first, weights
 
 
-def _spline_weights(grid: SliceGrid, z_range: range) -> tuple[int, NDArray[np.float64]]:
-    """Return the weights of the average-preserving spline; see `weights_of`."""
-    gaps = [grid.gap_of(z) for z in z_range]
-    splines = {gap: _spline(grid, gap) for gap in gaps}
-    first = min(real[0] for real, _ in splines.values())
-    stop = max(real[-1] for real, _ in splines.values()) + 1
-    weights = np.zeros((len(z_range), stop - first))
-    for row, (z, gap) in enumerate(zip(z_range, gaps, strict=True)):
-        real, gap_weights = splines[gap]
-        weights[row, np.array(real) - first] = gap_weights[z - grid.first(gap)]
-    return first, weights
+def _mixture(grid: SliceGrid, z: int, kind: str) -> tuple[Sequence[int], Sequence[float]]:
+    """Return the real slices that make up an output slice, and their weights."""
+    gap = grid.gap_of(z)
+    if kind != "spline":
+        return grid.around(gap), kernel(kind, _position(grid, gap, z))
+    real, weights = _spline(grid, gap)
+    return real, weights[z - grid.first(gap)]
+
+
+def _position(grid: SliceGrid, gap: int, z: int) -> float:
+    return min(max(float(grid.position(gap, z)), 0.0), 1.0)
 
 
 @lru_cache(maxsize=256)
@@ -148,7 +140,7 @@ def _along_flow(slices: Voxels, grid: SliceGrid, z_range: range, window: Sequenc
     for gap, members in itertools.groupby(z_range, grid.gap_of):
         before, after = (slices[(slice(z, z + 1), *outer)][0] for z in grid.around(gap)[1:3])
         interpolator = FlowInterpolator(before.astype(np.float32), after.astype(np.float32))
-        planes += [interpolator.at(min(max(float(grid.position(gap, z)), 0.0), 1.0))[inner] for z in members]
+        planes += [interpolator.at(_position(grid, gap, z))[inner] for z in members]
     return cast_to(np.stack(planes), slices.dtype)
 
 
@@ -160,8 +152,6 @@ def denoised(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
     """
     plane = image.astype(np.float32)
     if kind == "gaussian":
-        from scipy.ndimage import gaussian_filter
-
         return np.asarray(gaussian_filter(plane, SIGMA), np.float32)
     noise = two_scale_haar_noise(plane)
     if kind == "nlm":

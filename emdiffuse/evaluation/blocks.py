@@ -121,8 +121,6 @@ class BlockLayout:
     @property
     def voxels(self) -> int:
         """Number of generated voxels that are measured."""
-        if not self.sampled:
-            return len(self.generated) * self.shape[1] * self.shape[2]
         return sum(prod(len(indices) for indices in block.counted) for block in self.blocks())
 
     @property

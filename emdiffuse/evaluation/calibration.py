@@ -31,7 +31,7 @@ from emdiffuse.config.settings import parse_record
 from emdiffuse.evaluation.comparison import Comparison, compare, read
 from emdiffuse.evaluation.provenance import calibration_link
 from emdiffuse.evaluation.second_scan import gauss_factor, square_errors, upper_limit
-from emdiffuse.restoration.output.intervals import FLOOR, floors
+from emdiffuse.restoration.output.intervals import FLOOR
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger, progress
@@ -92,12 +92,7 @@ def losses_of(ratios: NDArray[Any]) -> NDArray[np.float64]:
 
 
 def calibrate(
-    restored: Path,
-    dataset: Path,
-    truth: Path,
-    out: Path,
-    settings: Calibration,
-    second_scan: bool = False,
+    restored: Path, dataset: Path, truth: Path, out: Path, settings: Calibration, second_scan: bool = False
 ) -> CalibrationFacts:
     """Calibrate the scale of the intervals of a model and sampler on held-out data.
 
@@ -162,11 +157,9 @@ def _by_truth(comparison: Comparison, boxes: list[Box], settings: Calibration) -
     rows = [losses_of(ratios(comparison, box)) for box in progress(boxes, len(boxes), "calibrate", "unit")]
     losses = np.stack(rows)
     scale = scale_of(losses, settings.alpha, DELTA)
-    risk: dict[str, Any] = (
-        {} if scale is None else {"risk": float(losses.mean(axis=0)[np.searchsorted(SCALES, scale)])}
-    )
+    risk = None if scale is None else float(losses.mean(axis=0)[np.searchsorted(SCALES, scale)])
     levels = [Coverage(alpha=alpha, scale=scale_of(losses, alpha, DELTA)) for alpha in LEVELS]
-    return {"scale": scale, "levels": tuple(levels), **risk}
+    return {"scale": scale, "levels": tuple(levels), "risk": risk}
 
 
 def _by_second_scan(comparison: Comparison, boxes: list[Box], settings: Calibration) -> dict[str, Any]:
@@ -175,14 +168,10 @@ def _by_second_scan(comparison: Comparison, boxes: list[Box], settings: Calibrat
     rms = max(upper_limit(errors, DELTA), 0.0) ** 0.5
     levels = [Coverage(alpha=alpha, scale=max(rms * gauss_factor(alpha), SCALES[0])) for alpha in LEVELS]
     scale = max(rms * gauss_factor(settings.alpha), float(SCALES[0]))
-    return {
-        "scale": scale if scale <= SCALES[-1] else None,
-        "levels": tuple(levels),
-        "noise": noise,
-    }
+    return {"scale": scale if scale <= SCALES[-1] else None, "levels": tuple(levels), "noise": noise}
 
 
-def units_of(comparison: Comparison, side: int | None, limit: int | None = None) -> Iterator[Box]:
+def units_of(comparison: Comparison, side: int | None, limit: int) -> Iterator[Box]:
     """Yield the units: images or gaps, divided into blocks of about `side` pixels unless that is None.
 
     Beyond `limit` units, a fixed random sample is taken.
@@ -194,7 +183,7 @@ def units_of(comparison: Comparison, side: int | None, limit: int | None = None)
     gaps = [zs for gap in range(comparison.grid.gaps) if (zs := comparison.grid.generated(gap))]
     rows, columns = (len(cut) for cut in cuts)
     numbers = np.arange(len(gaps) * rows * columns)
-    if limit is not None and len(numbers) > limit:
+    if len(numbers) > limit:
         numbers = np.sort(np.random.default_rng(0).choice(numbers, limit, replace=False))
     for number in numbers.tolist():
         zs = gaps[number // (rows * columns)]
@@ -203,6 +192,5 @@ def units_of(comparison: Comparison, side: int | None, limit: int | None = None)
 
 def ratios(comparison: Comparison, box: Box) -> NDArray[np.float32]:
     """Return the error of every voxel divided by its uncertainty, which is at least the floor."""
-    floor = floors(comparison.restored.intensity.at(range(box[0].start, box[0].stop)))
     error = read(comparison.restored, box).astype(np.float32) - read(comparison.truth, box)
-    return np.abs(error) / np.maximum(read(comparison.extras["uncertainty"], box), floor)
+    return np.abs(error) / np.maximum(read(comparison.extras["uncertainty"], box), comparison.floor(box))

@@ -22,6 +22,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.blocks import Grid
 from emdiffuse.evaluation.truth_alignment import TruthAlignment, align_truth, input_window, view_of
+from emdiffuse.restoration.output.intervals import floors
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Box
@@ -30,16 +31,12 @@ from emdiffuse.stores.volume import Volume, open_volume
 
 @dataclass(frozen=True)
 class EvaluationData:
-    """A matching input and ground truth, on which methods are measured.
-
-    `data_range` is 255 for 8-bit data, otherwise the intensity range of a typical truth slice.
-    """
+    """A matching input and ground truth, on which methods are measured."""
 
     input: Volume
     truth: Volume
     task: str
     grid: Grid
-    data_range: float
     alignment: TruthAlignment
 
     @property
@@ -59,6 +56,11 @@ class EvaluationData:
         return self.truth.array.shape[2] // self.input.array.shape[2]
 
     @property
+    def data_range(self) -> float:
+        """Range of PSNR and SSIM: 255 for 8-bit data, otherwise that of a typical truth slice."""
+        return 255.0 if self.truth.array.dtype == np.uint8 else self.truth.intensity.span
+
+    @property
     def low(self) -> float:
         """Lowest intensity of the range."""
         return 0.0 if self.truth.array.dtype == np.uint8 else self.truth.intensity.low
@@ -71,6 +73,10 @@ class Comparison(EvaluationData):
     restored: Volume
     extras: dict[str, Volume]
 
+    def floor(self, box: Box) -> NDArray[np.float32]:
+        """Return the least uncertainty in each slice of a box, in intensities."""
+        return floors(self.restored.intensity.at(range(box[0].start, box[0].stop)))
+
     def names(self) -> dict[str, str | None]:
         """Return the names of dataset, model and truth."""
         facts = self.restored.restoration
@@ -81,10 +87,15 @@ class Comparison(EvaluationData):
         }
 
 
+def grid_of(source: Volume, task: str) -> Grid:
+    """Return how a task places its output slices among those of an input."""
+    return slice_grid(source) if TASKS[task].volumetric else ImageStack(source.array.shape[0])
+
+
 def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = True) -> EvaluationData:
     """Open a registered input and its ground truth, which must cover the same field and depth."""
     source, target = open_volume(dataset), open_volume(truth)
-    grid: Grid = slice_grid(source) if TASKS[task].volumetric else ImageStack(source.array.shape[0])
+    grid = grid_of(source, task)
     scale = max(target.array.shape[2] // source.array.shape[2], 2) if TASKS[task].scale > 1 else 1
     sides = tuple(n * scale for n in source.array.shape[1:])
     if target.array.shape[1:] != sides:
@@ -105,7 +116,7 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
     alignment = align_truth(source, target, grid, scale, move)
     aligned = view_of(target, alignment.window, alignment.shifts)
     cut = input_window(source, alignment.window, scale)
-    return EvaluationData(cut, aligned, task, grid, _data_range(target), alignment)
+    return EvaluationData(cut, aligned, task, grid, alignment)
 
 
 def compare(restored: Path, dataset: Path, truth: Path, move: bool = True) -> Comparison:
@@ -164,11 +175,6 @@ def _check(restored: Volume, data: EvaluationData, truth_shape: tuple[int, ...])
     for volume, files in ((truth, seen_clean), (source, seen_as_target)):
         if any(file.sha256 in files for file in volume.facts.sources):
             raise DataError(f"{volume.path}: the model was trained on these files; use others")
-
-
-def _data_range(truth: Volume) -> float:
-    """Return the range of PSNR and SSIM: 255 for 8-bit data, otherwise that of a typical truth slice."""
-    return 255.0 if truth.array.dtype == np.uint8 else truth.intensity.span
 
 
 def name_of(volume: Volume) -> str:

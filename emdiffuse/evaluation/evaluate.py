@@ -19,7 +19,6 @@ Conventions
 * Blocks include the margin that the windows need. Memory depends only on the block size, and the numbers do
   not depend on blocks, except for FSIM, MS-SSIM, LPIPS and the spectra, which are computed on tiles, and the
   baselines for which the module `baselines` states it.
-* All methods are measured on the same voxels.
 * Each thread takes a block, and reads its ground truth once for all methods. Blocks are summed in order, so
   that the numbers do not depend on the number or timing of threads.
 """
@@ -29,7 +28,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -55,11 +54,11 @@ from emdiffuse.evaluation.methods import absent_baselines, baselines_of, referen
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr
 from emdiffuse.evaluation.provenance import baselines_link, evaluation_link
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
-from emdiffuse.evaluation.tables import as_csv, table
+from emdiffuse.evaluation.tables import as_csv, csv_rows, table
 from emdiffuse.evaluation.trust import assess
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.outputs import HEADINGS, require_free
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Box
@@ -75,81 +74,56 @@ from emdiffuse.stores.provenance import (
 
 Source = Callable[[Box], NDArray[Any]]
 """A function that returns the voxels of a method in a box."""
+Baselines = tuple[dict[str, Scores], Smoothing]
+"""The per-plane scores of the classical methods, and the tuned filter."""
 FEWEST_IMAGES, TILES = 5, 4
 """Images that an interval over whole images needs, and tiles along each side where there are fewer."""
 MAX_THREADS = 8
 """Maximum number of threads; each holds one block per method, about 250 MB."""
 
 
-@dataclass(frozen=True)
-class Baselines:
-    """Per-plane scores of the classical methods, by method, orientation and metric.
+def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: Path | None = None) -> None:
+    """Measure the baselines of an input against its ground truth, and write them to `out` as JSON.
 
-    `smoothing` is the tuned filter; files of earlier versions have none.
+    `lpips` is the path of torchvision's AlexNet weights.
     """
-
-    provenance: Link
-    scores: dict[str, Scores]
-    smoothing: Smoothing | None
-
-    def write(self, out: Path, dataset: str, truth: str) -> None:
-        """Write the scores as JSON."""
-        methods = {
-            method: {
-                orientation: {name: scores_to_json(values) for name, values in measures.items()}
-                for orientation, measures in scores.items()
-            }
-            for method, scores in self.scores.items()
-        }
-        record = self.provenance.model_dump(mode="json")
-        content = {"dataset": dataset, "truth": truth, "made": record, "planes": methods}
-        smoothing = {"smoothing": asdict(self.smoothing)} if self.smoothing else {}
-        write_and_keep(out, numbered("evaluation", {**content, **smoothing}))
-
-    @classmethod
-    def read(cls, path: Path, provenance: Link) -> Baselines:
-        """Read scores written by `write`; refuse a damaged file, or one measured on other data."""
-        try:
-            content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
-            baselines = cls(
-                Link.model_validate(content["made"]),
-                {
-                    method: {
-                        orientation: {name: scores_from_json(values) for name, values in measures.items()}
-                        for orientation, measures in scores.items()
-                    }
-                    for method, scores in content["planes"].items()
-                },
-                Smoothing(**content["smoothing"]) if "smoothing" in content else None,
-            )
-        except StoreError:
-            raise
-        except (ValueError, KeyError, TypeError, AttributeError):
-            raise DataError(f"{path}: not a file of baselines; delete it and start again") from None
-        if baselines.provenance.hash != provenance.hash:
-            raise DataError(f"{path}: these baselines were measured on other data; delete it and start again")
-        return baselines
-
-
-def measure_baselines(
-    dataset: Path, truth: Path, task: str, out: Path | None = None, lpips: Path | None = None
-) -> Baselines:
-    """Measure the baselines of an input against its ground truth.
-
-    Writes them to `out` as JSON, if given. `lpips` is the path of torchvision's AlexNet weights.
-    """
-    if out is not None:
-        require_free(out, [dataset, truth], overwrite=None)
+    require_free(out, [dataset, truth], overwrite=None)
     data = open_evaluation_data(dataset, truth, task)
     names = {"dataset": name_of(data.input), "truth": name_of(data.truth)}
     link = _baselines_link(data, lpips)
-    if out is not None and restore_from_copy(out, link, **names):
+    if restore_from_copy(out, link, **names):
         logger.info("%s: already measured on the same data; nothing to do", out)
-        return Baselines.read(out, link)
-    baselines = _baselines(data, lpips)
-    if out is not None:
-        baselines.write(out, **names)
+        _read_baselines(out, link)  # refuses a damaged file
+        return
+    scores, smoothing = _baselines(data, lpips)
+    content = {**names, "made": link.model_dump(mode="json"), "planes": _converted(scores, scores_to_json)}
+    write_and_keep(out, numbered("evaluation", {**content, "smoothing": asdict(smoothing)}))
+
+
+def _read_baselines(path: Path, link: Link) -> Baselines | None:
+    """Read a file of `measure_baselines`; return None if an earlier version wrote it without smoothing."""
+    try:
+        content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
+        made, scores = Link.model_validate(content["made"]), _converted(content["planes"], scores_from_json)
+        baselines = (scores, Smoothing(**content["smoothing"])) if "smoothing" in content else None
+    except StoreError:
+        raise
+    except (ValueError, KeyError, TypeError, AttributeError):
+        raise DataError(f"{path}: not a file of baselines; delete it and start again") from None
+    if made.hash != link.hash:
+        raise DataError(f"{path}: these baselines were measured on other data; delete it and start again")
     return baselines
+
+
+def _converted(methods: dict[str, Any], convert: Callable[[Any], Any]) -> dict[str, Any]:
+    """Convert the values of each method, orientation and metric."""
+    return {
+        method: {
+            orientation: {name: convert(values) for name, values in measures.items()}
+            for orientation, measures in scores.items()
+        }
+        for method, scores in methods.items()
+    }
 
 
 def evaluate(
@@ -186,39 +160,38 @@ def evaluate(
                 out,
                 kept_copy(out).name,
             )
-        write_atomically(out.with_suffix(".csv"), as_csv(cached))
+        write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[0], csv_rows(cached)))
         return cached
     for sentence in filter(None, [alignment.correction if shifts else "", alignment.warning]):
         logger.warning("%s: %s", truth, sentence)
-    classical = Baselines.read(baselines, link) if baselines else None
-    if classical is None or classical.smoothing is None:
-        classical = _baselines(comparison, lpips)
+    stored = _read_baselines(baselines, link) if baselines else None
+    classical = stored or _baselines(comparison, lpips)
     origin = {"made": provenance.model_dump(mode="json")} if provenance else {}
     ground = digest(link.hash, shifts) if shifts else link.hash
     content = {**origin, **comparison.names(), "ground": ground, **shifts}
     result = numbered("evaluation", content | _measurements(comparison, classical, lpips))
     write_and_keep(out, result)
-    write_atomically(out.with_suffix(".csv"), as_csv(result))
+    write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[0], csv_rows(result)))
     return result
 
 
 def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | None) -> dict[str, Any]:
     """Measure a restoration, and return its table beside the baselines, with what a reader needs to know."""
-    assert classical.smoothing is not None
-    scores = classical.scores | measure(comparison, {"restored": partial(read, comparison.restored)}, lpips)
+    baselines, smoothing = classical
+    scores = baselines | measure(comparison, {"restored": partial(read, comparison.restored)}, lpips)
     layout, trust = BlockLayout(comparison.grid, comparison.shape), assess(comparison)
     return {
         "estimator": comparison.restored.restoration.estimator or "not stated",
         "absent": absent_baselines(comparison.task),
-        "smoothing": asdict(classical.smoothing),
+        "smoothing": asdict(smoothing),
         "warning": comparison.alignment.warning,
-        "notes": [*filter(None, [comparison.alignment.correction]), classical.smoothing.sentence],
+        "notes": [*filter(None, [comparison.alignment.correction]), smoothing.sentence],
         "voxels": layout.voxels,
         "sample": layout.statement,
         "data_range": comparison.data_range,
         "units": {name: measure.unit for name, measure in MEASURES.items()},
         "interval": f"95 % bootstrap interval over {layout.bootstrap_units}",
-        **table(scores, layout.groups, list(classical.scores), reference_of(comparison.task)),
+        **table(scores, layout.groups, list(baselines), reference_of(comparison.task)),
         "parts": _parts(comparison, scores["restored"]["xy"]["psnr"], layout),
         **({"trust": trust} if trust else {}),
     }
@@ -254,7 +227,7 @@ def _baselines(data: EvaluationData, lpips: Path | None) -> Baselines:
         for name in baselines_of(data.task, data.grid.thick)
     }
     sources["smoothed"] = partial(smoothing.compute, array, data.grid, scale=scale)
-    return Baselines(_baselines_link(data, lpips), measure(data, sources, lpips), smoothing)
+    return measure(data, sources, lpips), smoothing
 
 
 def _baselines_link(data: EvaluationData, lpips: Path | None) -> Link:
@@ -289,14 +262,8 @@ def measure(
 ) -> dict[str, Scores]:
     """Measure methods against ground truth; return per-plane scores by method, orientation and metric."""
     layout = BlockLayout(data.grid, data.shape)
-    setting = Setting(
-        data.data_range,
-        data.low,
-        data.truth.array.dtype.kind != "f",
-        data.truth.voxel_size[2],
-        layout.lengths,
-        lpips,
-    )
+    integers = data.truth.array.dtype.kind != "f"
+    setting = Setting(data.data_range, data.low, integers, data.truth.voxel_size[2], layout.lengths, lpips)
     total = {name: [metric(setting) for metric in METRICS] for name in methods}
 
     def measure_block(block: EvaluationBlock) -> dict[str, list[Metric]]:
@@ -318,8 +285,8 @@ def measure(
         with ThreadPoolExecutor(threads) as pool:
             for by_method in in_order(pool, measure_block, blocks, threads - 1):
                 for name, metrics in by_method.items():
-                    for metric, partial in zip(total[name], metrics, strict=True):
-                        metric.merge(partial)
+                    for metric, part in zip(total[name], metrics, strict=True):
+                        metric.merge(part)
     finally:
         cv2.setNumThreads(opencv_threads)
     return {name: _joined(metrics) for name, metrics in total.items()}

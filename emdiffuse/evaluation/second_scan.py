@@ -29,7 +29,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.comparison import Comparison, read
-from emdiffuse.restoration.output.intervals import floors
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import to_unit
 
@@ -62,8 +61,7 @@ def square_errors(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDArray
     errors = []
     for box in boxes:
         first, second, restored, level = _read_scans(comparison, box)
-        floor = floors(comparison.restored.intensity.at(range(box[0].start, box[0].stop)))
-        uncertainty = np.maximum(read(comparison.extras["uncertainty"], box), floor)
+        uncertainty = np.maximum(read(comparison.extras["uncertainty"], box), comparison.floor(box))
         expected = variances[level]
         noise_scale = float((0.5 * (first - second) ** 2).mean() / max(expected.mean(), 1e-12))
         errors.append(float((((second - restored) ** 2 - noise_scale * expected) / uncertainty**2).mean()))

@@ -29,28 +29,8 @@ from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import cast_to
 
-SIGMAS = (
-    0.0,
-    0.4,
-    0.5,
-    0.6,
-    0.7,
-    0.8,
-    0.9,
-    1.0,
-    1.15,
-    1.3,
-    1.5,
-    1.75,
-    2.0,
-    2.4,
-    2.8,
-    3.4,
-    4.0,
-    5.0,
-    6.5,
-    8.0,
-)
+SIGMAS = (0.0, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.15, 1.3,
+          1.5, 1.75, 2.0, 2.4, 2.8, 3.4, 4.0, 5.0, 6.5, 8.0)  # fmt: skip
 TRUNCATE = 4.0
 """Radius of the filter, in standard deviations."""
 TUNING_BLOCKS, TUNING_SLICES = 4, 12

@@ -1,28 +1,41 @@
-"""Tables from the scores of planes: means, intervals, gains, and the table as CSV.
-
-Conventions
------------
-* See `emdiffuse.evaluation.evaluate`.
-"""
+"""Tables from the scores of planes: means, intervals, gains, and the table as CSV."""
 
 from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from math import inf
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.bootstrap import mean_interval
 from emdiffuse.evaluation.metrics import RELATIVE, Scores, Vector
-from emdiffuse.runtime.files.outputs import HEADINGS
 
 COMPARED = ("psnr", "ssim")
 """Metrics by which a restoration is compared, in xy."""
+RESAMPLES = 2000
 Summary = dict[str, float | int | None]
+
+
+@lru_cache(maxsize=16)
+def _draws(groups: int) -> NDArray[np.float64]:
+    """Return the number of times that each bootstrap sample draws each group, (RESAMPLES, groups)."""
+    uniform = np.full(groups, 1 / groups)
+    return np.random.default_rng(0).multinomial(groups, uniform, RESAMPLES).astype(np.float64)
+
+
+def mean_interval(sums: NDArray[Any], counts: NDArray[Any]) -> tuple[float, float]:
+    """Return the 95 % bootstrap interval of a mean, from the sum and count of each group's values.
+
+    Groups are resampled whole, since values within one (neighbouring planes, a block's voxels) are
+    correlated.
+    """
+    draws = _draws(len(counts))
+    low, high = np.percentile(draws @ sums / (draws @ counts), (2.5, 97.5))
+    return float(low), float(high)
 
 
 def summary(values: Vector, groups: NDArray[np.int64]) -> Summary:
@@ -87,22 +100,15 @@ def table(
     }
 
 
-def as_text(value: object) -> object:
-    """Escape a CSV cell that a spreadsheet would take for a formula, such as ``-5deg``."""
-    return f"'{value}" if isinstance(value, str) and value.startswith(("=", "+", "-", "@", "\t")) else value
-
-
-def as_csv(result: dict[str, Any]) -> str:
-    """Return the table of an evaluation as CSV: one row per orientation, metric and method."""
+def as_csv(heading: str, rows: Iterable[Sequence[object]]) -> str:
+    """Return rows as CSV, below a line of headings."""
     text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(HEADINGS[0].split(","))
-    writer.writerows(csv_rows(result))
+    csv.writer(text, lineterminator="\n").writerows([heading.split(","), *rows])
     return text.getvalue()
 
 
 def csv_rows(result: dict[str, Any]) -> Iterator[list[object]]:
-    """Yield the rows of `as_csv`."""
+    """Yield a row for each method, orientation and metric of an evaluation."""
     for method, orientations in result["methods"].items():
         for plane, measures in orientations.items():
             for measure, value in measures.items():

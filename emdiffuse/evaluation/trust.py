@@ -22,11 +22,12 @@ from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy.ndimage import gaussian_gradient_magnitude
 
-from emdiffuse.evaluation.bootstrap import mean_interval
 from emdiffuse.evaluation.calibration import LEVELS, units_of
 from emdiffuse.evaluation.comparison import Comparison, read
-from emdiffuse.restoration.output.intervals import floors, interval
+from emdiffuse.evaluation.tables import mean_interval
+from emdiffuse.restoration.output.intervals import interval
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.facts import CalibrationFacts
 
@@ -56,10 +57,10 @@ class Sample:
     slope: NDArray[Any]
     unit: NDArray[np.int64]
 
-    @property
-    def error(self) -> NDArray[np.float64]:
-        """Absolute error of every voxel."""
-        return np.abs(self.restored.astype(np.float64) - self.truth)
+    def covered(self, scale: float) -> NDArray[np.bool_]:
+        """Return the voxels whose true value lies in the interval of some standard deviations."""
+        low, high = interval(self.restored, self.uncertainty, scale, self.floor)
+        return np.asarray((self.truth >= low) & (self.truth <= high))
 
 
 def assess(comparison: Comparison) -> dict[str, Any] | None:
@@ -77,13 +78,12 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
         "reliability": facts.reliability and facts.reliability.model_dump(mode="json"),
         "calibration": calibration and calibration.as_json(),
         "diagram": diagram(sample, calibration),
-        **sparsification(sample.error, sample.uncertainty),
+        **sparsification(np.abs(sample.restored.astype(np.float64) - sample.truth), sample.uncertainty),
     }
     if calibration:
-        bounds = interval(sample.restored, sample.uncertainty, calibration.scale, sample.floor)
-        inside = (sample.truth >= bounds[0]) & (sample.truth <= bounds[1])
-        result["width"] = float(np.mean(bounds[1].astype(np.float64) - bounds[0]))
-        result["coverage"] = coverage(sample, inside)
+        low, high = interval(sample.restored, sample.uncertainty, calibration.scale, sample.floor)
+        result["width"] = float(np.mean(high.astype(np.float64) - low))
+        result["coverage"] = coverage(sample, sample.covered(calibration.scale))
         promised = 1 - calibration.alpha
         result["doubtful"] = [row["group"] for row in result["coverage"] if row["high"] < promised]
     return result
@@ -91,30 +91,23 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
 
 def sample_voxels(comparison: Comparison) -> Sample:
     """Read voxels, evenly thinned if there are many."""
-    from scipy.ndimage import gaussian_gradient_magnitude
-
     boxes = list(units_of(comparison, BLOCK, UNITS))
     total = sum(int(np.prod([part.stop - part.start for part in box])) for box in boxes)
     step, boxes_per_group = ceil(total / VOXELS), ceil(len(boxes) / GROUPS)
-    names = ("restored", "uncertainty", "truth", "floor", "slope")
-    parts: dict[str, list[NDArray[Any]]] = {name: [] for name in names}
-    units = []
+    parts = []
     for number, box in enumerate(progress(boxes, len(boxes), "assess", "unit")):
         truth = read(comparison.truth, box)
         slopes = [gaussian_gradient_magnitude(plane.astype(np.float32), EDGE_SIGMA) for plane in truth]
-        floor = floors(comparison.restored.intensity.at(range(box[0].start, box[0].stop)))
-        values = (
+        fields = (
             read(comparison.restored, box),
             read(comparison.extras["uncertainty"], box),
             truth,
-            np.broadcast_to(floor, truth.shape),
+            np.broadcast_to(comparison.floor(box), truth.shape),
             np.stack(slopes),
+            np.broadcast_to(number // boxes_per_group, truth.shape),
         )
-        for name, field in zip(names, values, strict=True):
-            parts[name].append(field.ravel()[::step])
-        units.append(np.full(len(parts["truth"][-1]), number // boxes_per_group))
-    joined = {name: np.concatenate(field) for name, field in parts.items()}
-    return Sample(**joined, unit=np.concatenate(units))
+        parts.append([field.flat[::step] for field in fields])
+    return Sample(*(np.concatenate(field) for field in zip(*parts, strict=True)))
 
 
 def diagram(sample: Sample, calibration: CalibrationFacts | None) -> list[dict[str, float]]:
@@ -122,14 +115,10 @@ def diagram(sample: Sample, calibration: CalibrationFacts | None) -> list[dict[s
     scales = {row.alpha: row.scale for row in calibration.levels} if calibration else {}
     rows = []
     for alpha in LEVELS:
-        row = {"nominal": 1 - alpha}
-        for name, scale in (
-            ("gaussian", NormalDist().inv_cdf(1 - alpha / 2)),
-            ("calibrated", scales.get(alpha)),
-        ):
-            if scale is not None:
-                low, high = interval(sample.restored, sample.uncertainty, scale, sample.floor)
-                row[name] = float(np.mean((sample.truth >= low) & (sample.truth <= high)))
+        gaussian = sample.covered(NormalDist().inv_cdf(1 - alpha / 2))
+        row = {"nominal": 1 - alpha, "gaussian": float(gaussian.mean())}
+        if (scale := scales.get(alpha)) is not None:
+            row["calibrated"] = float(sample.covered(scale).mean())
         rows.append(row)
     return rows
 
@@ -168,19 +157,14 @@ def sparsification(error: NDArray[Any], uncertainty: NDArray[Any]) -> dict[str, 
     """
     squares = error.astype(np.float64) ** 2
     total = np.sqrt(squares.mean())
-    curves = {}
-    for name, order in (
-        ("uncertainty", np.argsort(uncertainty, kind="stable")),
-        ("oracle", np.argsort(error)),
-    ):
-        sums = np.cumsum(squares[order])
-        kept = np.maximum(np.rint(len(squares) * (1 - SHARES)).astype(int), 1)
-        curves[name] = np.sqrt(sums[kept - 1] / kept) / (total or 1)
+    kept = np.maximum(np.rint(len(squares) * (1 - SHARES)).astype(int), 1)
+    curve, oracle = (
+        np.sqrt(np.cumsum(squares[order])[kept - 1] / kept) / (total or 1)
+        for order in (np.argsort(uncertainty, kind="stable"), np.argsort(error))
+    )
     rows = [
         {"share": float(share), "uncertainty": float(remaining), "oracle": float(best)}
-        for share, remaining, best in zip(SHARES, curves["uncertainty"], curves["oracle"], strict=True)
+        for share, remaining, best in zip(SHARES, curve, oracle, strict=True)
     ]
-    area, random = (
-        float(np.trapezoid(curve - curves["oracle"], SHARES)) for curve in (curves["uncertainty"], 1.0)
-    )
+    area, random = (float(np.trapezoid(remaining - oracle, SHARES)) for remaining in (curve, 1.0))
     return {"sparsification": rows, "ause": area, "ause_random": random}

@@ -18,12 +18,8 @@ Outcome = Literal["better", "worse", "same", "mixed", "unknown", "equal"]
 FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, "")}
 POINTS = (1, " points")
 """Decimals and unit of a gain; all other measures are percentages."""
-RELATIONS = {
-    "better": "better than",
-    "worse": "worse than",
-    "same": "not clearly different from",
-}
-NOT_COMPARED = "Not compared with the shipped model on test data"
+RELATIONS = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}
+SHIPPED_RIVAL = "the shipped model"
 
 
 @dataclass(frozen=True)
@@ -125,7 +121,7 @@ def short_verdict(gains: Sequence[Gain]) -> str:
 def against_shipped(gain: Gain) -> str:
     """Return the verdict on a trained model, given its gain over the shipped one, without a full stop."""
     if gain.mean is None:
-        return NOT_COMPARED
+        return "Not compared with the shipped model on test data"
     figures = f"{gain.measure} {gain.amount}, {gain.interval or 'no interval'}"
     if gain.identical:
         figures = "the scores are identical"
@@ -135,6 +131,11 @@ def against_shipped(gain: Gain) -> str:
         return f"{gain.amount.lstrip('+')} better than {gain.rival} ({gain.measure}, {gain.interval})"
     relation = "Worse" if gain.outcome == "worse" else "No better"
     return f"{relation} than {gain.rival} ({figures}): use the shipped model"
+
+
+def percent(fraction: float, digits: int = 0) -> str:
+    """Return a fraction as a percentage."""
+    return f"{100 * fraction:.{digits}f} %"
 
 
 def capitalized(text: str) -> str:

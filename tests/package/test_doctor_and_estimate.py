@@ -30,6 +30,11 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.volume import open_volume
 
 
+@pytest.fixture(autouse=True)
+def _short_disk_trial(monkeypatch):
+    monkeypatch.setattr(doctor, "TRIAL_BYTES", 2**20)
+
+
 def findings(folder):
     """Return the findings by subject."""
     return {check.subject: check for check in examine(folder)}
@@ -97,7 +102,8 @@ def test_doctor_reports_a_device_that_fails_or_computes_wrongly(fault, finding, 
 
 
 def test_folder_that_cannot_be_written_to_is_reported(tmp_path):
-    assert "is not writable" in findings(tmp_path / "nowhere")["disk"].finding
+    disk = findings(tmp_path / "nowhere")["disk"]
+    assert "nowhere" in disk.finding and "--folder" in disk.advice
 
 
 def test_missing_system_libraries_of_napari_are_named_by_package(monkeypatch):

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from dataclasses import asdict
 from typing import Any, Self
 
-from emdiffuse.evaluation.verdict import Gain, against_shipped
+from emdiffuse.evaluation.verdict import SHIPPED_RIVAL, Gain, against_shipped
 
 
 class Answer(ABC):
@@ -50,7 +50,7 @@ class Answer(ABC):
     @property
     def over_shipped(self) -> Gain | None:
         """The gain of a trained model over the shipped one."""
-        return None if self.shipped is None else self.gain_over(self.shipped, "the shipped model")
+        return None if self.shipped is None else self.gain_over(self.shipped, SHIPPED_RIVAL)
 
     @property
     def _switch_to_shipped(self) -> str | None:

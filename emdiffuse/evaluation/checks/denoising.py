@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -15,7 +15,7 @@ from emdiffuse.evaluation.checks.pictures import denoised_row, draw, position
 from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
 from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
 from emdiffuse.evaluation.checks.spectra import Lattice
-from emdiffuse.evaluation.verdict import Gain, conclusion, overall
+from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
 from emdiffuse.imaging.noise import excess_over_white
 from emdiffuse.runtime.wording import plural, significant
 
@@ -81,9 +81,7 @@ class NoiseCheck(Answer):
     @property
     def noise(self) -> float:
         """Standard deviation of the removed part, in grey levels."""
-        variances = [
-            np.var(removal.scan - removal.restored, where=removal.usable) for removal in self.removals
-        ]
+        variances = [np.var(one.scan - one.restored, where=one.usable) for one in self.removals]
         return float(np.sqrt(np.mean(variances)))
 
     @property
@@ -151,9 +149,17 @@ class NoiseCheck(Answer):
         return resolutions(self.second_scans) if self.second_scans else None
 
     def error_reduction(self, sigma: float | None = None, strength: float = 1.0) -> float:
-        """Estimate by how many percent the model, or a Gaussian, lowers the squared error of the scan."""
+        """Estimate by how many percent the model, or a Gaussian, lowers the squared error of the scan.
+
+        This is Stein's formula, with the change to the scan scaled by `strength`.
+        """
+        change = sum(
+            strength**2 * response.change
+            + strength * (response.passed - one.unchanged.passed) * (1 + 1 / one.removable)
+            for one, response in zip(self.removals, _responses(self.removals, sigma), strict=True)
+        )
         noise = sum(one.unchanged.passed * (1 + 1 / one.removable) / 2 for one in self.removals)
-        return -100 * _error(self.removals, sigma, strength) / (noise or 1)
+        return -100 * change / (noise or 1)
 
     @property
     def best_gaussian(self) -> float:
@@ -269,49 +275,45 @@ class NoiseCheck(Answer):
         """How much noise was removed."""
         count = plural(len(self.removals), "region")
         return (
-            f"{self.model} removes about {_percent(self.noise_removed)} of the noise in {self.source} "
+            f"{self.model} removes about {percent(self.noise_removed)} of the noise in {self.source} "
             f"({count}; the removed part has sigma = {significant(self.noise)} grey levels)."
         )
 
     @property
     def remarks(self) -> list[str]:
         """What was lost, what was invented, and why this model was tested."""
-        reason = (
-            f"The slices are less than two pixels apart, so {self.interpolator} interpolates them without "
-            "its network. It uses this denoiser first, as far as they are noisy."
-        )
-        return [*self._losses(), *self._inventions(), *([reason] if self.interpolator else [])]
-
-    def _losses(self) -> Iterable[str]:
+        remarks = ["Lost: not measurable, because the image has hardly any fine structure beside its noise."]
         if self.measurable:
             low, high = (round(100 * end) for end in self.limits)
-            yield (
-                f"Lost: fine structure loses {_percent(self.weakening)} of its contrast ({low} to {high} %). "
-                f"Some loss is unavoidable; {self._gaussian} costs {_percent(self.gaussian_weakening)}."
-            )
-        else:
-            yield "Lost: not measurable, because the image has hardly any fine structure beside its noise."
+            remarks = [
+                f"Lost: fine structure loses {percent(self.weakening)} of its contrast ({low} to {high} %). "
+                f"Some loss is unavoidable; {self._gaussian} costs {percent(self.gaussian_weakening)}."
+            ]
         if self.measurable and self.doubt > DOUBTS[0]:
-            yield "The test cannot tell this grain from fine tissue, so the gains may be far lower."
+            remarks.append("The test cannot tell this grain from fine tissue, so the gains may be far lower.")
         if self.lattice is not None:
-            yield (
+            remarks.append(
                 f"A periodic pattern with a period of {self.lattice.period:.1f} pixels loses "
-                f"{_percent(self.lattice.lost)} of its contrast."
+                f"{percent(self.lattice.lost)} of its contrast."
             )
         if self.resolutions is not None:
             before, after = self.resolutions
-            yield (
+            remarks.append(
                 f"The two scans agree down to {before:.1f} pixels, the restored ones to {after:.1f}; detail "
                 "that the model adds to both counts as agreement (Fourier ring correlation, 1/7)."
             )
-
-    def _inventions(self) -> Iterable[str]:
         if self.invented is not None:
-            yield (
+            remarks.append(
                 f"Invented: in structureless noise with the spectrum of this image, the model draws detail "
-                f"with {100 * self.invented:.1f} % of the contrast; up to {_percent(MAX_INVENTED)} is "
+                f"with {percent(self.invented, 1)} of the contrast; up to {percent(MAX_INVENTED)} is "
                 "hardly visible."
             )
+        if self.interpolator:
+            remarks.append(
+                f"The slices are less than two pixels apart, so {self.interpolator} interpolates them "
+                "without its network. It uses this denoiser first, as far as they are noisy."
+            )
+        return remarks
 
     def save(self, path: str | Path) -> None:
         """Write a PNG of the most telling region and of the test for invented detail, beside a Gaussian."""
@@ -354,10 +356,6 @@ def _estimate(measure: str, rival: str, gain: float, accuracy: float = ACCURACY,
     return Gain(measure, rival, gain, gain - accuracy - doubt, gain + accuracy)
 
 
-def _percent(fraction: float) -> str:
-    return f"{100 * fraction:.0f} %"
-
-
 def _responses(removals: Sequence[Removal], sigma: float | None) -> list[Response]:
     """Return the responses of a Gaussian, or of the model if there is no `sigma`."""
     return [removal.model if sigma is None else removal.gaussians[sigma] for removal in removals]
@@ -387,12 +385,3 @@ def _weakening_ends(removals: Sequence[Removal], sigma: float | None = None) -> 
         1 - _structure(removals, after, strong) / max(_structure(removals, before, strong), 1e-30)
         for strong in (True, False)
     ]
-
-
-def _error(removals: Sequence[Removal], sigma: float | None = None, strength: float = 1.0) -> float:
-    """Estimate the error up to a constant (Stein's formula), with the change scaled by `strength`."""
-    return sum(
-        strength**2 * response.change
-        + strength * (response.passed - removal.unchanged.passed) * (1 + 1 / removal.removable)
-        for removal, response in zip(removals, _responses(removals, sigma), strict=True)
-    )

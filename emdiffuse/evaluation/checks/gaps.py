@@ -66,9 +66,7 @@ class GapCheck(Answer):
     def errors(self) -> dict[str, NDArray[np.float64]]:
         """Mean squared error of each method in each window."""
         names = self.compared[0].errors
-        return {
-            name: np.maximum([comparison.error(name) for comparison in self.compared], 1e-9) for name in names
-        }
+        return {name: np.maximum([one.errors[name].mean() for one in self.compared], 1e-9) for name in names}
 
     @cached_property
     def baseline(self) -> str:
@@ -151,10 +149,7 @@ class GapCheck(Answer):
         Smoothing does not count: it lowers the error of an unrelated slice merely by erasing the estimate.
         """
         plain = self._best_of(self.errors.keys() - {"restored", "smoothed"})
-        least = [
-            np.minimum(comparison.errors["restored"], comparison.errors[plain])
-            for comparison in self.compared
-        ]
+        least = [np.minimum(one.errors["restored"], one.errors[plain]) for one in self.compared]
         typical = np.median([errors.mean() for errors in least])
         return [
             window

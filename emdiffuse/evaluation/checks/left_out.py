@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from fractions import Fraction
 from itertools import product, takewhile
+from math import ceil
 from typing import Any
 
 import numpy as np
@@ -42,6 +43,8 @@ FEWEST = 3
 """Minimum number of blocks along each side of a quarter of a window."""
 SIGMAS = (0.4, 0.6, 0.8, 1.2, 1.8, 2.7)
 """Gaussians that are tried on interpolated slices, in pixels; on noisy stacks they gain about 1 dB."""
+DEPTH, ROWS = 96, 64
+"""Height of a side view, and rows that the methods see around it, in voxels."""
 Image = NDArray[np.float32]
 Restore = Callable[[NDArray[Any], SliceGrid, slice], NDArray[Any]]
 """Restores the kept slices (z, y, x) on a grid, and returns some slices of the result."""
@@ -69,10 +72,6 @@ class LeftOutSlice:
     noise: float
     smoothing: tuple[str, float]
 
-    def error(self, method: str) -> float:
-        """Return the mean squared error of a method."""
-        return float(self.errors[method].mean())
-
     def parts(self) -> Iterator[tuple[Window, tuple[slice, slice]]]:
         """Yield the quarters of the window, and their blocks; a small window is not divided."""
         rows, columns = (_halves(count) for count in self.contrast.shape)
@@ -88,7 +87,8 @@ def compare_with_interpolation(
     volume: Volume, factor: float, restore: Restore, window: Window
 ) -> LeftOutSlice:
     """Leave out the slice of a window, and compare its restoration with plain and smoothed interpolation."""
-    numbers = _kept(window.z, volume)
+    earlier, later = (range(window.z + sign, window.z + 2 * KEPT * sign, 2 * sign) for sign in (-1, 1))
+    numbers = sorted(_present(earlier, volume) + _present(later, volume))
     before = sum(z < window.z for z in numbers)
     sides = (window.y, window.x)
     kept = np.concatenate([volume.array[(slice(z, z + 1), *sides)] for z in numbers])
@@ -101,15 +101,12 @@ def compare_with_interpolation(
     first, weights = every.integrated(2 * before - 1)
     zs = range(first, first + len(weights))
     inner = _inner(window.y, volume.valid[0]), _inner(window.x, volume.valid[1])
-    estimates = {
-        name: interpolate(kept, grid, zs, name)
-        for name in baselines_of("vemdiffuse-i", grid.thick)
-        if name not in ("nearest", "smoothed")
-    }
+    _, *baselines = baselines_of("vemdiffuse-i", grid.thick)  # without the nearest slice
+    estimates = {name: interpolate(kept, grid, zs, name) for name in baselines}
     estimates["restored"] = restore(kept, grid, slice(zs.start, zs.stop))
     images = {name: np.tensordot(weights, slices, 1).astype(np.float32) for name, slices in estimates.items()}
     kind, sigma = min(
-        product([name for name in images if name != "restored"], SIGMAS),
+        product(baselines, SIGMAS),
         key=lambda choice: float(np.mean((smoothed(images[choice[0]], choice[1]) - measured)[inner] ** 2)),
     )
     images["smoothed"] = smoothed(images[kind], sigma)
@@ -124,6 +121,27 @@ def compare_with_interpolation(
     )
 
 
+def side_view(
+    volume: Volume, factor: Fraction, restore: Restore, place: LeftOutSlice, baseline: str
+) -> dict[str, Image]:
+    """Return the xz plane through a tested place: measured (``input``), by the `baseline`, and restored."""
+    z, y, x = place.window
+    reach = ceil(DEPTH / 2 / factor)
+    first, last = (_present(range(z, z + sign * (reach + 1), sign), volume)[-1] for sign in (-1, 1))
+    top = max((y.start + y.stop - ROWS) // 2, y.start)
+    slices = volume.array[(slice(first, last + 1), slice(top, min(top + ROWS, y.stop)), x)]
+    grid = SliceGrid(len(slices), factor, thickness=Fraction(volume.facts.thickness).limit_denominator(1000))
+    zs, (kind, sigma) = range(grid.length), place.smoothing if baseline == "smoothed" else (baseline, 0)
+    sigma /= 2  # it was tuned on gaps that are twice as wide
+    interpolated = interpolate(slices.astype(np.float32), grid, zs, kind)
+    volumes = {
+        "input": interpolate(slices, grid, zs, "nearest"),
+        baseline: np.stack([smoothed(plane, sigma) for plane in interpolated]) if sigma else interpolated,
+        "restored": restore(slices, grid, slice(0, grid.length)),
+    }
+    return {name: values[:, slices.shape[1] // 2].astype(np.float32) for name, values in volumes.items()}
+
+
 def _halves(count: int) -> list[slice]:
     """Return the two halves of a row of blocks, or the whole if it is short."""
     if count < 2 * FEWEST:
@@ -131,14 +149,10 @@ def _halves(count: int) -> list[slice]:
     return [slice(0, count // 2), slice(count // 2, count)]
 
 
-def _kept(z: int, volume: Volume) -> list[int]:
-    """Return the numbers of the kept slices around a left-out one, up to the first that is missing."""
-
-    def is_present(number: int) -> bool:
-        return 0 <= number < volume.array.shape[0] and number not in volume.facts.missing
-
-    sides = (range(z + sign, z + 2 * KEPT * sign, 2 * sign) for sign in (-1, 1))
-    return sorted(number for side in sides for number in takewhile(is_present, side))
+def _present(numbers: range, volume: Volume) -> list[int]:
+    """Return the numbers of slices up to the first that a volume lacks."""
+    count, missing = volume.array.shape[0], volume.facts.missing
+    return list(takewhile(lambda z: 0 <= z < count and z not in missing, numbers))
 
 
 def _inner(side: slice, whole: slice) -> slice:

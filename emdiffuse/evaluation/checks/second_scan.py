@@ -1,7 +1,5 @@
 """Evaluate a denoiser against a second scan of the same field, whose noise is independent of the first.
 
-Conventions
------------
 * The fine structure that two scans share is tissue. The fraction of it that is gone from the restored first
   scan was removed, whatever the noise is like.
 * The resolution is where the Fourier ring correlation of two images falls below 1/7: of the two scans, and of
@@ -19,6 +17,10 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.metrics.spectral import correlation_resolution, ring_sums, spectrum
+
+COARSE = 4.0
+"""Standard deviation of the Gaussian that removes fine structure, in pixels."""
+Image = NDArray[np.float64]
 
 
 @dataclass(frozen=True)
@@ -68,11 +70,6 @@ def resolutions(scans: Sequence[SecondScan]) -> tuple[float, float]:
     """Return the resolution of the scans and of the restored ones, in pixels."""
     before, after = (sum((scan.rings[i] for scan in scans), start=np.zeros(())) for i in (0, 1))
     return correlation_resolution(before), correlation_resolution(after)
-
-
-COARSE = 4.0
-"""Standard deviation of the Gaussian that removes fine structure, in pixels."""
-Image = NDArray[np.float64]
 
 
 def fine_structure(image: Image) -> Image:

@@ -1,9 +1,4 @@
-"""Feature similarity (FSIM): agreement of visible edges and lines with the truth.
-
-Conventions
------------
-* See `emdiffuse.evaluation.metrics`. Arithmetic is in float32.
-"""
+"""Feature similarity (FSIM): agreement of visible edges and lines with the truth, computed in float32."""
 
 from __future__ import annotations
 

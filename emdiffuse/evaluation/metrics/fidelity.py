@@ -1,9 +1,4 @@
-"""Fidelity: voxel-wise differences in intensity from the truth.
-
-Conventions
------------
-* See `emdiffuse.evaluation.metrics`.
-"""
+"""Fidelity: voxel-wise differences in intensity from the truth."""
 
 from __future__ import annotations
 

@@ -22,6 +22,7 @@ from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Se
 
 Image = NDArray[Any]
 Map = NDArray[np.float32]
+Terms = tuple[Map, Map]
 
 SCALE_WEIGHTS = (0.0448, 0.2856, 0.3001, 0.2363, 0.1333)
 """Exponents of MS-SSIM's scales, from fine to coarse."""
@@ -29,36 +30,12 @@ _WINDOW: Map = np.asarray(cv2.getGaussianKernel(2 * MARGIN + 1, 1.5, cv2.CV_32F)
 _ONE = np.ones(1, np.float32)
 
 
-def _smooth(values: Map, axis: int) -> Map:
-    """Apply the window along one axis of a stack of planes."""
-    smooth = np.empty_like(values)
-    if axis == 1:
-        for plane, out in zip(values, smooth, strict=True):
-            _filter(plane, _ONE, _WINDOW, out)
-        return smooth
-    shape = (values.shape[0], -1) if axis == 0 else (-1, values.shape[2])
-    along_x, along_y = (_ONE, _WINDOW) if axis == 0 else (_WINDOW, _ONE)
-    _filter(values.reshape(shape), along_x, along_y, smooth.reshape(shape))
+def _smooth(planes: Map, along_x: Map = _WINDOW, along_y: Map = _WINDOW) -> Map:
+    """Apply the window in each plane of a stack; `_ONE` leaves an axis as it is."""
+    smooth = np.empty_like(planes, order="C")  # OpenCV writes only into contiguous rows
+    for plane, out in zip(planes, smooth, strict=True):
+        cv2.sepFilter2D(plane, cv2.CV_32F, along_x, along_y, dst=out, borderType=cv2.BORDER_REFLECT)
     return smooth
-
-
-def _smooth_planes(values: Map) -> Map:
-    """Apply the window in the xy planes of a stack."""
-    smooth = np.empty_like(values)
-    for plane, out in zip(values, smooth, strict=True):
-        _filter(plane, _WINDOW, _WINDOW, out)
-    return smooth
-
-
-def _filter(plane: Map, along_x: Map, along_y: Map, out: Map) -> None:
-    cv2.sepFilter2D(plane, cv2.CV_32F, along_x, along_y, dst=out, borderType=cv2.BORDER_REFLECT)
-
-
-def _window(plane: Map) -> Map:
-    return _smooth_planes(plane[None])[0]
-
-
-Terms = tuple[Map, Map]
 
 
 def _terms(moments: Terms, truth: Terms, product: Map, centre: float, data_range: float) -> Terms:
@@ -107,16 +84,21 @@ def ssim_map(image: Image, truth: Image, data_range: float, axes: tuple[int, int
     planes = [np.moveaxis(values, axes, (-2, -1)) for values in (image, truth)]
     shape = planes[0].shape
     stacks = zip(*(values.reshape(-1, *shape[-2:]) for values in planes), strict=True)
-    similarity = np.stack([np.multiply(*_plane_terms(a, b, data_range)) for a, b in stacks])
+    similarity = np.stack([np.multiply(*_plane_terms(*_centred(a, b), data_range)) for a, b in stacks])
     return np.moveaxis(similarity.reshape(shape), (-2, -1), axes)
 
 
-def _plane_terms(image: Image, truth: Image, data_range: float) -> Terms:
-    """Return the luminance and contrast factors of two planes."""
+def _centred(image: Image, truth: Image) -> tuple[Map, Map, float]:
+    """Return two planes minus the mean of the truth, and that mean."""
     centre = float(np.mean(truth, dtype=np.float64))
     a, b = ((values.astype(np.float64) - centre).astype(np.float32) for values in (image, truth))
-    moments, true_moments = ((_window(values), _window(values * values)) for values in (a, b))
-    return _terms(moments, true_moments, _window(a * b), centre, data_range)
+    return a, b, centre
+
+
+def _plane_terms(a: Map, b: Map, centre: float, data_range: float) -> Terms:
+    """Return the luminance and contrast factors of two centred planes."""
+    mean_a, square_a, mean_b, square_b, product = _smooth(np.array([a, a * a, b, b * b, a * b]))
+    return _terms((mean_a, square_a), (mean_b, square_b), product, centre, data_range)
 
 
 def ssim(image: Image, truth: Image, data_range: float) -> float:
@@ -154,9 +136,8 @@ def ms_ssim(image: Image, truth: Image, data_range: float) -> float:
     ----------
     Wang, Simoncelli and Bovik 2003, doi 10.1109/ACSSC.2003.1292216.
     """
-    centre = float(np.mean(truth, dtype=np.float64))
-    a, b = ((values.astype(np.float64) - centre).astype(np.float32) for values in (image, truth))
-    return _over_scales(a, b, _plane_terms(image, truth, data_range), centre, data_range)
+    a, b, centre = _centred(image, truth)
+    return _over_scales(a, b, _plane_terms(a, b, centre, data_range), centre, data_range)
 
 
 def _over_scales(a: Map, b: Map, finest: Terms, centre: float, data_range: float) -> float:
@@ -167,8 +148,7 @@ def _over_scales(a: Map, b: Map, finest: Terms, centre: float, data_range: float
     for scale in range(count):
         if scale:
             a, b = _halved(a), _halved(b)
-            moments, true_moments = ((_window(values), _window(values * values)) for values in (a, b))
-            terms = _terms(moments, true_moments, _window(a * b), centre, data_range)
+            terms = _plane_terms(a, b, centre, data_range)
         values = terms[0] * terms[1] if scale == count - 1 else terms[1]
         rows, columns = (inside(n) for n in a.shape)
         factors.append(max(float(values[rows, columns].mean(dtype=np.float64)), 0.0))
@@ -208,16 +188,13 @@ class Similarity(Metric):
         scale = (self.setting.centre, self.setting.data_range)
         for name in self.orientations:
             axis = PLANES[name]
-            first, second = (other for other in range(3) if other != axis)
+            windows = prod(len(block.windows[other]) for other in range(3) if other != axis)
             # along the axes of a plane only voxels with a whole window count, across it all planes
             kept = [block.windows[other] if other != axis else block.counted[axis] for other in (1, 2)]
             rows, columns = (slice(k[0], k[-1] + 1) if len(k) else slice(0, 0) for k in kept)
             totals = np.zeros(len(block.counted[axis]))
-            for row in range(len(block.counted[0])):
-                pairs = [[field[row] for field in fields[name]] for fields in (moments, true_moments)]
-                terms = _terms(
-                    (pairs[0][0], pairs[0][1]), (pairs[1][0], pairs[1][1]), products[name][row], *scale
-                )
+            for row, product in enumerate(products[name]):
+                terms = _terms(moments[name][row], true_moments[name][row], product, *scale)
                 similarity = (terms[0] * terms[1])[rows, columns]
                 if axis == 0:
                     totals[row] = similarity.sum(dtype=np.float64)
@@ -225,9 +202,7 @@ class Similarity(Metric):
                 else:
                     totals += similarity.sum(axis=2 - axis, dtype=np.float64)
             self.sums[f"similarity {name}"][block.places[axis]] += totals
-            self.sums[f"windows {name}"][block.places[axis]] += len(block.windows[first]) * len(
-                block.windows[second]
-            )
+            self.sums[f"windows {name}"][block.places[axis]] += windows
 
     def _add_scales(self, image: Map, truth: Map, terms: Terms, block: EvaluationBlock, row: int) -> None:
         """Add MS-SSIM of a tile, reusing its SSIM as the finest scale."""
@@ -248,10 +223,10 @@ class Similarity(Metric):
         return scores
 
 
-def _windowed(piece: Piece) -> dict[str, Terms]:
-    """Return windowed values and squares of a piece, by orientation."""
+def _windowed(piece: Piece) -> dict[str, list[Terms]]:
+    """Return the windowed values and squares of each counted slice of a piece, by orientation."""
     values, squares = (_oriented(field, piece) for field in (piece.centred, piece.centred**2))
-    return {name: (values[name], squares[name]) for name in values}
+    return {name: list(zip(values[name], squares[name], strict=True)) for name in values}
 
 
 def _oriented(values: Map, piece: Piece) -> dict[str, Map]:
@@ -260,8 +235,8 @@ def _oriented(values: Map, piece: Piece) -> dict[str, Map]:
     The pass along z, which needs the other slices too, is shared by xz and yz.
     """
     counted = piece.block.counted[0]
-    smoothed = {"xy": _smooth_planes(values[counted])}
+    smoothed = {"xy": _smooth(values[counted])}
     if not piece.setting.images:
-        along_z = _smooth(values, 0)[counted]
-        smoothed |= {"xz": _smooth(along_z, 2), "yz": _smooth(along_z, 1)}
+        along_z = _smooth(values.reshape(1, len(values), -1), along_x=_ONE).reshape(values.shape)[counted]
+        smoothed |= {"xz": _smooth(along_z, along_y=_ONE), "yz": _smooth(along_z, along_x=_ONE)}
     return smoothed

@@ -51,14 +51,13 @@ def _radius(shape: tuple[int, ...]) -> NDArray[np.float32]:
     return np.sqrt(sum(f**2 for f in np.meshgrid(*axes, indexing="ij", sparse=True))).astype(np.float32)
 
 
-@lru_cache(maxsize=16)
 def _weight(shape: tuple[int, ...]) -> NDArray[np.float32]:
-    """Return how often each coefficient of a real transform occurs in the full one: once or twice."""
+    """Return how often each coefficient of a flat real transform occurs in the full one: once or twice."""
     weight = np.full(shape[-1] // 2 + 1, 2, np.float32)
     weight[0] = 1
     if shape[-1] % 2 == 0:
         weight[-1] = 1
-    return weight
+    return np.broadcast_to(weight, _radius(shape).shape).ravel()
 
 
 def spectrum(image: Image) -> Spectrum:
@@ -84,17 +83,20 @@ def high_frequency_power(transform: Spectrum, shape: tuple[int, ...]) -> float:
         Normalized by the window's mean square, so that white noise of variance v in a plane gives about 0.8
         v.
     """
-    fine = transform.ravel()[_fine(shape)[0]]
-    power = float(((fine.real**2 + fine.imag**2) * _fine(shape)[1]).sum(dtype=np.float64))
-    return power / _fine(shape)[2]
+    above, weight, normalization = _fine(shape)
+    fine = transform.ravel()[above]
+    return float(((fine.real**2 + fine.imag**2) * weight).sum(dtype=np.float64)) / normalization
 
 
 @lru_cache(maxsize=16)
 def _fine(shape: tuple[int, ...]) -> tuple[NDArray[np.int64], NDArray[np.float32], float]:
     """Return the coefficients above `HIGH_FREQUENCY`, how often each occurs, and the normalization."""
     above = np.flatnonzero(_radius(shape) > HIGH_FREQUENCY)
-    weight = np.broadcast_to(_weight(shape), _radius(shape).shape).ravel()[above]
-    return above, weight, float(np.prod(shape) * (_window(shape).astype(np.float64) ** 2).sum())
+    return (
+        above,
+        _weight(shape)[above],
+        float(np.prod(shape) * (_window(shape).astype(np.float64) ** 2).sum()),
+    )
 
 
 def high_frequency_power_ratio(image: Image, truth: Image) -> float:
@@ -137,8 +139,7 @@ def _rings(shape: tuple[int, ...]) -> tuple[NDArray[np.int64], NDArray[np.int64]
     radius = _radius(shape)
     ring = (radius * (2 * RINGS)).astype(np.int64)
     inside = np.flatnonzero((ring < RINGS) & (radius >= 2 / max(shape)))
-    weight = np.broadcast_to(_weight(shape), ring.shape)
-    return inside, ring.ravel()[inside], weight.ravel()[inside]
+    return inside, ring.ravel()[inside], _weight(shape)[inside]
 
 
 def _sum(values: NDArray[np.float32], shape: tuple[int, ...]) -> Map:
@@ -299,20 +300,16 @@ class Resolution(Metric):
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the sums of each ring of every tile, and each shell of the block."""
-        reference = zip(truth.once(_spectra), truth.once(_ring_power), truth.once(_fine_power), strict=True)
-        for index, plane, (spectrum_b, power_b, fine_b) in zip(
-            block.places[0], ours.planes, reference, strict=True
-        ):
+        planes = zip(block.places[0], ours.planes, truth.once(_reference), strict=True)
+        for index, plane, (spectrum_b, power_b, fine_b) in planes:
             transform = spectrum(plane)
             cross, power, amplitude = _image_sums(transform, spectrum_b, plane.shape)
             self.sums["rings"][index] += (cross, power, power_b, amplitude, _counts(plane.shape))
             self.sums["power"][index] += high_frequency_power(transform, plane.shape) * plane.size
             self.sums["true power"][index] += fine_b * plane.size
         if not self.setting.images:
-            shape = ours.centred[block.own].shape
-            self.sums["shells"][block.index] += ring_sums(
-                _block_spectrum(ours), truth.once(_block_spectrum), shape
-            )
+            spectra = _block_spectrum(ours), truth.once(_block_spectrum)
+            self.sums["shells"][block.index] += ring_sums(*spectra, ours.centred[block.own].shape)
 
     def score(self) -> Scores:
         """Return resolutions and fine detail in xy, and shell correlation of blocks."""
@@ -325,21 +322,14 @@ class Resolution(Metric):
             }
         }
         if not self.setting.images:
-            shells = voxel * _resolutions(self.sums["shells"])
-            scores["xyz"] = {"fsc_resolution": shells}
+            scores["xyz"] = {"fsc_resolution": voxel * _resolutions(self.sums["shells"])}
         return scores
 
 
-def _spectra(piece: Piece) -> list[Spectrum]:
-    return [spectrum(plane) for plane in piece.planes]
-
-
-def _ring_power(piece: Piece) -> list[Map]:
-    return [_power_sums(transform, piece.planes[0].shape) for transform in piece.once(_spectra)]
-
-
-def _fine_power(piece: Piece) -> list[float]:
-    return [high_frequency_power(transform, piece.planes[0].shape) for transform in piece.once(_spectra)]
+def _reference(truth: Piece) -> list[tuple[Spectrum, Map, float]]:
+    """Return the spectrum of each plane, its power ring by ring, and its power at high frequencies."""
+    shape, spectra = truth.planes.shape[1:], map(spectrum, truth.planes)
+    return [(one, _power_sums(one, shape), high_frequency_power(one, shape)) for one in spectra]
 
 
 def _block_spectrum(piece: Piece) -> Spectrum:

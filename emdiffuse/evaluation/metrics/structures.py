@@ -80,10 +80,7 @@ def _dark(values: NDArray[np.float32], voxel: float) -> Mask:
     if dark.all() or not dark.any():
         return np.zeros(dark.shape, bool)
     core = _distance(dark) > radius
-    if not core.any():
-        return core
-    opened: Mask = _distance(~core) <= radius
-    return opened
+    return _distance(~core) <= radius if core.any() else core
 
 
 def _gaussian(sigma: float, order: int) -> NDArray[np.float32]:

@@ -33,6 +33,11 @@ def _weights_name(model: Model) -> str | None:
     return (path.parent if path.name == "best" else path).name
 
 
+def unversioned(weights: object) -> str:
+    """Return the name of some weights without a version such as ``@2``."""
+    return str(weights).partition("@")[0]
+
+
 def nature(config: Config, datasets: Iterable[str], degraded: bool = False) -> str:
     """Say whether the specimen and the degradation of datasets are real; they may be `degraded` later."""
     parts = [_simulated(config, name) | ({DEGRADATION} if degraded else set()) for name in datasets]
@@ -59,6 +64,6 @@ def caveats(config: Config) -> list[str]:
     """Return why results on the sample files are better than those on a user's data may be."""
     sources = {raw_source(config, item.dataset) for item in config.restorations}
     starts = (model.weights or model.training.init_from for model in config.models.values())
-    uses_shipped = any(str(name).partition("@")[0] in SHIPPED for name in starts)
+    uses_shipped = any(unversioned(name) in SHIPPED for name in starts)
     sentences = [SIMULATED] if any(SPECIMEN in simulated_parts(source) for source in sources) else []
     return [*sentences, ISLET] if uses_shipped and any(map(shows_islet, sources)) else sentences

@@ -1,9 +1,4 @@
-"""The result files that the report reads and writes.
-
-Conventions
------------
-* Missing results are omitted; a result that cannot be read stops the report with one sentence.
-"""
+"""Read the result files of the stages. Missing ones are omitted; a damaged one stops the report."""
 
 from __future__ import annotations
 
@@ -43,11 +38,16 @@ def read_json(path: Path) -> dict[str, Any] | None:
     return content
 
 
+def read_result(path: Path) -> dict[str, Any] | None:
+    """Return an evaluation or a check in the current format, or None if its stage did not run."""
+    result = read_json(path)
+    return result and migrate("evaluation", result, path)
+
+
 def read_evaluation(results: Path, item: Restoration) -> dict[str, Any] | None:
     """Return the evaluation of a restoration, or None without ground truth."""
     path = layout.evaluation(results, item.dataset, item.model)
-    evaluation = read_json(path)
-    evaluation = evaluation and migrate("evaluation", evaluation, path)
+    evaluation = read_result(path)
     if evaluation is not None and (missing := [key for key in REQUIRED_KEYS if key not in evaluation]):
         raise StoreError(f"{path}: {', '.join(missing)} missing; delete it and start again")
     return evaluation

@@ -11,12 +11,11 @@ from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.evaluation.procedure import cited, introduction, procedure, shipped_model
-from emdiffuse.evaluation.report.checks import gains_of
+from emdiffuse.evaluation.report.captions import unversioned
 from emdiffuse.evaluation.report.pictures import View
-from emdiffuse.evaluation.report.verdicts import gains
+from emdiffuse.evaluation.report.verdicts import gains_of
 from emdiffuse.models.description import WEIGHTS_FILE, weights_hash
 from emdiffuse.models.importing import same_weights
-from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.version import __version__
 
 NAMED = 5
@@ -63,8 +62,7 @@ def methods(restorations: list[dict[str, Any]]) -> str:
     for description, items in groups.items():
         sentences.append(f"{_subject([item['name'] for item in items])} {description}")
         if len(items) <= NAMED:
-            for item in items:
-                sentences += _validation(result) if (result := item["measured"] or item["checked"]) else []
+            sentences += filter(None, (_validation(item["result"]) for item in items))
     return " ".join(sentences)
 
 
@@ -81,14 +79,14 @@ def describe(model: Model, view: View, trained: Mapping[str, str] = {}) -> str:
 
     `trained` has the words for each model that the project has trained; see `trained_model`.
     """
-    words = trained.get(str(view.facts.model)) or _model(model, view.facts)
-    return procedure(words, view.facts, view.volumes["input"].facts, view.grid, trained)
-
-
-def _model(model: Model, facts: RestoredFacts) -> str:
-    if model.weights == "linear" or str(model.weights).partition("@")[0] in SHIPPED:
-        return shipped_model(str(model.weights), facts)
-    return cited(f"the model {Path(model.weights or str(facts.model)).name}", facts.weights)
+    facts, key = view.facts, str(view.facts.model)
+    if key in trained:
+        words = trained[key]
+    elif unversioned(model.weights) in SHIPPED:
+        words = shipped_model(str(model.weights), facts)
+    else:
+        words = cited(f"the model {Path(model.weights or key).name}", facts.weights)
+    return procedure(words, facts, view.volumes["input"].facts, view.grid, trained)
 
 
 def trained_model(model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
@@ -103,49 +101,31 @@ def trained_model(model: Model, folder: Path, metrics: Mapping[str, Any]) -> str
     return cited(f"the {name} (fine-tuning on {data} did not improve it)", weights)
 
 
-def _validation(result: dict[str, Any]) -> list[str]:
-    """Describe the outcome of an evaluation or check."""
-    if "sentence" in result:
-        return [] if result["kind"] == "none" else [_test_without_truth(result)]
-    differences = " and ".join(
-        f"{gain.amount} {gain.measure} (95 % interval {gain.interval})"
-        for gain in gains(result)
-        if gain.interval
-    )
-    sentence = (
-        f"With {result['truth']} as ground truth, the gain over the best classical method was {differences}."
-    )
-    return [sentence] if differences else []
+def _validation(result: dict[str, Any]) -> str | None:
+    """Describe the outcome of an evaluation or a check, if it has one."""
+    gains = gains_of(result)
+    if result.get("kind") == "removed noise":
+        return f"The removed noise of {result['dataset']} was examined for lost structure."
+    if result.get("kind") == "left-out slices":
+        words = " and ".join(f"{gain.amount} in {gain.measure} over {gain.rival}" for gain in gains)
+        return f"On slices of {result['dataset']} that were left out, the gain was {words}."
+    words = " and ".join(f"{g.amount} {g.measure} (95 % interval {g.interval})" for g in gains if g.interval)
+    if not words:
+        return None
+    return f"With {result['truth']} as ground truth, the gain over the best classical method was {words}."
 
 
-def _test_without_truth(check: dict[str, Any]) -> str:
-    """Describe the outcome of a check."""
-    if check["kind"] != "left-out slices":
-        return f"The removed noise of {check['dataset']} was examined for lost structure."
-    measured = " and ".join(f"{gain.amount} in {gain.measure} over {gain.rival}" for gain in gains_of(check))
-    return f"On slices of {check['dataset']} that were left out, the gain was {measured}."
-
-
-def references(config: Config, evaluations: list[dict[str, Any]]) -> list[dict[str, str]]:
+def references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
     """Return the publications that this run is based on."""
     samplers: list[str] = [item.sampler.name for item in config.restorations if item.sampler.name]
     samplers += [
         key for key in REFERENCES if any(f"({key})" in evaluation["estimator"] for evaluation in evaluations)
     ]
-    used = {
-        name
-        for evaluation in evaluations
-        for method in evaluation["methods"].values()
-        for name in _metrics_of(method)
-    }
-    used |= {name for evaluation in evaluations for name in [*evaluation["methods"], *evaluation]}
-    used |= {"calibration" for item in config.restorations if item.calibration}
+    used = {"calibration" for item in config.restorations if item.calibration}
+    for evaluation in evaluations:
+        used.update(evaluation, evaluation["methods"])
+        for orientations in evaluation["methods"].values():
+            used.update(*orientations.values())
     pairs = any(dataset.pairs for dataset in config.datasets.values())
     keys = ["emdiffuse", *samplers, *(key for key in REFERENCES if key in used), *["raft"] * pairs]
-    keys = list(dict.fromkeys([*keys, "ome", "zarr", "snakemake"]))
-    return [dict(zip(("text", "doi", "what"), REFERENCES[key], strict=True)) for key in keys]
-
-
-def _metrics_of(method: dict[str, Any]) -> set[str]:
-    """Return the metrics of a method, in any orientation."""
-    return {measure for measures in method.values() for measure in measures}
+    return [REFERENCES[key] for key in dict.fromkeys([*keys, "ome", "zarr", "snakemake"])]

@@ -8,46 +8,35 @@ from typing import Any
 from emdiffuse.config import Config, Restoration
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.captions import model_name, nature
-from emdiffuse.evaluation.report.checks import gains_of, verdict_of, warning_of
 from emdiffuse.evaluation.report.shipped import shipped_beside
-from emdiffuse.evaluation.report.verdicts import gains
-from emdiffuse.evaluation.verdict import Gain, against_shipped, overall, short_verdict
+from emdiffuse.evaluation.report.verdicts import gains_of, verdict_of, warning_of
+from emdiffuse.evaluation.verdict import Gain, overall, percent
 from emdiffuse.runtime.wording import plural
-
-NOT_MEASURED = "Not measured: no ground truth"
 
 
 def overview_row(
-    config: Config,
-    item: Restoration,
-    number: int,
-    evaluation: dict[str, Any] | None,
-    check: dict[str, Any] | None = None,
-    shipped: Gain | None = None,
+    config: Config, item: Restoration, result: dict[str, Any], shipped: Gain | None = None
 ) -> dict[str, Any]:
-    """Return a restoration's row, from its `evaluation` against ground truth or else from its `check`.
+    """Return a restoration's row. Its `result` is an evaluation, a check, or empty.
 
     `shipped` is the gain of a trained model over the shipped one.
     """
-    measured = gains(evaluation) if evaluation else gains_of(check) if check else []
-    outcome: str = overall(measured) if measured else "unmeasured"
-    verdict = short_verdict(measured) if evaluation else verdict_of(check) if check else NOT_MEASURED
-    if check and not evaluation and warning_of(check):
-        outcome = "warning"
+    gains = gains_of(result)
+    outcome = "warning" if warning_of(result) else overall(gains) if gains else "unmeasured"
     return {
-        "number": number,
         "name": item.dataset,
         "model": model_name(config, item.model),
         "nature": nature(config, [item.dataset]),
         "done": _task_summary(config, item),
-        "gains": measured,
-        "verdict": verdict,
+        "result": result,
+        "gains": gains,
+        "verdict": verdict_of(result),
         "outcome": outcome,
-        "shipped": shipped and {"verdict": against_shipped(shipped), "outcome": shipped.outcome},
+        "shipped": shipped,
         "repeats": bool(shipped and shipped.identical and shipped_beside(config, item)),
         "warns": outcome in ("worse", "warning"),
-        "tested": evaluation is None and check is not None and check["kind"] != "none",
-        "trust": _trust(item, evaluation),
+        "tested": result.get("kind", "none") != "none",
+        "trust": _trust(item, result),
     }
 
 
@@ -82,7 +71,7 @@ def summary(rows: list[dict[str, Any]]) -> str:
 
 def _training_summary(rows: list[dict[str, Any]]) -> list[str]:
     """Return a sentence on how often a trained model is better than the shipped one, if any was trained."""
-    outcomes = [row["shipped"]["outcome"] for row in rows if row["shipped"]]
+    outcomes = [row["shipped"].outcome for row in rows if row["shipped"]]
     compared = [outcome for outcome in outcomes if outcome in ("better", "worse", "same")]
     if not compared:
         return ["Whether training gained anything over the shipped model is unknown."] if outcomes else []
@@ -101,15 +90,15 @@ def _task_summary(config: Config, item: Restoration) -> str:
     return "images enlarged" if task.scale > 1 else "images denoised"
 
 
-def _trust(item: Restoration, evaluation: dict[str, Any] | None) -> str:
+def _trust(item: Restoration, result: dict[str, Any]) -> str:
     """Describe the uncertainty of a restoration, with the observed coverage of its intervals if known."""
     if item.calibration is None:
         predicted = "Predicted error" * item.sampler.uncertainty
         return f"Spread of {item.sampler.samples} samples" if item.sampler.samples > 1 else predicted
     promised = 1 - item.calibration.alpha
-    intervals = f"Calibrated {100 * promised:.0f} % intervals"
-    coverage = ((evaluation or {}).get("trust") or {}).get("coverage")
+    intervals = f"Calibrated {percent(promised)} intervals"
+    coverage = (result.get("trust") or {}).get("coverage")
     if not coverage:
         return intervals
     only = "only " if coverage[0]["high"] < promised else ""
-    return f"{intervals}, which contain {only}{100 * coverage[0]['mean']:.1f} % of the true values"
+    return f"{intervals}, which contain {only}{percent(coverage[0]['mean'], 1)} of the true values"

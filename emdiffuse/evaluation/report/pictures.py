@@ -15,6 +15,7 @@ from __future__ import annotations
 import base64
 import math
 from bisect import bisect_left
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
@@ -26,17 +27,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.boxes import central_slice
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import compute_baseline
-from emdiffuse.evaluation.methods import beside, is_beside
-from emdiffuse.evaluation.report.files import read_json
+from emdiffuse.evaluation.comparison import grid_of
+from emdiffuse.evaluation.methods import beside
+from emdiffuse.evaluation.metrics.structures import segment
 from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.truth_alignment import view_of
 from emdiffuse.imaging import figures
 from emdiffuse.imaging.sampling import tissue_field
-from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import denoising_of
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -53,6 +53,8 @@ SIDE = 320
 """Largest side of the region that is shown, in pixels."""
 COLUMNS = ("input", "smoothed", "linear", "restored", "truth")
 """Volumes shown side by side, if they exist."""
+CARD_BYTES = 200_000
+"""Budget of the pictures of a restoration on the first screen."""
 
 
 @dataclass(frozen=True)
@@ -60,23 +62,32 @@ class View:
     """The volumes of a restoration, and the region that is shown.
 
     `box` is the region (z, y, x). The three planes meet at `middle`, whose z lies mid-gap. `contrast` holds
-    the intensities shown as black and white.
-    `smoothing` the filter that the evaluation tuned.
+    the intensities shown as black and white, and `smoothing` the filter that the evaluation tuned.
     """
 
     volumes: dict[str, Volume]
     grid: SliceGrid | ImageStack
-    box: tuple[range, range, range]
-    middle: tuple[int, int, int]
+    box: tuple[range, ...]
+    middle: tuple[int, ...]
     contrast: tuple[float, float]
     smoothing: Smoothing | None = None
+
+    @property
+    def images(self) -> bool:
+        """Whether these are separate images, not slices of a volume."""
+        return isinstance(self.grid, ImageStack)
+
+    @property
+    def voxel(self) -> float:
+        """Side of a restored pixel, in nm."""
+        return self.volumes["restored"].voxel_size[2]
 
     @property
     def baseline(self) -> str:
         """The classical method to show beside the result; only ground truth can tune the smoothed one."""
         if self.smoothing:
             return "smoothed"
-        if isinstance(self.grid, ImageStack):
+        if self.images:
             return "cubic" if self.scale > 1 else "gaussian"
         return "linear"
 
@@ -84,11 +95,6 @@ class View:
     def facts(self) -> RestoredFacts:
         """Metadata of the restored volume."""
         return self.volumes["restored"].restoration
-
-    @property
-    def others(self) -> list[str]:
-        """Names of other restorations of the input, as in `evaluation`."""
-        return [name for name in self.volumes if is_beside(name)]
 
     @property
     def scale(self) -> int:
@@ -101,12 +107,7 @@ class View:
         full_shape = self.volumes["restored"].array.shape[1:]
         return any(len(side) < n for side, n in zip(self.box[1:], full_shape, strict=True))
 
-    @property
-    def reference(self) -> str:
-        """Name of the volume that sets the contrast."""
-        return "truth" if "truth" in self.volumes else "input"
-
-    def read(self, name: str, box: tuple[range, range, range]) -> NDArray[np.float32]:
+    def read(self, name: str, box: tuple[range, ...]) -> NDArray[np.float32]:
         """Return a box of a volume, or of the interpolated input (nearest for `input`)."""
         part = tuple(slice(r.start, r.stop) for r in box)
         if name == "smoothed" and self.smoothing:
@@ -118,11 +119,11 @@ class View:
             values = self.volumes[name].array[part]
         return np.nan_to_num(values.astype(np.float32))
 
-    def plane(self, name: str, axis: int, position: int | None = None) -> NDArray[np.float32]:
+    def plane(self, name: str, axis: int) -> NDArray[np.float32]:
         """Return the plane of the region that is perpendicular to an axis."""
-        position = self.middle[axis] if position is None else position
+        position = self.middle[axis]
         box = tuple(range(position, position + 1) if a == axis else r for a, r in enumerate(self.box))
-        return self.read(name, (box[0], box[1], box[2])).squeeze(axis)
+        return self.read(name, box).squeeze(axis)
 
 
 def affordable_side(budget: int) -> int:
@@ -130,8 +131,11 @@ def affordable_side(budget: int) -> int:
     return min(SIDE, math.isqrt(budget // BYTES_PER_PIXEL))
 
 
-def open_view(config: Config, item: Restoration, truth: str | None, results: Path, side: int) -> View:
-    """Open the volumes of a restoration, and choose a region in the tissue, at most `side` voxels a side."""
+def open_view(config: Config, item: Restoration, results: Path, scores: dict[str, Any], side: int) -> View:
+    """Open the volumes of a restoration, and choose a region in the tissue, at most `side` voxels a side.
+
+    The shifts of the truth and the tuned filter are taken from the `scores`, if these are an evaluation.
+    """
     restored = layout.restored(results, item.dataset, item.model)
     source = layout.registered(results, config.input_store(item))
     if item.real_slices:
@@ -140,24 +144,17 @@ def open_view(config: Config, item: Restoration, truth: str | None, results: Pat
         "input": open_volume(source),
         "restored": _with_denoising(open_volume(restored), restored.with_name("plan.json")),
     }
-    evaluation = (read_json(layout.evaluation(results, item.dataset, item.model)) if truth else None) or {}
-    if truth:
-        shifts = evaluation.get("truth_shifts", [])
-        volumes["truth"] = view_of(
-            open_volume(layout.registered(results, config.truth_store(item))), shifts=np.array(shifts)
-        )
+    if truth := config.truth(item):
+        unmoved = open_volume(layout.registered(results, config.truth_store(item)))
+        volumes["truth"] = view_of(unmoved, shifts=np.array(scores.get("truth_shifts", [])))
     if (restored / "uncertainty" / "zarr.json").exists():
         volumes["uncertainty"] = open_volume(restored / "uncertainty")
     for other in config.beside(item):
-        store = layout.restored(results, other.dataset, other.model)
-        volumes[beside(other.model)] = open_volume(store)
-    depth = volumes["input"].array.shape[0]
-    grid: SliceGrid | ImageStack = ImageStack(depth)
-    if TASKS[config.models[item.model].task].volumetric:
-        grid = slice_grid(volumes["input"])
+        volumes[beside(other.model)] = open_volume(layout.restored(results, other.dataset, other.model))
+    grid = grid_of(volumes["input"], config.models[item.model].task)
     shape = (grid.length, *volumes["restored"].array.shape[1:])
     sides = central_slice(shape[0], side), *tissue_field(volumes["restored"].array, side)
-    box = [range(part.start, part.stop) for part in sides]
+    box = tuple(range(part.start, part.stop) for part in sides)
     filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
     generated = grid.generated(filled[len(filled) // 2]) if filled else range(grid.length)
     middle = (generated[len(generated) // 2], *((r.start + r.stop) // 2 for r in box[1:]))
@@ -167,14 +164,8 @@ def open_view(config: Config, item: Restoration, truth: str | None, results: Pat
     chosen = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))
     sample = [reference[(slice(z, z + 1), *window)] for z in chosen.tolist()]
     low, high = figures.display_range(np.concatenate(sample))
-    return View(
-        volumes,
-        grid,
-        (box[0], box[1], box[2]),
-        (middle[0], middle[1], middle[2]),
-        (low, high if high > low else low + 1),
-        Smoothing(**evaluation["smoothing"]) if "smoothing" in evaluation else None,
-    )
+    smoothing = Smoothing(**scores["smoothing"]) if "smoothing" in scores else None
+    return View(volumes, grid, box, middle, (low, high if high > low else low + 1), smoothing)
 
 
 def _with_denoising(restored: Volume, plan: Path) -> Volume:
@@ -185,6 +176,24 @@ def _with_denoising(restored: Volume, plan: Path) -> Volume:
     return restored
 
 
+def side_by_side(view: View, names: Sequence[str], budget: int) -> dict[str, Any]:
+    """Return pictures of some methods, in the plane that changes most: xz if gaps were filled, else xy."""
+    axis = 0 if view.images else 1
+    planes = [to_gray(view.plane(name, axis), *view.contrast) for name in names]
+    bar = scale_bar(len(view.box[2]), view.voxel)
+    pictures = dict(zip(names, encode(planes, budget), strict=True))
+    return {"pictures": pictures, "plane": ("xy", "xz")[axis], "bar": bar}
+
+
+def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
+    """Return the input, the baseline with the best PSNR or else a usual one, the result and the truth."""
+    baseline = evaluation["best"]["psnr"]["method"] if evaluation else view.baseline
+    if baseline in ("input", "bm3d"):  # one is shown anyway, and the other may not be installed
+        baseline = view.baseline
+    truth = ["truth"] if "truth" in view.volumes else []
+    return side_by_side(view, ["input", baseline, "restored", *truth], CARD_BYTES)
+
+
 def panels(
     view: View, names: list[str], budget: int, marked: NDArray[np.float32] | None = None
 ) -> tuple[list[dict[str, Any]], float]:
@@ -193,7 +202,6 @@ def panels(
     The rows are three planes; with ground truth, the differences and the structures in xy; and `marked`, the
     xy plane with empty regions hatched, if there are any.
     """
-    voxel = view.volumes["restored"].voxel_size[2]
     rows: list[dict[str, Any]] = []
     pictures: list[NDArray[np.uint8]] = []
     top = 0.0
@@ -202,16 +210,15 @@ def panels(
         kind: str, position: str, cells: dict[str, NDArray[np.float32]], black: float, white: float
     ) -> None:
         height, width = next(iter(cells.values())).shape
-        bar = scale_bar(width, voxel)
+        bar = scale_bar(width, view.voxel)
         rows.append(
             {"kind": kind, "at": position, "bar": bar, "wide": width >= 2 * height, "cells": list(cells)}
         )
         pictures.extend(to_gray(values, black, white) for values in cells.values())
 
-    planes = (("xy", 0),) if isinstance(view.grid, ImageStack) else (("xy", 0), ("xz", 1), ("yz", 2))
-    for plane, axis in planes:
+    for axis, plane in enumerate(["xy"] if view.images else ["xy", "xz", "yz"]):
         cells = {name: view.plane(name, axis) for name in names}
-        position = f"{'zyx'[axis]} = {view.middle[axis] * voxel:.4g} nm"
+        position = f"{'zyx'[axis]} = {view.middle[axis] * view.voxel:.4g} nm"
         add(plane, position, cells, *view.contrast)
         if axis == 0 and marked is not None:
             add("empty", position, {"restored": marked}, *view.contrast)
@@ -222,7 +229,9 @@ def panels(
             if "uncertainty" in view.volumes:
                 errors["uncertainty"] = view.plane("uncertainty", 0)
             add("difference", position, errors, 0, top)
-            add("structures", position, {name: _structures(cells[name], voxel) for name in names}, 0, 255)
+            add(
+                "structures", position, {name: _structures(cells[name], view.voxel) for name in names}, 0, 255
+            )
     queue = iter(encode(pictures, budget))
     for row in rows:
         row["cells"] = [{"name": name, "image": next(queue)} for name in row["cells"]]
@@ -231,8 +240,6 @@ def panels(
 
 def _structures(plane: NDArray[np.float32], voxel: float) -> NDArray[np.float32]:
     """Return the segmentation of a plane: membranes white, large dark regions grey."""
-    from emdiffuse.evaluation.metrics.structures import segment
-
     masks = segment(plane, voxel)
     return np.where(masks["membranes"], 255, np.where(masks["dark"], 120, 0)).astype(np.float32)
 
@@ -257,7 +264,12 @@ def encode(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
         return sum(map(len, encoded(level))) <= budget
 
     best = 0 if fits(0) else bisect_left(range(len(QUALITIES) - 1), True, lo=1, key=fits)
-    return [f"data:image/webp;base64,{base64.b64encode(data).decode()}" for data in encoded(best)]
+    return [data_uri(data) for data in encoded(best)]
+
+
+def data_uri(data: bytes, kind: str = "webp") -> str:
+    """Return the content of an image file as a data URI."""
+    return f"data:image/{kind};base64,{base64.b64encode(data).decode()}"
 
 
 def picture_bytes(picture: str) -> int:

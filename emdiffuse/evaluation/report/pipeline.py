@@ -29,23 +29,14 @@ def pipeline(config: Config, results: Path, times: list[dict[str, Any]]) -> list
     stages: dict[str, dict[str, list[str]]] = {stage: defaultdict(list) for stage in STAGES}
     for stage, sentence, name in (*_preparation(config, results), *_models(config), *_restorations(config)):
         stages[stage][sentence].append(name)
-    return [
-        {
-            "stage": stage,
-            "sentences": [sentence.format(_listing(names)) for sentence, names in work.items()],
-            **_cost([row for row in times if row["stage"] in STAGES[stage]]),
-        }
-        for stage, work in stages.items()
-        if work
-    ]
-
-
-def _cost(times: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the time and the peak memory of some rules, or None if they were not measured."""
-    return {
-        "time": clock(sum(row["seconds"] for row in times)) if times else None,
-        "memory": max(filter(None, (row["memory"] for row in times)), default=None),
-    }
+    rows = []
+    for stage, work in stages.items():
+        rules = [row for row in times if row["stage"] in STAGES[stage]]
+        time = clock(sum(row["seconds"] for row in rules)) if rules else None
+        memory = max(filter(None, (row["memory"] for row in rules)), default=None)
+        if sentences := [sentence.format(_listing(names)) for sentence, names in work.items()]:
+            rows.append({"stage": stage, "sentences": sentences, "time": time, "memory": memory})
+    return rows
 
 
 def _listing(names: list[str]) -> str:
@@ -101,11 +92,8 @@ def _restorations(config: Config) -> Work:
         action = "Filled the gaps of" if task.volumetric else "Enlarged" if task.scale > 1 else "Denoised"
         yield "Restoration", f"{action} {{}}.", item.dataset
         if item.calibration:
-            yield (
-                "Calibration",
-                "Calibrated the uncertainty of {}.",
-                f"{item.dataset} on {item.calibration.dataset}",
-            )
+            names = f"{item.dataset} on {item.calibration.dataset}"
+            yield "Calibration", "Calibrated the uncertainty of {}.", names
         if config.truth(item):
             yield "Evaluation", "Scored {} against the ground truth, beside classical methods.", item.dataset
         elif config.is_checked(item):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +11,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.captions import nature
 from emdiffuse.evaluation.report.charts import chart
 from emdiffuse.evaluation.report.files import read_json
+from emdiffuse.evaluation.report.pictures import data_uri
 from emdiffuse.evaluation.report.settings import datasets_of, flatten
 from emdiffuse.evaluation.report.shipped import with_datasets
 from emdiffuse.evaluation.report.tables import field_rows
@@ -20,6 +20,8 @@ from emdiffuse.runtime.progress import duration
 
 LISTED = 12
 """Maximum number of datasets whose alignment is shown."""
+WORDS = ("dataset", "conclusion", "reason")
+"""Keys of the quality of an alignment that are not listed among its numbers."""
 
 
 def alignable(config: Config) -> list[str]:
@@ -29,25 +31,20 @@ def alignable(config: Config) -> list[str]:
 
 def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
     """Return the sections on the alignment of up to `LISTED` datasets, misaligned ones first."""
-
-    def is_aligned(name: str) -> bool:
-        return (read_json(layout.alignment_quality(results, name)) or {}).get("aligned") is not False
-
-    sections = (_alignment(results, name) for name in sorted(alignable(config), key=is_aligned)[:LISTED])
-    return [section | {"nature": nature(config, [section["name"]])} for section in sections if section]
-
-
-def _alignment(results: Path, name: str) -> dict[str, Any] | None:
-    """Return the quality of a dataset's alignment: conclusion, numbers and figure."""
-    path = layout.alignment_quality(results, name)
-    quality = read_json(path)
-    if quality is None:
-        return None
-    image = _embedded(path.with_suffix(".png"))
-    skipped = ("dataset", "conclusion", "reason")
-    numbers = {key: value for key, value in flatten(quality).items() if key not in skipped}
-    section = {"name": name, "conclusion": quality.get("conclusion"), "numbers": numbers, "image": image}
-    return {**section, "fields": field_rows(quality.get("fields", []))}
+    qualities = {name: read_json(layout.alignment_quality(results, name)) for name in alignable(config)}
+    names = sorted(qualities, key=lambda name: (qualities[name] or {}).get("aligned") is not False)
+    return [
+        {
+            "name": name,
+            "nature": nature(config, [name]),
+            "conclusion": quality.get("conclusion"),
+            "numbers": {key: value for key, value in flatten(quality).items() if key not in WORDS},
+            "image": _embedded(layout.alignment_quality(results, name).with_suffix(".png")),
+            "fields": field_rows(quality.get("fields", [])),
+        }
+        for name in names[:LISTED]
+        if (quality := qualities[name]) is not None
+    ]
 
 
 def training(
@@ -84,6 +81,4 @@ def training(
 
 def _embedded(path: Path) -> str | None:
     """Return a PNG as a data URI, or None if it does not exist."""
-    if not path.exists():
-        return None
-    return f"data:image/png;base64,{base64.b64encode(path.read_bytes()).decode()}"
+    return data_uri(path.read_bytes(), "png") if path.exists() else None

@@ -1,9 +1,7 @@
-"""How far to trust a restoration: sentences, curves and a table for the report, as plain values.
+"""How far to trust a restoration: sentences and curves for the report, as plain values.
 
-Conventions
------------
-* `evaluation.trust` measures coverage and sparsification, the stage `pyramid` the scores; without ground
-  truth only the scores are shown.
+`evaluation.trust` measures coverage and sparsification, the stage `pyramid` the scores; without ground
+truth only the scores are shown.
 """
 
 from __future__ import annotations
@@ -11,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from emdiffuse.evaluation.report.charts import plot
+from emdiffuse.evaluation.verdict import percent
 from emdiffuse.stores.facts import CalibrationFacts, Reliability
 
 LISTED = 12
@@ -22,7 +21,7 @@ UNCALIBRATED = (
 
 
 def trust_section(
-    evaluation: dict[str, Any] | None,
+    evaluation: dict[str, Any],
     reliability: Reliability | None,
     unit: str,
     calibration: CalibrationFacts | None = None,
@@ -31,25 +30,21 @@ def trust_section(
 
     `unit` names what is scored: "slice" or "image".
     """
-    trust = (evaluation or {}).get("trust")
+    trust = evaluation.get("trust")
     if reliability is None and trust is None:
         return None
     sentences = [_describe_scores(reliability, unit)] if reliability else []
     if not trust:
         sentences += [_describe_guarantee(calibration.as_json())] if calibration else []
-        return {"sentences": sentences, "charts": [], "rows": []}
-    sentences += _describe_coverage(trust, evaluation or {}) if trust["calibration"] else [UNCALIBRATED]
+        return {"sentences": sentences, "charts": []}
+    sentences += _describe_coverage(trust, evaluation) if trust["calibration"] else [UNCALIBRATED]
     sentences.append(
         f"Does the uncertainty indicate the errors? The area between the two curves (AUSE) is "
         f"{trust['ause']:.3f}; it would be 0 if the uncertainty ranked voxels by their errors, and "
         f"{trust['ause_random']:.3f} if it ranked them at random."
     )
     charts = [_diagram(trust["diagram"]), _sparsification(trust["sparsification"])]
-    return {"sentences": sentences, "charts": charts, "rows": _rows(trust)}
-
-
-def _percent(share: float, digits: int = 1) -> str:
-    return f"{100 * share:.{digits}f} %"
+    return {"sentences": sentences, "charts": charts}
 
 
 def _describe_scores(reliability: Reliability, unit: str) -> str:
@@ -72,8 +67,8 @@ def _describe_guarantee(calibration: dict[str, Any]) -> str:
     """Return what the intervals promise, and what the promise is based on."""
     text = (
         f"Intervals of {calibration['scale']:.2f} standard deviations were calibrated on "
-        f"{calibration['dataset']}. They promise, with {_percent(1 - calibration['delta'], 0)} confidence, "
-        f"that at least {_percent(1 - calibration['alpha'], 0)} of the true values lie inside, on average "
+        f"{calibration['dataset']}. They promise, with {percent(1 - calibration['delta'])} confidence, "
+        f"that at least {percent(1 - calibration['alpha'])} of the true values lie inside, on average "
         f"over similar fields. The promise is based on {calibration['units']} independent units, each one "
         f"{calibration['unit']}."
     )
@@ -94,9 +89,9 @@ def _describe_coverage(trust: dict[str, Any], evaluation: dict[str, Any]) -> lis
     undercovered = "; ".join(trust["doubtful"])
     return [
         _describe_guarantee(calibration),
-        f"On these data, which were not used for calibration, {_percent(overall['mean'])} lie inside "
-        f"(95 % interval {_percent(overall['low'])} to {_percent(overall['high'])}). The average interval is "
-        f"{trust['width']:.3g} wide, with an intensity range of {evaluation['data_range']:g}.",
+        f"On these data, which were not used for calibration, {percent(overall['mean'], 1)} lie inside "
+        f"(95 % interval {percent(overall['low'], 1)} to {percent(overall['high'], 1)}). The average "
+        f"interval is {trust['width']:.3g} wide, with an intensity range of {evaluation['data_range']:g}.",
         f"The promise is not kept for {undercovered}. Do not trust the intervals there."
         if undercovered
         else "In no group of voxels do they contain significantly less than promised.",
@@ -114,21 +109,5 @@ def _diagram(rows: list[dict[str, float]]) -> dict[str, Any]:
 
 def _sparsification(rows: list[dict[str, float]]) -> dict[str, Any]:
     """Return a chart of the remaining error by the share of voxels removed, in per cent."""
-    lines = {
-        name: [(100 * row["share"], row[key]) for row in rows]
-        for key, name in (("uncertainty", "uncertainty"), ("oracle", "oracle"))
-    }
+    lines = {key: [(100 * row["share"], row[key]) for row in rows] for key in ("uncertainty", "oracle")}
     return plot("Remaining relative error, most uncertain voxels removed", lines, "{:.0f} % removed")
-
-
-def _rows(trust: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the table of coverage as text."""
-    return [
-        {
-            "group": row["group"],
-            "mean": _percent(row["mean"]),
-            "interval": f"{_percent(row['low'])} to {_percent(row['high'])}",
-            "doubtful": row["group"] in trust["doubtful"],
-        }
-        for row in trust.get("coverage", [])
-    ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,32 +13,16 @@ from numpy.typing import NDArray
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.evaluation.report.captions import model_name
-from emdiffuse.evaluation.report.checks import read_check, section
-from emdiffuse.evaluation.report.files import read_evaluation
-from emdiffuse.evaluation.report.gallery import (
-    CARD_BYTES,
-    CARDS,
-    THUMBNAIL_BYTES,
-    THUMBNAIL_SIDE,
-    card,
-    side_by_side,
-)
+from emdiffuse.evaluation.report import pictures
+from emdiffuse.evaluation.report.captions import model_name, unversioned
+from emdiffuse.evaluation.report.files import read_evaluation, read_result
 from emdiffuse.evaluation.report.methods import describe
 from emdiffuse.evaluation.report.overview import overview_row
-from emdiffuse.evaluation.report.pictures import (
-    COLUMNS,
-    View,
-    affordable_side,
-    open_view,
-    panels,
-    picture_bytes,
-    scale_bar,
-)
+from emdiffuse.evaluation.report.pictures import View, open_view, picture_bytes
 from emdiffuse.evaluation.report.reliability import trust_section
 from emdiffuse.evaluation.report.shipped import gain_of
-from emdiffuse.evaluation.report.tables import long_table, short_table, with_others
-from emdiffuse.evaluation.report.verdicts import surpassing, verdict
+from emdiffuse.evaluation.report.tables import metric_table, with_others
+from emdiffuse.evaluation.report.verdicts import check_section, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import viewer
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.imaging import figures
@@ -51,7 +36,10 @@ WITHOUT_TRUTH = "There is no ground truth to compare with: the report shows imag
 TESTED = "There is no ground truth, so the restoration was tested on the data themselves."
 DETAILED = 12
 """Maximum number of restorations with a section of their own; the others have a row and thumbnails."""
-
+CARDS = 3
+"""Maximum number of restorations that are pictured on the first screen."""
+THUMBNAIL_SIDE, THUMBNAIL_BYTES = 64, 2_400
+"""Side of a thumbnail in pixels, and the budget of a pair of them."""
 PERIOD = 8
 """Distance between hatching lines, in pixels."""
 
@@ -64,17 +52,22 @@ def gather(
     `tested` holds the `gains_on_test_data` of the trained models, and `trained` the words that cite them.
     """
     items = config.restorations
-    entries = [_entry(config, item, results, number, tested) for number, item in enumerate(items, 1)]
-    worst_first = sorted(range(len(items)), key=lambda index: not entries[index]["overview"]["warns"])
-    detailed = worst_first[:DETAILED]
-    budget -= CARDS * CARD_BYTES
+    entries = [_row(config, item, results, tested) | {"number": n} for n, item in enumerate(items, 1)]
+    detailed = sorted(range(len(items)), key=lambda index: not entries[index]["warns"])[:DETAILED]
+    budget -= CARDS * pictures.CARD_BYTES
+
+    def opened(index: int, side: int) -> View:
+        view = open_view(config, items[index], results, entries[index]["result"], side)
+        methods = describe(config.models[items[index].model], view, trained)
+        entries[index] |= {"facts": view.facts, "methods": methods}
+        return view
+
     if len(items) > DETAILED:
         step = math.ceil(len(items) * THUMBNAIL_BYTES / (budget // 2))
-        for index, (item, entry) in enumerate(zip(items, entries, strict=True)):
-            view = open_view(config, item, config.truth(item), results, THUMBNAIL_SIDE)
-            entry |= {"facts": view.facts, "methods": describe(config.models[item.model], view, trained)}
+        for index, entry in enumerate(entries):
+            view = opened(index, THUMBNAIL_SIDE)
             if index % step == 0:
-                entry["overview"]["thumbnails"] = side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
+                entry["thumbnails"] = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
 
     def voxels(index: int) -> int:
@@ -82,89 +75,62 @@ def gather(
         return math.prod(open_volume(store).array.shape)
 
     for done, index in enumerate(sorted(detailed, key=voxels)):  # small ones leave budget for the rest
-        entries[index] |= _details(
-            config, items[index], results, entries[index], budget // (len(detailed) - done), trained
-        )
-        entries[index]["overview"]["linked"] = True
+        share = budget // (len(detailed) - done)
+        view = opened(index, pictures.affordable_side(share))
+        entries[index] |= _details(config, items[index], results, entries[index], view, share)
         budget -= entries[index]["bytes"]
     return entries
 
 
-def _entry(
-    config: Config, item: Restoration, results: Path, number: int, tested: dict[str, dict[str, Gain]]
+def _row(
+    config: Config, item: Restoration, results: Path, tested: dict[str, dict[str, Gain]]
 ) -> dict[str, Any]:
-    """Return the measurements of a restoration, and its row in the overview."""
-    # files from an earlier configuration may still exist
-    evaluation = read_evaluation(results, item) if config.truth(item) else None
-    check = read_check(results, item) if config.is_checked(item) else None
-    shipped = gain_of(config, item, tested[item.model], check) if item.model in tested else None
-    return {
-        "number": number,
-        "name": item.dataset,
-        "model": model_name(config, item.model),
-        "overview": overview_row(config, item, number, evaluation, check, shipped),
-        "shipped": shipped,
-        "measured": evaluation,
-        "checked": check,
-    }
+    """Read the evaluation or the check of a restoration, and return its row in the overview."""
+    result = None  # files from an earlier configuration may still exist
+    if config.truth(item):
+        result = read_evaluation(results, item)
+    elif config.is_checked(item):
+        result = read_result(layout.check(results, item.dataset, item.model))
+    shipped = gain_of(config, item, tested[item.model], result or {}) if item.model in tested else None
+    return overview_row(config, item, result or {}, shipped)
 
 
 def _details(
-    config: Config,
-    item: Restoration,
-    results: Path,
-    entry: dict[str, Any],
-    budget: int,
-    trained: dict[str, str],
+    config: Config, item: Restoration, results: Path, row: dict[str, Any], view: View, budget: int
 ) -> dict[str, Any]:
     """Return the section of one restoration, with images of at most `budget` bytes."""
-    truth, evaluation, check = config.truth(item), entry["measured"], entry["checked"]
-    view = open_view(config, item, truth, results, affordable_side(budget))
-    if evaluation:
+    result, facts, used = row["result"], view.facts, 0
+    section: dict[str, Any] = {}
+    if "best" in result:
         others = [scores for other in config.beside(item) if (scores := read_evaluation(results, other))]
-        evaluation = with_others(evaluation, others)
-    check_section = check and section(check, results, item, entry["model"], advise=not entry["shipped"])
-    budget -= picture_bytes(check_section["image"] or "") if check_section else 0
-    images = isinstance(view.grid, ImageStack)
-    computed = ("input",) if images else ("input", view.baseline)
-    names = [name for name in COLUMNS if name in computed or name in view.volumes]
-    rows, white = panels(view, names, budget // 4, hatched(view))
-    used = sum(picture_bytes(cell["image"]) for row in rows for cell in row["cells"])
-    viewer_data = viewer(
-        view, config.models[item.model].task, white if "truth" in view.volumes else None, budget - used
-    )
+        section["evaluation"] = evaluation = with_others(result, others)
+        section["conclusion"] = f"{verdict(evaluation)} {surpassing(evaluation)}"
+        section["table"] = metric_table(evaluation)
+    elif result:
+        picture = layout.check(results, item.dataset, item.model).with_suffix(".png")
+        section["check"] = check_section(result, picture, row)
+        used = picture_bytes(section["check"]["image"])
+    computed = ("input",) if view.images else ("input", view.baseline)
+    names = [name for name in pictures.COLUMNS if name in computed or name in view.volumes]
+    rows, white = pictures.panels(view, names, (budget - used) // 4, hatched(view))
+    used += sum(picture_bytes(cell["image"]) for panel in rows for cell in panel["cells"])
+    task = config.models[item.model].task
+    viewer_data = viewer(view, task, white if "truth" in view.volumes else None, budget - used)
     used += sum(picture_bytes(sheet["image"]) for sheet in viewer_data["sheets"].values())
-    voxel = view.volumes["restored"].voxel_size[2]
-    return {
-        "card": card(view, evaluation),
-        "sentences": _sentences(config, item, truth, view) + sentence(view.facts, images),
-        "estimator": (evaluation or {}).get("estimator") or view.facts.estimator,
-        "verdict": verdict(evaluation) if evaluation else None,
-        "check": check_section,
-        "facts": view.facts,
-        "methods": describe(config.models[item.model], view, trained),
-        "surpassing": surpassing(evaluation) if evaluation else "",
-        "table": short_table(evaluation) if evaluation else None,
-        "measures": long_table(evaluation) if evaluation else None,
-        "evaluation": evaluation,
-        "trust": trust_section(
-            evaluation,
-            view.facts.reliability,
-            "image" if images else "slice",
-            view.facts.calibration,
-        ),
-        "provenance": view.facts.made and _shortened(view.facts.made).describe(),
+    unit = "image" if view.images else "slice"
+    return section | {
+        "view": view,
+        "images": view.images,
+        "card": pictures.card(view, section.get("evaluation")),
+        "sentences": _sentences(config, item, view) + sentence(facts, view.images),
+        "estimator": result.get("estimator") or facts.estimator,
+        "reliability": trust_section(result, facts.reliability, unit, facts.calibration),
+        "provenance": facts.made and _shortened(facts.made).describe(),
         "panels": rows,
-        "contrast": [f"{value:.4g}" for value in view.contrast],
         "percentiles": figures.PERCENTILES,
-        "reference": view.reference,
-        "white": f"{white:.4g}",
-        "voxel": f"{voxel:.4g}",
+        "white": white,
         "viewer": viewer_data,
-        "bytes": used + (picture_bytes(check_section["image"] or "") if check_section else 0),
-        "images": images,
-        "bar": scale_bar(len(view.box[2]), voxel),
-        "cropped": view.cropped,
+        "bytes": used,
     }
 
 
@@ -178,59 +144,51 @@ def _shortened(link: Link) -> Link:
     return link.model_copy(update={"name": name, "settings": settings, "inputs": inputs})
 
 
-def _sentences(config: Config, item: Restoration, truth: str | None, view: View) -> list[str]:
+def _sentences(config: Config, item: Restoration, view: View) -> list[str]:
     """Return a few sentences on what was done."""
-    model, (depth, _, lateral) = config.models[item.model], view.volumes["input"].voxel_size
+    model, truth, source = config.models[item.model], config.truth(item), view.volumes["input"]
     name = model_name(config, item.model) if model.weights else item.model
-    if isinstance(view.grid, ImageStack):
-        sentence = (
-            f"{item.dataset} ({plural(view.grid.length, 'image')} with pixels of {lateral:.4g} nm) was "
-            f"restored by the model {name} (task {model.task}), {model_origin(model)}."
-        )
-        sentences = [sentence, *_artefacts(view.volumes["input"].facts)]
-        if truth is None:
-            return [*sentences, TESTED if config.is_checked(item) else WITHOUT_TRUTH]
-        clean = "the clean images of these pairs" if truth == item.dataset else truth
-        return [*sentences, f"The images are compared with {clean}{_unseen(item, model)}."]
     means = f"the model {name} (task {model.task}), {model_origin(model)}"
-    if view.facts.estimator == CUBIC and not has_wide_gaps(view.grid):
-        means = "cubic interpolation"
-    first = (
-        f"{item.dataset} ({view.grid.slices} slices {depth:.4g} nm apart) was restored to {view.grid.length} "
-        f"slices {lateral:.4g} nm apart by {means}."
-    )
-    sentences = [first, *_artefacts(view.volumes["input"].facts)]
+    (depth, _, lateral), unseen = source.voxel_size, _unseen(item, model)
+    if isinstance(view.grid, ImageStack):
+        done = f"({plural(view.grid.length, 'image')} with pixels of {lateral:.4g} nm) was restored"
+        clean = "the clean images of these pairs" if truth == item.dataset else truth
+        compared = f"The images are compared with {clean}{unseen}."
+    else:
+        done = (
+            f"({view.grid.slices} slices {depth:.4g} nm apart) was restored to {view.grid.length} slices "
+            f"{lateral:.4g} nm apart"
+        )
+        if view.facts.estimator == CUBIC and not has_wide_gaps(view.grid):
+            means = "cubic interpolation"
+        compared = (
+            f"Generated slices are compared with {truth}{unseen}, and so are interpolated slices, on the "
+            "same voxels."
+        )
+    if truth is None:
+        compared = TESTED if config.is_checked(item) else WITHOUT_TRUTH
+    real = [] if view.images else list(_real_slices(item, view))
+    return [f"{item.dataset} {done} by {means}.", *_artefacts(source.facts), *real, compared]
+
+
+def _real_slices(item: Restoration, view: View) -> Iterator[str]:
+    """Say how the real slices were denoised, and what texture they have if they are in the result."""
     if before := view.facts.real_slices:
-        sentences.append(
+        yield (
             f"Its real slices were first restored by the model {before.model} ({before.estimator}); "
             "the gaps were filled, and interpolated, between the restored slices."
         )
     if step := view.facts.denoising:
-        sentences.append(f"The model {step.model} first denoised {step.slices} of its slices.")
-    sentences += _along_z(item, view)
-    if truth is None:
-        return [*sentences, TESTED if config.is_checked(item) else WITHOUT_TRUTH]
-    second = (
-        f"Generated slices are compared with {truth}{_unseen(item, model)}, and so are interpolated "
-        "slices, on the same voxels."
-    )
-    return [*sentences, second]
-
-
-def _along_z(item: Restoration, view: View) -> list[str]:
-    """Return a sentence on the texture of the real slices, if they are in the restored volume."""
-    if (
-        item.real_slices
-        or (view.facts.denoising and view.facts.denoising.replaced)
-        or view.grid.real(0) is None
-    ):
-        return []
+        yield f"The model {step.model} first denoised {step.slices} of its slices."
+    if item.real_slices or (step and step.replaced) or view.grid.real(0) is None:
+        return
     if item.sampler.even:
-        return ["Real slices have the texture of the generated ones (sampler.even)."]
-    return [
-        "Real slices are as measured, with their noise, which shows as rows of dots along z; "
-        "the setting sampler.even removes them."
-    ]
+        yield "Real slices have the texture of the generated ones (sampler.even)."
+    else:
+        yield (
+            "Real slices are as measured, with their noise, which shows as rows of dots along z; "
+            "the setting sampler.even removes them."
+        )
 
 
 def _artefacts(facts: VolumeFacts) -> list[str]:
@@ -246,11 +204,10 @@ def model_origin(model: Model) -> str:
     """Return where the weights of a model come from."""
     if model.weights == "linear":
         return "which only interpolates"
-    if str(model.weights).partition("@")[0] in SHIPPED:
+    if unversioned(model.weights) in SHIPPED:
         return "which is shipped with emdiffuse (its card lists the training data)"
     if model.weights is not None:
-        name = Path(model.weights).name
-        return f"whose weights were read from {name} (training data unknown)"
+        return f"whose weights were read from {Path(model.weights).name} (training data unknown)"
     return f"trained on {' and '.join(model.datasets)}"
 
 
@@ -284,14 +241,11 @@ def hatched(view: View) -> NDArray[np.float32] | None:
     facts = view.facts.empty
     if facts is None:
         return None
-    size, (z, _, _) = facts.block, view.middle
-    rows, columns = view.box[1:]
-    sides = [slice(side.start // size, -(-side.stop // size)) for side in (rows, columns)]
-    layer = open_volume(view.volumes["restored"].path / EMPTY_LAYER).array[(slice(z, z + 1), *sides)][0]
-    top, left = (
-        side.start - blocks.start * size for side, blocks in zip((rows, columns), sides, strict=True)
-    )
-    empty = layer.repeat(size, 0).repeat(size, 1)[top : top + len(rows), left : left + len(columns)] > 127
+    z, (_, rows, columns) = view.middle[0], view.box
+    y, x = (np.array(side) // facts.block for side in (rows, columns))  # the block of each pixel
+    layer = open_volume(view.volumes["restored"].path / EMPTY_LAYER).array
+    blocks = layer[z : z + 1, int(y[0]) : int(y[-1]) + 1, int(x[0]) : int(x[-1]) + 1][0]
+    empty = blocks[np.ix_(y - y[0], x - x[0])] > 127
     if not empty.any():
         return None
     values = view.plane("restored", 0).copy()

@@ -65,13 +65,10 @@ def flatten(values: Any, prefix: str = "") -> dict[str, str]:
         parts = (flatten(value, f"{prefix}.{key}" if prefix else str(key)) for key, value in values.items())
         return {key: text for part in parts for key, text in part.items()}
     if isinstance(values, list):
-        return {prefix: ", ".join(map(str, values))} if 0 < len(values) <= 8 and not _nested(values) else {}
+        nested = any(isinstance(value, dict | list) for value in values)
+        return {prefix: ", ".join(map(str, values))} if 0 < len(values) <= 8 and not nested else {}
     if isinstance(values, bool):
         return {prefix: "yes" if values else "no"}
     if values is None or values == "":
         return {}
     return {prefix: f"{values:.4g}" if isinstance(values, float) else str(values)}
-
-
-def _nested(values: list[Any]) -> bool:
-    return any(isinstance(value, dict | list) for value in values)

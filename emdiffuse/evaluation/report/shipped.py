@@ -12,21 +12,19 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.config import Config, Model, Restoration
+from emdiffuse.config import Config, Restoration
 from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.evaluation.evaluate import scores_from_json
+from emdiffuse.evaluation.report.captions import unversioned
 from emdiffuse.evaluation.report.files import read_evaluation
 from emdiffuse.evaluation.tables import summary
-from emdiffuse.evaluation.verdict import Gain
-
-RIVAL = "the shipped model"
-MISSING = Gain("PSNR", RIVAL, None)
+from emdiffuse.evaluation.verdict import SHIPPED_RIVAL, Gain
 
 
 def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gain]]:
     """Return the gain of each trained model over the shipped one, by dataset with a ground truth."""
     gains: dict[str, dict[str, Gain]] = {
-        name: {} for name, model in config.models.items() if _weights(model) not in SHIPPED
+        name: {} for name, model in config.models.items() if unversioned(model.weights) not in SHIPPED
     }
     for item in config.restorations:
         if item.model in gains and (gain := _gain(config, item, results)):
@@ -34,16 +32,16 @@ def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gai
     return gains
 
 
-def gain_of(config: Config, item: Restoration, tested: dict[str, Gain], check: dict[str, Any] | None) -> Gain:
+def gain_of(config: Config, item: Restoration, tested: dict[str, Gain], result: dict[str, Any]) -> Gain:
     """Return the best evidence on a restoration by a trained model.
 
-    Its own ground truth comes first, then a clear result of its `check`, and then the other test data of the
+    Its own ground truth comes first, then a clear `result` of its check, and then the other test data of the
     model, which are `tested`.
     """
-    checked = Gain(**check["over_shipped"]) if check and check.get("over_shipped") else MISSING
     seen = item.dataset in config.models[item.model].datasets  # which favours the trained model
     test = "a check of the training data, not of test data" if seen else "a check without ground truth"
-    checked = replace(checked, rival=f"{RIVAL} in {test}")
+    figures: dict[str, Any] = result.get("over_shipped") or {"measure": "PSNR", "mean": None}
+    checked = Gain(**figures | {"rival": f"{SHIPPED_RIVAL} in {test}"})
     if item.dataset in tested:
         return tested[item.dataset]
     if checked.outcome in ("better", "worse"):
@@ -53,7 +51,7 @@ def gain_of(config: Config, item: Restoration, tested: dict[str, Gain], check: d
 
 def with_datasets(tested: dict[str, Gain]) -> list[Gain]:
     """Return the gains of a model, each naming the dataset on which it was measured."""
-    return [replace(gain, rival=f"{RIVAL} on {dataset}") for dataset, gain in tested.items()]
+    return [replace(gain, rival=f"{SHIPPED_RIVAL} on {dataset}") for dataset, gain in tested.items()]
 
 
 def shipped_beside(config: Config, item: Restoration) -> list[Restoration]:
@@ -62,12 +60,8 @@ def shipped_beside(config: Config, item: Restoration) -> list[Restoration]:
     return [
         other
         for other in config.restorations
-        if other.dataset == item.dataset and _weights(config.models[other.model]) == shipped
+        if other.dataset == item.dataset and unversioned(config.models[other.model].weights) == shipped
     ]
-
-
-def _weights(model: Model) -> str:
-    return str(model.weights).partition("@")[0]
 
 
 def _gain(config: Config, item: Restoration, results: Path) -> Gain | None:
@@ -85,7 +79,7 @@ def paired(ours: dict[str, Any], theirs: dict[str, Any]) -> Gain | None:
     means = [one["methods"]["restored"]["xy"]["psnr"]["mean"] for one in (ours, theirs)]
     if None in means:  # equal to the ground truth
         return None
-    gain = Gain("PSNR", RIVAL, mean := means[0] - means[1])
+    gain = Gain("PSNR", SHIPPED_RIVAL, mean := means[0] - means[1])
     if "parts" not in ours or "parts" not in theirs:  # of an earlier version
         return gain
     with np.errstate(invalid="ignore"):

@@ -10,16 +10,13 @@ Conventions
 
 from __future__ import annotations
 
-import csv
-import io
 import math
-from collections import Counter
+from collections.abc import Iterator
 from typing import Any
 
 from emdiffuse.evaluation.methods import beside
 from emdiffuse.evaluation.metrics import MEASURES
-from emdiffuse.evaluation.tables import as_text, csv_rows
-from emdiffuse.runtime.files.outputs import HEADINGS
+from emdiffuse.evaluation.tables import csv_rows
 
 MAIN_METRICS = (
     "psnr",
@@ -49,42 +46,8 @@ def with_others(evaluation: dict[str, Any], others: list[dict[str, Any]]) -> dic
     return {**evaluation, "methods": {**methods, "restored": restored}, "beside": estimators}
 
 
-def short_table(evaluation: dict[str, Any]) -> dict[str, Any]:
-    """Return the table of the main metrics, one row per method."""
-    keys = [key for key in _keys(evaluation) if key[1] in MAIN_METRICS]
-    columns = {key: _column(evaluation, *key) for key in keys}
-    rows = [{"name": name, "cells": [columns[key][name] for key in keys]} for name in evaluation["methods"]]
-    return {
-        "columns": [(plane, heading(measure)) for plane, measure in keys],
-        "planes": Counter(plane for plane, _ in keys),
-        "rows": rows,
-    }
-
-
-def long_table(evaluation: dict[str, Any]) -> dict[str, Any]:
-    """Return the table of all metrics, one column per method."""
-    names = list(evaluation["methods"])
-    rows = []
-    for plane, measure in _keys(evaluation):
-        column = _column(evaluation, plane, measure)
-        rows.append(
-            {
-                "plane": plane,
-                "heading": heading(measure),
-                "unit": evaluation.get("units", {}).get(measure, ""),
-                "cells": [column[name] for name in names],
-            }
-        )
-    return {"names": names, "rows": rows}
-
-
-def heading(measure: str) -> str:
-    """Return the display name of a metric."""
-    return MEASURES[measure].heading if measure in MEASURES else measure.replace("_", " ")
-
-
-def _keys(evaluation: dict[str, Any]) -> list[tuple[str, str]]:
-    """Return every (orientation, metric) that any method has, the main metrics first."""
+def metric_table(evaluation: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the cells of all methods for each orientation and metric, the `MAIN_METRICS` first."""
     keys = dict.fromkeys(
         (plane, measure)
         for method in evaluation["methods"].values()
@@ -93,7 +56,15 @@ def _keys(evaluation: dict[str, Any]) -> list[tuple[str, str]]:
     )
     planes = list(dict.fromkeys(plane for plane, _ in keys))
     rank = {measure: index for index, measure in enumerate(MAIN_METRICS)}
-    return sorted(keys, key=lambda key: (planes.index(key[0]), rank.get(key[1], len(rank))))
+    return [
+        {"plane": plane, "measure": name, "main": name in rank, "cells": _column(evaluation, plane, name)}
+        for plane, name in sorted(keys, key=lambda key: (planes.index(key[0]), rank.get(key[1], len(rank))))
+    ]
+
+
+def heading(measure: str) -> str:
+    """Return the display name of a metric."""
+    return MEASURES[measure].heading if measure in MEASURES else measure.replace("_", " ")
 
 
 def _column(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, Cell]:
@@ -117,24 +88,21 @@ def _column(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, C
     return cells
 
 
-def as_csv(evaluations: list[dict[str, Any]]) -> str:
-    """Return the tables of all restorations as CSV: one row per method, orientation and metric."""
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    head = HEADINGS[1].split(",")
-    writer.writerow(head)
+def report_rows(evaluations: list[dict[str, Any]]) -> Iterator[list[object]]:
+    """Yield the `csv_rows` of all restorations after their names, and rows on their uncertainty."""
     for evaluation in evaluations:
-        names = [as_text(evaluation.get(key)) for key in head[:3]]
-        writer.writerows([*names, *row] for row in csv_rows(evaluation))
-        for row in evaluation.get("trust", {}).get("coverage", []):
-            numbers = [row[key] for key in ("mean", "low", "high")]
-            writer.writerow(
-                [*names, "", "coverage", "share of true values inside", row["group"], *numbers, 0]
-            )
-        if "trust" in evaluation:
-            ause = evaluation["trust"]["ause"]
-            writer.writerow([*names, "", "ause", "share of the error", "restored", ause, None, None, 0])
-    return text.getvalue()
+        names = [_as_text(evaluation.get(key)) for key in ("dataset", "model", "truth")]
+        yield from ([*names, *row] for row in csv_rows(evaluation))
+        if trust := evaluation.get("trust"):
+            for row in trust.get("coverage", []):
+                numbers = [row[key] for key in ("mean", "low", "high")]
+                yield [*names, "", "coverage", "share of true values inside", row["group"], *numbers, 0]
+            yield [*names, "", "ause", "share of the error", "restored", trust["ause"], None, None, 0]
+
+
+def _as_text(value: object) -> object:
+    """Escape a CSV cell that a spreadsheet would take for a formula, such as ``-5deg``."""
+    return f"'{value}" if isinstance(value, str) and value.startswith(("=", "+", "-", "@", "\t")) else value
 
 
 def field_rows(fields: list[dict[str, Any]]) -> list[list[str]]:

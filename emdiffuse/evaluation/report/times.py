@@ -12,20 +12,13 @@ from __future__ import annotations
 
 import csv
 import re
-from dataclasses import dataclass
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import layout
 from emdiffuse.config.stages import STAGES
-
-
-@dataclass(frozen=True)
-class TimedJob:
-    """A measured job: wall time in seconds, and peak memory in MiB (NaN if unknown)."""
-
-    seconds: float
-    memory: float
 
 
 def stage_times(results: Path, names: set[str], training: dict[str, float]) -> list[dict[str, Any]]:
@@ -35,27 +28,20 @@ def stage_times(results: Path, names: set[str], training: dict[str, float]) -> l
     each model's training recorded itself.
     """
     rows = []
-    for folder in (layout.benchmarks(results) / rule for rules in STAGES.values() for rule in rules):
-        jobs = [
-            TimedJob(training.get(name, job.seconds), job.memory) if folder.name == "train" else job
-            for name, job in _jobs(folder, names)
-        ]
-        if jobs:
-            seconds, longest = sum(job.seconds for job in jobs), max(job.seconds for job in jobs)
-            rows.append(
-                {
-                    "stage": folder.name,
-                    "jobs": len(jobs),
-                    "seconds": seconds,
-                    "longest": longest,
-                    "memory": max((job.memory for job in jobs if job.memory == job.memory), default=None),
-                }
-            )
+    for rule in (rule for rules in STAGES.values() for rule in rules):
+        seconds, memory = [], []
+        for name, job in _jobs(layout.benchmarks(results) / rule, names):
+            seconds.append(training[name] if rule == "train" and name in training else float(job["s"]))
+            with suppress(ValueError):  # Snakemake writes NA or - for jobs too short to be sampled
+                memory.append(float(job.get("max_rss") or "NA"))
+        if seconds:
+            times = {"jobs": len(seconds), "seconds": sum(seconds), "longest": max(seconds)}
+            rows.append({"stage": rule, **times, "memory": max(memory, default=None)})
     return rows
 
 
-def _jobs(folder: Path, names: set[str]) -> list[tuple[str, TimedJob]]:
-    """Return the jobs of a stage with their subjects; for workers only those of the newest run."""
+def _jobs(folder: Path, names: set[str]) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield the subject and the figures of each job of a rule; for workers only those of the newest run."""
     files: dict[tuple[str, int], list[Path]] = {}
     for path in sorted(folder.glob("*.tsv")):
         worker = re.fullmatch(r"(.+?)(?:-(\d+)-of-(\d+))?", path.stem)
@@ -65,19 +51,7 @@ def _jobs(folder: Path, names: set[str]) -> list[tuple[str, TimedJob]]:
     newest: dict[str, list[Path]] = {}
     for name, workers in sorted(files, key=lambda key: max(path.stat().st_mtime for path in files[key])):
         newest[name] = files[name, workers]
-    return [(name, job) for name, paths in newest.items() for path in paths for job in _read_jobs(path)]
-
-
-def _read_jobs(path: Path) -> list[TimedJob]:
-    with path.open(encoding="utf-8") as file:
-        return [
-            TimedJob(float(row["s"]), _number(row.get("max_rss")))
-            for row in csv.DictReader(file, delimiter="\t")
-        ]
-
-
-def _number(text: str | None) -> float:
-    try:
-        return float(text or "nan")
-    except ValueError:  # Snakemake writes NA or - for jobs too short to be sampled
-        return float("nan")
+    for name, paths in newest.items():
+        for path in paths:
+            lines = path.read_text(encoding="utf-8").splitlines()
+            yield from ((name, job) for job in csv.DictReader(lines, delimiter="\t"))

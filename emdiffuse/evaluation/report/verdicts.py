@@ -1,29 +1,76 @@
-"""The gains of a restoration over the best classical method in each metric, measured in xy planes."""
+"""Turn an evaluation against ground truth, or a check without it, into gains and sentences."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
+import imagecodecs
+
+from emdiffuse.evaluation.checks.gaps import interpolation
 from emdiffuse.evaluation.methods import label, phrase
-from emdiffuse.evaluation.verdict import FORMATS, Gain, capitalized, conclusion
+from emdiffuse.evaluation.report.pictures import data_uri
+from emdiffuse.evaluation.verdict import (
+    FORMATS,
+    Gain,
+    capitalized,
+    conclusion,
+    overall,
+    percent,
+    short_verdict,
+)
+from emdiffuse.runtime.mentions import Mention, respell
 
 MEASURES = {"psnr": "PSNR", "ssim": "SSIM"}
+QUALITY = 80
+"""WebP quality of the picture of a check."""
+WARNINGS = {
+    "invents": "Invents detail in pure noise",
+    "erases": "Erases periodic structure",
+    "ineffective": "Leaves the noise in place",
+}
+"""Findings about a denoiser that the reader must not overlook."""
 
 
-def gains(evaluation: dict[str, Any]) -> list[Gain]:
-    """Return the gains in PSNR and SSIM."""
-    best = {name: evaluation["best"][key] for key, name in MEASURES.items()}
-    return [
-        Gain(name, phrase(gain["method"]), gain["mean"], gain["low"], gain["high"])
-        for name, gain in best.items()
-    ]
+def gains_of(result: dict[str, Any]) -> list[Gain]:
+    """Return the gains over the best classical methods, from an evaluation (in xy planes) or a check."""
+    if "best" in result:
+        best = {name: result["best"][key] for key, name in MEASURES.items()}
+        return [Gain(name, phrase(b["method"]), b["mean"], b["low"], b["high"]) for name, b in best.items()]
+    if "comparisons" in result:
+        return [Gain(**figures) for figures in result["comparisons"]]
+    if result.get("kind") == "left-out slices":  # earlier versions stored only the PSNR of gaps
+        rival = interpolation(result.get("baseline", "linear"))
+        return [Gain("PSNR", rival, result["gain"], *result["interval"] or ())]
+    return []
+
+
+def warning_of(result: dict[str, Any]) -> str | None:
+    """Return the fault that the check of a denoiser found, if any."""
+    if result.get("kind") != "removed noise":
+        return None
+    if result.get("verdict") == "worse" and "comparisons" not in result:  # of an earlier version
+        return "Worse than a Gaussian filter"
+    return WARNINGS.get(result.get("verdict", ""))
+
+
+def verdict_of(result: dict[str, Any]) -> str:
+    """Return an evaluation or a check in a few words."""
+    if warning := warning_of(result):
+        return warning
+    if gains := gains_of(result):
+        tests = {"left-out slices": " (on left-out slices)", "removed noise": " (estimated)"}
+        return short_verdict(gains) + tests.get(result.get("kind", ""), "")
+    if result.get("weakening") is None:
+        return "Not measured: too little to test on" if result else "Not measured: no ground truth"
+    return f"Fine structure keeps {percent(1 - result['weakening'])} of its contrast"
 
 
 def verdict(evaluation: dict[str, Any]) -> str:
     """Return the full verdict from the comparison with the best classical methods."""
-    measured = gains(evaluation)
-    first = conclusion("the restoration", "the best classical method", measured)
-    return " ".join(filter(None, [capitalized(first), *map(str, measured), evaluation.get("warning")]))
+    gains = gains_of(evaluation)
+    first = conclusion("the restoration", "the best classical method", gains)
+    return " ".join(filter(None, [capitalized(first), *map(str, gains), evaluation.get("warning")]))
 
 
 def surpassing(evaluation: dict[str, Any]) -> str:
@@ -39,3 +86,31 @@ def surpassing(evaluation: dict[str, Any]) -> str:
         if better:
             winners.append(f"{label(method)} ({' and '.join(better)})")
     return f"Higher on average than the restoration: {', '.join(winners)}." if winners else ""
+
+
+def check_section(check: dict[str, Any], picture: Path, row: dict[str, Any]) -> dict[str, Any]:
+    """Return the sentences and the figure of a check, for the restoration with this `overview_row`."""
+    gains, first = gains_of(check), check.get("conclusion")
+    # earlier versions had another rule, whose conclusion is also drawn into their picture
+    outdated = gains and "comparisons" not in check
+    if outdated:
+        first = conclusion(row["model"], f"the best interpolation of {row['name']}", gains)
+    contradicts = outdated and check.get("outcome", overall(gains)) != overall(gains)
+    sentences = [first, *map(str, gains), None if outdated else check["sentence"], *check["remarks"]]
+    advice = check.get("advice", "")
+    if not row["shipped"] and "with the same options" not in advice:  # the workflow has already done that
+        sentences.append(respell(advice, _as_key))
+    return {
+        "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],
+        "image": _compressed(picture) if picture.exists() and not contradicts else "",
+    }
+
+
+def _as_key(mention: Mention) -> str | None:
+    """Spell an option of `check` as the key of a configuration."""
+    return {"model": f"weights: {mention.value}", "neighbours": "neighbours: true"}.get(mention.key)
+
+
+def _compressed(picture: Path) -> str:
+    pixels = imagecodecs.png_decode(picture.read_bytes())[..., :3]
+    return data_uri(bytes(imagecodecs.webp_encode(pixels.copy(), lossless=False, level=QUALITY)))

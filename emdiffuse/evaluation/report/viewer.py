@@ -24,15 +24,17 @@ import imagecodecs
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import weights_of
-from emdiffuse.evaluation.methods import METHODS, baselines_of
-from emdiffuse.evaluation.report.pictures import View, encode, to_gray
+from emdiffuse.evaluation.methods import baselines_of, is_beside
+from emdiffuse.evaluation.report.pictures import View, encode, picture_bytes, to_gray
 
 DEPTH = 61
 """Maximum number of slices in the viewer."""
 SIDE = 16000
 """Longest side of a sheet; WebP allows 16383."""
+INTERPOLATED = ("input", "linear", "cubic")
+"""Methods that the browser computes from the real slices of a volume."""
 
 
 def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str, Any]:
@@ -40,17 +42,15 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
 
     `white` is the difference or uncertainty that is drawn in full colour; None without ground truth.
     """
-    images = isinstance(view.grid, ImageStack)
-    baselines = ("input", *(name for name in baselines_of(task) if name not in ("input", "nearest", "bm3d")))
-    baselines += ("smoothed",) if view.smoothing else ()
-    present = ("restored", "truth", "uncertainty")
-    names = [*baselines, *view.others, *(name for name in present if name in view.volumes)]
-    interpolated = [] if images else [n for n in baselines if METHODS[n].linear_in_slices]
-    embedded = [name for name in names if name not in interpolated]
+    baselines = [name for name in baselines_of(task) if name not in ("input", "nearest", "bm3d")]
+    baselines += ["smoothed"] if view.smoothing else []
+    stored = [name for name in ("restored", "truth", "uncertainty") if name in view.volumes]
+    names = ["input", *baselines, *filter(is_beside, view.volumes), *stored]
+    embedded = [name for name in names if view.images or name not in INTERPOLATED]
     region = _region(view, embedded, budget)
     low, high = _span(view)
     stacks: dict[str, NDArray[np.uint8]] = {}
-    spans = dict.fromkeys(embedded, (low, high))
+    spans = dict.fromkeys([*embedded, "real"], (low, high))
     for name in embedded:
         values = view.read(name, region)
         if name == "uncertainty":
@@ -58,73 +58,60 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         stacks[name] = to_gray(values, *spans[name])
     weights: dict[str, Any] = {}
     if isinstance(view.grid, SliceGrid):
-        weights, real = _interpolations(view, view.grid, region, interpolated)
-        stacks["real"], spans["real"] = to_gray(np.nan_to_num(real), low, high), (low, high)
+        weights, real = _interpolations(view, view.grid, region)
+        stacks["real"] = to_gray(np.nan_to_num(real), low, high)
     sheets, error = _encode_stacks(stacks, spans, budget)
     if white is None and "uncertainty" in names:
         white = float(np.percentile(stacks["uncertainty"], 99)) * spans["uncertainty"][1] / 255 or 1.0
-    voxel, box = view.volumes["restored"].voxel_size, (region[0], region[1], region[2])
     return {
         "names": [name for name in names if name != "uncertainty"],
         "overlays": [name for name in ("truth", "uncertainty") if name in names],
         "sheets": sheets,
         "weights": weights,
         "integer": view.volumes["restored"].array.dtype.kind != "f",
-        "shape": [len(extent) for extent in box],
-        "start": [position - extent.start for position, extent in zip(view.middle, box, strict=True)],
-        "origin": [extent.start for extent in box],
-        "voxel": voxel[2],
+        "shape": [len(extent) for extent in region],
+        "start": [position - extent.start for position, extent in zip(view.middle, region, strict=True)],
+        "origin": [extent.start for extent in region],
+        "voxel": view.voxel,
         "contrast": view.contrast,
         "white": white,
         "error": error,
         "step": (high - low) / 255,
-        "slices": _titles(view, region[0], voxel[0]),
-        "volume": not images,
-        "left": "input" if images else view.baseline,
+        "slices": _titles(view, region[0]),
+        "volume": not view.images,
+        "left": "input" if view.images else view.baseline,
     }
 
 
 def _interpolations(
-    view: View, grid: SliceGrid, region: tuple[range, ...], interpolated: list[str]
+    view: View, grid: SliceGrid, region: tuple[range, ...]
 ) -> tuple[dict[str, Any], NDArray[Any]]:
     """Return the sparse weights with which the browser interpolates, and the real slices that they mix."""
     weights = {}
-    for name in interpolated:
+    for name in INTERPOLATED:
         first, matrix = weights_of(grid, region[0], name)
         weights[name] = [[[int(i), round(float(row[i]), 6)] for i in np.flatnonzero(row)] for row in matrix]
-    window = (slice(region[1].start, region[1].stop), slice(region[2].start, region[2].stop))
-    real = view.volumes["input"].array[(slice(first, first + matrix.shape[1]), *window)]
-    return weights, real
+    window = (slice(side.start, side.stop) for side in region[1:])
+    return weights, view.volumes["input"].array[(slice(first, first + matrix.shape[1]), *window)]
 
 
 def _encode_stacks(
     stacks: dict[str, NDArray[np.uint8]], spans: dict[str, tuple[float, float]], budget: int
 ) -> tuple[dict[str, Any], float]:
     """Return each stack as one compressed sheet of slices, and the largest error of the compression."""
-    columns = {name: _columns(*stack.shape) for name, stack in stacks.items()}
-    sheets = [sheet(stack, columns[name]) for name, stack in stacks.items()]
-    pictures = dict(zip(stacks, encode(sheets, budget), strict=True))
-    error = max(
-        _error(picture, original) * (spans[name][1] - spans[name][0]) / 255
-        for (name, picture), original in zip(pictures.items(), sheets, strict=True)
-    )
-    encoded = {
-        name: {
-            "image": picture,
-            "low": spans[name][0],
-            "high": spans[name][1],
-            "slices": len(stacks[name]),
-            "columns": columns[name],
-        }
-        for name, picture in pictures.items()
-    }
-    return encoded, error
+    sheets = [sheet(stack, _columns(*stack.shape)) for stack in stacks.values()]
+    encoded, errors = {}, []
+    for (name, stack), original, image in zip(stacks.items(), sheets, encode(sheets, budget), strict=True):
+        (low, high), columns = spans[name], _columns(*stack.shape)
+        encoded[name] = {"image": image, "low": low, "high": high, "slices": len(stack), "columns": columns}
+        errors.append(_error(image, original) * (high - low) / 255)
+    return encoded, max(errors)
 
 
-def _region(view: View, names: list[str], budget: int) -> tuple[range, range, range]:
+def _region(view: View, names: list[str], budget: int) -> tuple[range, ...]:
     """Choose as many slices around the middle as fit into the budget at the lowest quality."""
     probe = to_gray(view.plane(names[-1], 0), *view.contrast)
-    smallest = len(encode([probe], 0)[0]) * 3 // 4 * len(names)
+    smallest = picture_bytes(encode([probe], 0)[0]) * len(names)
     count = max(min(DEPTH, budget // smallest, view.grid.length), 1)
     first = min(max(view.middle[0] - count // 2, 0), view.grid.length - count)
     return range(first, first + count), *view.box[1:]
@@ -162,9 +149,10 @@ def _error(picture: str, original: NDArray[np.uint8]) -> float:
     return float(np.sqrt(np.mean((decoded[..., 0].astype(np.float32) - original) ** 2)))
 
 
-def _titles(view: View, slices: range, spacing: float) -> list[str]:
+def _titles(view: View, slices: range) -> list[str]:
     """Return a title for each slice."""
-    if isinstance(view.grid, ImageStack):
+    if view.images:
         return [f"image {z + 1} of {view.grid.length}" for z in slices]
+    spacing = view.volumes["restored"].voxel_size[0]
     kinds = ["generated" if view.grid.real(z) is None else "real" for z in slices]
     return [f"z = {z * spacing:.4g} nm, {kind} slice" for z, kind in zip(slices, kinds, strict=True)]

@@ -4,7 +4,7 @@ Conventions
 -----------
 * Nothing here changes a number: `evaluation`, `registration` and `training` measured what is shown; missing
   results are omitted.
-* The first screen has pictures (`gallery`), tables of the restorations (`overview`) and stages (`pipeline`).
+* The first screen has `pictures`, tables of the restorations (`overview`) and stages (`pipeline`).
   Details follow for a limited number of restorations, so that a large sheet stays quick to open.
 * The file needs no network, and its content security policy forbids using one. It stays below 15 MB.
 """
@@ -13,30 +13,30 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+import jinja2
 
 from emdiffuse.config import Config
 from emdiffuse.evaluation.methods import label
 from emdiffuse.evaluation.provenance import report_hash
 from emdiffuse.evaluation.report.captions import caveats
 from emdiffuse.evaluation.report.files import read_json
-from emdiffuse.evaluation.report.gallery import choose_cards
 from emdiffuse.evaluation.report.methods import methods, references, trained_model
 from emdiffuse.evaluation.report.overview import summary
 from emdiffuse.evaluation.report.pipeline import pipeline
 from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
-from emdiffuse.evaluation.report.restorations import gather
+from emdiffuse.evaluation.report.restorations import CARDS, gather
 from emdiffuse.evaluation.report.settings import models_of, parameters, subjects_of, versions
 from emdiffuse.evaluation.report.shipped import gains_on_test_data
-from emdiffuse.evaluation.report.tables import as_csv, heading
+from emdiffuse.evaluation.report.tables import heading, report_rows
 from emdiffuse.evaluation.report.times import stage_times
+from emdiffuse.evaluation.tables import as_csv
+from emdiffuse.evaluation.verdict import against_shipped, percent
 from emdiffuse.runtime.files.atomic import finite, write_atomically, write_json
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.outputs import HEADINGS, PROGRAM, require_free
 from emdiffuse.runtime.wording import significant
-
-if TYPE_CHECKING:
-    import jinja2
 
 IMAGE_BUDGET, MIN_RESTORATION_BUDGET = 14_000_000, 4_000_000
 """Maximum number of characters of all images together, and the share reserved for restorations."""
@@ -68,8 +68,8 @@ def write_report(
         name: trained_model(config.models[name], experiments / name / "best", runs[name]) for name in runs
     }
     restorations = gather(config, results, budget, tested, cited)
-    evaluations = [item["measured"] for item in restorations if item["measured"]]
-    checks = [item["checked"] for item in restorations if item["checked"]]
+    evaluations = [item["result"] for item in restorations if "best" in item["result"]]
+    checks = [item["result"] for item in restorations if "kind" in item["result"]]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
     times = stage_times(results, subjects_of(config), seconds)
     numbers = {
@@ -87,16 +87,15 @@ def write_report(
         "times": times,
         "versions": versions(),
     }
-    rows = [item["overview"] for item in restorations]
     detailed = [item for item in restorations if "card" in item]
     page = _template().render(
         title=config.title,
         failures=failures,
-        overview=rows,
-        summary=summary(rows),
+        overview=restorations,
+        summary=summary(restorations),
         caveats=caveats(config),
-        warnings=[row for row in rows if row["warns"]],
-        cards=choose_cards(detailed),
+        warnings=[row for row in restorations if row["warns"]],
+        cards=CARDS,
         restorations=detailed,
         alignments=aligned,
         more_alignments=len(alignable(config)) > LISTED,
@@ -108,14 +107,14 @@ def write_report(
         references=references(config, evaluations),
     )
     write_json(out.with_suffix(".json"), numbers)
-    write_atomically(out.with_suffix(".csv"), as_csv(evaluations))
+    write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[1], report_rows(evaluations)))
     write_atomically(out, page)
 
 
+@cache
 def _template() -> jinja2.Template:
-    import jinja2  # only once everything reported has been read
-
     loader = jinja2.PackageLoader("emdiffuse.evaluation.report")
     environment = jinja2.Environment(loader=loader, autoescape=True, trim_blocks=True, lstrip_blocks=True)
     environment.filters |= {"label": label, "heading": heading, "finite": finite, "significant": significant}
+    environment.filters |= {"percent": percent, "against_shipped": against_shipped, "number": "{:.4g}".format}
     return environment.get_template("report.html.j2")

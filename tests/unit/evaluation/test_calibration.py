@@ -126,12 +126,8 @@ def test_images_are_the_units_when_there_are_enough(tmp_path):
 @pytest.mark.parametrize(
     ("settings", "facts", "words"),
     [
-        (
-            {},
-            {"training_sources": [raw_file("a")]},
-            "the model was trained on these files; use others",
-        ),
-        ({"block": 64}, {}, "12 blocks are too few .* alpha 0.1 and delta 0.1 need 22"),
+        ({}, {"training_sources": [raw_file("a")]}, "input: .*trained"),
+        ({"block": 64}, {}, "restored: 12 blocks .* 22"),
     ],
 )
 def test_unsuitable_calibration_data_are_refused(tmp_path, settings, facts, words):
@@ -145,24 +141,24 @@ def test_unsuitable_calibration_data_are_refused(tmp_path, settings, facts, word
 def test_calibration_requires_samples(tmp_path):
     paths = held_out(tmp_path)
     (paths[0] / "uncertainty/zarr.json").unlink()
-    with pytest.raises(DataError, match=r"no uncertainty to calibrate; restore with `samples`"):
+    with pytest.raises(DataError, match=r"restored: .*`samples`"):
         calibrate(*paths, tmp_path / "c.json", SETTINGS)
 
 
 def test_calibration_must_match_model_and_sampler_and_use_other_data(tmp_path):
     path, matching = tmp_path / "c.json", Sampler.model_validate(SAMPLER)
     same, other = (SourceFile.model_validate(raw_file(name)) for name in ("b", "c"))
-    with pytest.raises(StoreError, match="run the stage `calibrate`"):
+    with pytest.raises(StoreError, match="`calibrate`"):
         read_calibration(path, "w", matching, [])
     calibrate(*held_out(tmp_path, sources=[raw_file("b")]), path, SETTINGS)
     assert read_calibration(path, "w", matching.model_copy(update={"seed": 5}), [other]).scale > 0
     for weights, sampler in (("other", matching), ("w", matching.model_copy(update={"steps": 2}))):
-        with pytest.raises(StoreError, match="other weights or another sampler"):
+        with pytest.raises(StoreError, match=r"c\.json.*sampler"):
             read_calibration(path, weights, sampler, [])
-    with pytest.raises(DataError, match="computed on the data being restored"):
+    with pytest.raises(DataError, match=r"c\.json"):
         read_calibration(path, "w", matching, [same])
     path.write_text("{}")
-    with pytest.raises(StoreError, match=r"c\.json: scale: this key is missing"):
+    with pytest.raises(StoreError, match=r"c\.json: scale"):
         read_calibration(path, "w", matching, [])
 
 
@@ -189,6 +185,7 @@ def scanned_twice(folder, noise, seed=2, shape=(3, 128, 128), heavy=False):
     return path, given, again, truth, inside
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("heavy", [False, True])
 @pytest.mark.parametrize("noise", [2.0, 30.0])
 def test_second_noisy_scan_stands_in_for_the_truth(tmp_path, noise, heavy):
@@ -202,8 +199,9 @@ def test_second_noisy_scan_stands_in_for_the_truth(tmp_path, noise, heavy):
     by_truth = calibrate(path, given, truth, tmp_path / "d.json", SETTINGS)
     assert by_truth.noise is None and calibration.made.hash != by_truth.made.hash
     assert calibration.scale < (1.5 if noise < 10 else 2.5) * by_truth.scale, "no wider than it has to be"
-    naive = calibrate(path, given, again, tmp_path / "e.json", SETTINGS)
-    assert noise < 10 or naive.scale > 2 * calibration.scale, "noise taken for error widens them more"
+    if noise > 10:
+        naive = calibrate(path, given, again, tmp_path / "e.json", SETTINGS)
+        assert naive.scale > 2 * calibration.scale, "noise taken for error widens them more"
 
 
 @pytest.mark.slow

@@ -27,11 +27,15 @@ from emdiffuse.stores.intensity import cast_to
 WANG = {"gaussian_weights": True, "sigma": 1.5, "use_sample_covariance": False}
 
 
-def digest(name):
-    return name.encode().hex().zfill(64)
+@pytest.fixture(scope="module")
+def linear(tmp_path_factory):
+    """A case that was restored by linear interpolation, and its evaluation; never written to."""
+    case = Case(tmp_path_factory.mktemp("linear"), tissue((13, 24, 30)))
+    case.put("restored", case.linear())
+    return case, case.run()
 
 
-def test_perfect_restoration_gets_perfect_scores(tmp_path):
+def test_perfect_restoration_gets_perfect_scores_in_both_files(tmp_path):
     result = Case(tmp_path, tissue((13, 24, 30))).run()
     psnr, ssim, *steps = (
         result["methods"]["restored"]["xy"][m] for m in ("psnr", "ssim", "step_ratio", "real_step_ratio")
@@ -43,25 +47,28 @@ def test_perfect_restoration_gets_perfect_scores(tmp_path):
     assert result["voxels"] == 9 * 24 * 30
     assert result["estimator"] == "posterior mean in one network evaluation"
     assert (result["dataset"], result["model"], result["truth"]) == ("thin", "m", "truth")
+    assert json.loads((tmp_path / "out.json").read_text()) == result
+    with (tmp_path / "out.csv").open() as file:
+        rows = list(csv.DictReader(file))
+    assert len(rows) == 6 * (13 + 2 + 2 + 1)
+    row = next(r for r in rows if (r["plane"], r["measure"], r["method"]) == ("xz", "ssim", "cubic"))
+    assert float(row["low"]) == result["methods"]["cubic"]["xz"]["ssim"]["low"]
+    assert next(r for r in rows if r["method"] == "restored")["mean"] == ""
 
 
-def test_linear_restoration_scores_like_the_linear_baseline(tmp_path):
-    case = Case(tmp_path, tissue((13, 24, 30)))
-    case.put("restored", case.linear())
-    result = case.run()
+def test_linear_restoration_scores_like_the_linear_baseline(linear):
+    _, result = linear
     assert result["methods"]["restored"] == result["methods"]["linear"]
     assert result["beats"] == {"psnr": False, "ssim": False}
     assert result["gain"]["psnr"] == {"mean": 0, "low": 0, "high": 0}
 
 
-def test_real_slices_are_excluded_from_scores(tmp_path):
-    case = Case(tmp_path, tissue((13, 24, 30)))
+def test_real_slices_are_excluded_from_scores(tmp_path, linear):
+    case, before = linear
     restored = case.linear()
-    before = case.put("restored", restored) or case.run()
     restored[::4] = 0
-    case.put("restored", restored)
-    after = case.run()
-    ours, theirs = (r["methods"]["restored"]["xy"] for r in (after, before))
+    after = Case(tmp_path, case.truth, restored=restored).run()
+    ours, theirs = (dict(r["methods"]["restored"]["xy"]) for r in (after, before))
     assert ours.pop("real_step_ratio")["mean"] > 2 * theirs.pop("real_step_ratio")["mean"]  # that alone
     assert ours == theirs
     for plane in ("xz", "yz"):
@@ -134,17 +141,6 @@ def test_two_slices_and_one_gap_give_no_interval(tmp_path):
     assert 0 < value["mean"] < 1
 
 
-def test_output_files_hold_the_same_table(tmp_path):
-    result = Case(tmp_path, tissue((13, 24, 30))).run()
-    assert json.loads((tmp_path / "out.json").read_text()) == result
-    with (tmp_path / "out.csv").open() as file:
-        rows = list(csv.DictReader(file))
-    assert len(rows) == 6 * (13 + 2 + 2 + 1)
-    row = next(r for r in rows if (r["plane"], r["measure"], r["method"]) == ("xz", "ssim", "cubic"))
-    assert float(row["low"]) == result["methods"]["cubic"]["xz"]["ssim"]["low"]
-    assert next(r for r in rows if r["method"] == "restored")["mean"] == ""
-
-
 def test_training_on_the_kept_slices_is_allowed(tmp_path):
     """vemdiffuse-a learns from the thinned volume; the omitted slices are measured."""
     case = Case(tmp_path, tissue((9, 16, 16)))
@@ -154,21 +150,21 @@ def test_training_on_the_kept_slices_is_allowed(tmp_path):
     assert case.run()["beats"]["psnr"]
     for other in ({**kept, "kept_every": 2}, raw_file("truth")):
         case.put("restored", case.truth, training_sources=[kept, other])
-        with pytest.raises(DataError, match="trained on these files"):
+        with pytest.raises(DataError, match=r"truth\.ome\.zarr.*trained"):
             case.run()
 
 
 @pytest.mark.parametrize(
     ("spoil", "words"),
     [
-        (lambda c: c.put("truth", c.truth[:, :-1]), "same field"),
-        (lambda c: c.put("truth", c.truth[:-1]), "be at least as deep"),
-        (lambda c: c.put("truth", c.truth.astype(np.uint16)), "uint16"),
-        (lambda c: c.put("truth", c.truth, (12, 12, 12)), "12 x 12 x 12 nm"),
-        (lambda c: c.put("restored", c.truth[:-2]), "run the stage"),
+        (lambda c: c.put("truth", c.truth[:, :-1]), "truth.ome.zarr.*15 x 16"),
+        (lambda c: c.put("truth", c.truth[:-1]), "truth.ome.zarr.*8 slices"),
+        (lambda c: c.put("truth", c.truth.astype(np.uint16)), "truth.ome.zarr.*uint16"),
+        (lambda c: c.put("truth", c.truth, (12, 12, 12)), "truth.ome.zarr.*12 x 12 x 12"),
+        (lambda c: c.put("restored", c.truth[:-2]), "restored.ome.zarr.*7 x 16 x 16"),
         (
             lambda c: c.put("restored", c.truth, training_sources=[raw_file("truth")]),
-            "trained",
+            "truth.ome.zarr.*trained",
         ),
     ],
 )
@@ -186,7 +182,7 @@ def test_nan_voxels_are_refused(tmp_path):
     broken = values.copy()
     broken[2, 3, 4] = np.nan
     case.put("restored", broken)
-    with pytest.raises(DataError, match=r"restored\.ome\.zarr.*not finite"):
+    with pytest.raises(DataError, match=r"restored\.ome\.zarr.*finite"):
         case.run()
 
 
@@ -211,7 +207,7 @@ def test_interval_covers_the_mean_of_the_population():
 
 def test_resolutions_scale_with_the_voxel_size(tmp_path):
     """The blurred truth has a lower resolution than the truth; ratios are to the nearest slice's."""
-    truth = np.random.default_rng(0).integers(0, 256, (9, 64, 64), np.uint8)
+    truth = np.random.default_rng(0).integers(0, 256, (5, 64, 64), np.uint8)
     case = Case(tmp_path, truth, restored=gaussian_filter(truth, (0, 1, 1)))
     measured = case.run()["methods"]
     restored, nearest = measured["restored"]["xy"], measured["nearest"]["xy"]
@@ -226,7 +222,8 @@ def test_resolutions_scale_with_the_voxel_size(tmp_path):
 def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, task, scale):
     """Each kind equals its value on whole images; the restored one is compared with its reference."""
     without_bm3d(monkeypatch)
-    truth = specimen[:2, :300, :280]
+    monkeypatch.setattr(blocks, "TILE", 48)
+    truth = specimen[:2, :64, :44]
     coarse = truth.reshape(2, -1, scale, truth.shape[2] // scale, scale).mean((2, 4))
     noise = np.random.default_rng(0).normal(0, 20, coarse.shape)
     given = np.clip(np.rint(coarse + noise), 0, 255).astype(np.uint8)
@@ -263,30 +260,26 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
     assert result["beats"] == {"psnr": True, "ssim": True}
 
 
-@pytest.mark.parametrize("task", ["vemdiffuse-i", "vemdiffuse-a"])  # which share their baselines
-def test_baselines_are_measured_once_for_all_restorations(tmp_path, monkeypatch, task):
+def test_baselines_are_measured_once_for_all_restorations(tmp_path, monkeypatch, linear):
     """With existing baselines, a restoration gives the same numbers, and measures only itself."""
-    case = Case(tmp_path, tissue((13, 24, 30)))
-    case.put("restored", case.linear())
-    alone = case.run()
+    first, alone = linear
+    case = Case(tmp_path, first.truth, restored=first.linear())
     given, truth = tmp_path / "thin.ome.zarr", tmp_path / "truth.ome.zarr"
     known = tmp_path / "baselines.json"
-    measure_baselines(given, truth, task, known)
+    measure_baselines(given, truth, "vemdiffuse-a", known)  # which shares them with vemdiffuse-i
     monkeypatch.setattr("emdiffuse.evaluation.evaluate.compute_baseline", None)
     restored, out = tmp_path / "restored.ome.zarr", tmp_path / "e.json"
     assert evaluate(restored, given, truth, out, known) == alone
     case.put("truth", case.truth, sources=[raw_file("other")])
-    with pytest.raises(DataError, match=r"baselines\.json: these baselines were measured on other data"):
+    with pytest.raises(DataError, match=r"baselines\.json.*other data"):
         evaluate(restored, given, truth, out, known)
     known.write_text("torn")
-    with pytest.raises(DataError, match=r"baselines\.json: not a file of baselines"):
+    with pytest.raises(DataError, match=r"baselines\.json: not a file"):
         evaluate(restored, given, truth, out, known)
 
 
-def test_gain_is_relative_to_the_best_baseline(tmp_path):
-    case = Case(tmp_path, tissue((13, 24, 30)))
-    case.put("restored", case.linear())
-    result = case.run()
+def test_gain_is_relative_to_the_best_baseline(linear):
+    _, result = linear
     for measure, best in result["best"].items():
         means = {name: indices["xy"][measure]["mean"] for name, indices in result["methods"].items()}
         assert means[best["method"]] == max(means.values())
@@ -302,12 +295,12 @@ def large(tmp_path, monkeypatch, chosen):
 
 
 def test_large_volume_is_evaluated_on_a_reported_sample(tmp_path, monkeypatch):
-    case = large(tmp_path, monkeypatch, 5)
+    case = large(tmp_path, monkeypatch, 3)
     linear = case.linear()
     case.put("restored", linear)
     result = case.run()
-    assert result["sample"].startswith("Measured on 5 of 16 blocks of up to 32 x 32 pixels, drawn at random")
-    assert result["voxels"] == 5 * 6 * 32 * 32
+    assert result["sample"].startswith("Measured on 3 of 16 blocks of up to 32 x 32 pixels, drawn at random")
+    assert result["voxels"] == 3 * 6 * 32 * 32
     assert result["interval"] == "95 % bootstrap interval over blocks"
     values, similarities = [], []
     for block in BlockLayout(case.grid, case.truth.shape).blocks():

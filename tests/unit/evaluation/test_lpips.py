@@ -25,10 +25,15 @@ def backbone(tmp_path_factory):
     """AlexNet with random weights, in a user's file."""
     torch.manual_seed(0)
     path = tmp_path_factory.mktemp("weights") / "alexnet.pth"
-    features = {f"features.{name}": values for name, values in alexnet().features.state_dict().items()}
     with torch.device("meta"):
-        shapes = {name: values.shape for name, values in alexnet().state_dict().items()}
-    weights = {name: features.get(name, torch.zeros(1).expand(shape)) for name, shape in shapes.items()}
+        network = alexnet()
+    for layer in network.features.to_empty(device="cpu"):
+        if isinstance(layer, torch.nn.Conv2d):
+            layer.reset_parameters()
+    weights = {
+        name: torch.zeros(1).expand(values.shape) if values.is_meta else values
+        for name, values in network.state_dict().items()
+    }
     torch.save(weights, path)  # LPIPS does not use the classifier, and zeros of one number take no room
     return path
 
@@ -116,23 +121,22 @@ def test_missing_lpips_weights_are_reported_early(tmp_path, monkeypatch, backbon
     with pytest.raises(ConfigError) as error:
         validate({**SMALL, "lpips": "nowhere.pth"})
     message = str(error.value)
-    assert "lpips: there is no file 'nowhere.pth'" in message
-    assert re.search(r"download \S+/alexnet-owt-7be5be79.pth .* and give its path", message)
+    assert re.search(r"lpips: .*nowhere\.pth.*/alexnet-owt-7be5be79\.pth", message)
     assert validate({**SMALL, "lpips": str(backbone)})
     find_spec = importlib.util.find_spec
     monkeypatch.setattr(
         "emdiffuse.config.lpips.find_spec",
         lambda name: None if name == "torchmetrics" else find_spec(name),
     )
-    with pytest.raises(ConfigError, match=r"LPIPS needs torchmetrics; run pip install '\.\[lpips\]'"):
+    with pytest.raises(ConfigError, match=r"torchmetrics.*\[lpips\]"):
         validate({**SMALL, "lpips": str(backbone)})
 
 
 def test_wrong_lpips_weights_are_refused(tmp_path):
     path = tmp_path / "other.pth"
     torch.save({"features.0.weight": torch.zeros(3)}, path)
-    with pytest.raises(ConfigError, match="not torchvision's AlexNet weights"):
+    with pytest.raises(ConfigError, match=r"other\.pth"):
         Lpips(path)
     path.write_bytes(b"torn")
-    with pytest.raises(ConfigError, match="or truncated"):
+    with pytest.raises(ConfigError, match=r"other\.pth"):
         Lpips(path)

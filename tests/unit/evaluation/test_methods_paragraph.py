@@ -23,12 +23,13 @@ def test_methods_name_the_imported_version_and_the_alignment(version, tmp_path):
     made = restoration_link(item, made_by("register", "a", {}), model_link(tmp_path / "best"))
     moved = VolumeFacts(slices_moved={"largest": 4.23, "slices": 24})
     view = SimpleNamespace(
-        facts=RestoredFacts(made=made),
+        facts=RestoredFacts(made=made, weights="0" * 64),
         volumes={"input": SimpleNamespace(facts=moved)},
         grid=SliceGrid(24, Fraction(5)),
     )
     text = describe(Model(task="vemdiffuse-i", weights="vemdiffuse"), view)
     assert f"pretrained model {version}" in text and "moved 24 of them by up to 4.2 pixels" in text
+    assert weights_hash(model_folder(version))[:12] in text, "the shipped file is cited, and not a copy"
 
 
 @pytest.mark.parametrize("kept_step", [0, 40])

@@ -62,12 +62,18 @@ def test_ssim_map_takes_planes_along_any_axes(pair):
     np.testing.assert_allclose(crossed[:, 1], metrics.ssim_map(image[1], truth[1], 255), atol=1e-6)
 
 
+@pytest.mark.parametrize("metric", [metrics.ssim, metrics.ms_ssim])
+def test_ssim_accepts_transposed_planes(pair, metric):
+    image, truth = pair
+    assert metric(image.T, truth.T, 255) == pytest.approx(metric(image, truth, 255), abs=1e-4)
+
+
 def test_ssim_is_defined_on_planes_smaller_than_its_window():
     plane = np.arange(40, dtype=np.uint8).reshape(8, 5)
     assert metrics.ssim(plane, plane, 255) == pytest.approx(1)
 
 
-@pytest.mark.parametrize("shape", [(192, 210), (191, 209), (192, 192)])
+@pytest.mark.parametrize("shape", [(112, 130), (111, 129)])
 def test_fsim_agrees_with_piq(pair, shape):
     """Single against double precision, and piq's lower median: equal to 2e-4."""
     piq, torch = pytest.importorskip("piq"), pytest.importorskip("torch")

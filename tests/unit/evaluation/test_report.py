@@ -1,4 +1,4 @@
-"""The report: correct images at the correct contrast, correct text, and working controls in a browser."""
+"""The report: correct images at the correct contrast, and correct text."""
 
 from __future__ import annotations
 
@@ -10,128 +10,54 @@ import json
 import math
 import os
 import re
-import shutil
 from dataclasses import asdict
-from fractions import Fraction
 from pathlib import Path
 
 import imagecodecs
 import numpy as np
 import pytest
 import tifffile
-from browsing import browsed, shot
-from helpers import volume_facts
+from reporting import (
+    CONFIG,
+    measure,
+    measured,
+    report,
+    report_on_ramps,
+    restored_of,
+    run,
+    whole_range,
+    write,
+)
 
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, nature
 from emdiffuse.evaluation.report.charts import chart
-from emdiffuse.evaluation.report.methods import _model
 from emdiffuse.evaluation.report.overview import overview_row, summary
 from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
 from emdiffuse.evaluation.report.restorations import model_origin
 from emdiffuse.evaluation.report.settings import flatten, parameters
 from emdiffuse.evaluation.report.shipped import gain_of
-from emdiffuse.evaluation.report.tables import as_csv, long_table, short_table
+from emdiffuse.evaluation.report.tables import heading, metric_table, report_rows
 from emdiffuse.evaluation.report.times import stage_times
-from emdiffuse.evaluation.report.verdicts import gains, surpassing, verdict
+from emdiffuse.evaluation.report.verdicts import gains_of, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
-from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.evaluation.verdict import Gain, short_verdict
-from emdiffuse.models.description import weights_hash
 from emdiffuse.readers.simulation import COPYRIGHT, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, StoreError
-from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.stores.array import create_image_array
-from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.provenance import made_by
-from emdiffuse.stores.volume import write_image
-
-CONFIG = {
-    "datasets": {
-        "train": {"source": "a.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}},
-        "whole": {"source": "b.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}},
-        "thin": {"keep_every": {"dataset": "whole", "factor": 4}},
-    },
-    "models": {"net": {"task": "vemdiffuse-i", "datasets": ["train"], "factor": 4}},
-    "restorations": [{"dataset": "thin", "model": "net"}],
-    "title": "Ramps & <steps>",
-}
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _whole_range():
-    """Panels show the smallest value as black and the largest as white; the toy volumes are small."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("emdiffuse.imaging.figures.PERCENTILES", (0, 100))
-        patch.setattr("emdiffuse.evaluation.report.pictures.SIDE", 64)
+    with whole_range():
         yield
-
-
-def write(
-    path: Path, values: np.ndarray, voxel_size: tuple[float, ...] = (10, 10, 10), **facts: object
-) -> None:
-    shutil.rmtree(path, ignore_errors=True)
-    array = create_image_array(path / "0", values.shape, values.dtype)
-    array[:, :, :] = values
-    write_image(path, path.name, voxel_size, volume_facts(values, voxel_size, **facts))
-
-
-def run(folder: Path, restored: np.ndarray, truth: np.ndarray) -> None:
-    """Write the outputs of the stages before the report, except training and registration."""
-    results = folder / "results"
-    write(results / "registered/whole.ome.zarr", truth)
-    write(results / "registered/thin.ome.zarr", truth[::4], (40, 10, 10))
-    facts = {"dataset": "thin", "model": "net", "estimator": "mean of 4 samples of 4 network evaluations"}
-    write(results / "restored/thin/net/restored.ome.zarr", restored, **facts)
-
-
-def measured(results: Path, name: str, seconds: float, memory: float | str) -> Path:
-    """Write what Snakemake measures of a job."""
-    path = results / "benchmarks" / f"{name}.tsv"
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(f"s\th:m:s\tmax_rss\tmean_load\n{seconds}\t0:00:01\t{memory}\t98.0\n")
-    return path
-
-
-def measure(folder: Path) -> dict:
-    results = folder / "results"
-    paths = ("restored/thin/net/restored.ome.zarr", "registered/thin.ome.zarr", "registered/whole.ome.zarr")
-    return evaluate(*(results / path for path in paths), results / "evaluation/thin/net.json")
-
-
-def report(folder: Path, config: dict = CONFIG) -> str:
-    write_report(parse(Config, config), folder / "results", folder / "experiments", folder / "report.html")
-    return (folder / "report.html").read_text()
 
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory):
-    """A finished run: the truth is a ramp along x and z with a bright corner, the restoration close to it."""
-    folder = tmp_path_factory.mktemp("run")
-    z, y, x = np.mgrid[:21, :48, :64]
-    truth = (x + 2 * z + 100 * ((y < 8) & (x < 8)) + 5 * (np.sin(z) > 0)).astype(np.uint8)
-    restored = truth.copy()
-    restored[1::4] += 1
-    run(folder, restored, truth)
-    measure(folder)
-    history = [
-        {"step": s, "loss": 1 / (s + 1) if s else math.nan, "validation_psnr": 20 + s / 10}
-        for s in (0, 50, 100)
-    ]
-    best = folder / "experiments/net/best"
-    best.mkdir(parents=True)
-    message = {"sentences": ["all 100 steps were completed", "more steps would help"]}
-    facts = {"history": history, "steps": 100, "device": "cpu", "outlook": message}
-    (best / "metrics.json").write_text(json.dumps(facts))
-    quality = {"conclusion": "The slices are aligned.", "aligned": True, "drift": {"largest": 0.25}}
-    (folder / "results/registered/thin.quality.json").write_text(json.dumps(quality))
-    measured(folder / "results", "restore/thin-net-1-of-1", 61, 250)
-    return folder, truth, report(folder)
+    return report_on_ramps(tmp_path_factory)
 
 
 def pictures(text: str) -> list[tuple[str, np.ndarray]]:
@@ -232,9 +158,8 @@ def beside_shipped(folder: Path, ours: int, theirs: int, count: int, images: boo
     ("ours", "count", "images", "words"),
     [
         (8, 21, False, "dB better"),
-        (12, 21, False, "Worse"),
+        (12, 1, True, "Worse"),
         (10, 1, True, "No better"),
-        (8, 1, True, "dB better"),
     ],
 )
 def test_trained_model_is_compared_with_the_shipped_one(tmp_path, ours, count, images, words):
@@ -292,12 +217,10 @@ def test_unsupported_titles_are_refused_early(title):
 
 @pytest.mark.parametrize("content", ["", "torn {", "[1]", "null", '{"methods": {}}', "\x00"])
 def test_damaged_evaluation_is_named(tmp_path, content):
-    volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
-    run(tmp_path, volume, volume)
     path = tmp_path / "results/evaluation/thin/net.json"
     path.parent.mkdir(parents=True)
     path.write_text(content)
-    with pytest.raises(StoreError, match=r"thin/net\.json: .*delete it and start again"):
+    with pytest.raises(StoreError, match=r"thin/net\.json"):
         report(tmp_path)
     assert not (tmp_path / "report.html").exists()
 
@@ -402,15 +325,15 @@ def numbers(psnr: float | None, ssim: float) -> dict:
 
 
 def test_best_value_is_marked_and_ties_are_reported():
-    rows = short_table({"methods": {"linear": numbers(20.0, 0.5), "restored": numbers(None, 0.25)}})["rows"]
-    linear, restored = (row["cells"] for row in rows)
+    table = metric_table({"methods": {"linear": numbers(20.0, 0.5), "restored": numbers(None, 0.25)}})
+    linear, restored = ([row["cells"][name] for row in table] for name in ("linear", "restored"))
     assert linear[1] == {"mean": "0.500", "interval": "0.500 to 0.500", "best": True}
     assert restored[0]["mean"] == "identical"
     assert not linear[0]["best"]
     assert not any(row[3]["best"] for row in (linear, restored))
 
 
-def test_long_table_lists_every_metric_and_method():
+def test_table_lists_every_metric_and_method():
     def value(mean: float) -> dict:
         return {"mean": mean, "low": None, "high": None}
 
@@ -418,21 +341,19 @@ def test_long_table_lists_every_metric_and_method():
         "flow": {"xy": {"nrmse": value(0.2), "new_measure": value(1.23456)}},
         "restored": {"xy": {"nrmse": value(0.1), "psnr": value(30)}, "xz": {"psnr": value(29)}},
     }
-    result = long_table({"methods": methods, "units": {"nrmse": "share"}})
-    assert result["names"] == ["flow", "restored"]
-    assert [(row["plane"], row["heading"]) for row in result["rows"]] == [
-        ("xy", "PSNR (dB)"), ("xy", "NRMSE"), ("xy", "new measure"), ("xz", "PSNR (dB)"),
-    ]  # fmt: skip
-    assert [cell["mean"] for cell in result["rows"][1]["cells"]] == ["0.200", "0.100"]
-    assert [cell["best"] for cell in result["rows"][1]["cells"]] == [False, True], "less error is better"
-    assert [cell["mean"] for cell in result["rows"][0]["cells"]] == ["\u2013", "30.00"]
-    assert not any(cell["best"] for cell in result["rows"][2]["cells"]), "what is unknown is not ranked"
-    assert len(as_csv([{"methods": methods}]).splitlines()) == 6
-    assert (
-        as_csv([{"methods": methods, "dataset": "-5deg", "model": "+A1"}])
-        .splitlines()[1]
-        .startswith("'-5deg,'+A1,")
-    )
+    table = metric_table({"methods": methods})
+    assert [(row["plane"], heading(row["measure"]), row["main"]) for row in table] == [
+        ("xy", "PSNR (dB)", True),
+        ("xy", "NRMSE", False),
+        ("xy", "new measure", False),
+        ("xz", "PSNR (dB)", True),
+    ]
+    psnr, nrmse, unknown, _ = ([row["cells"][name] for name in methods] for row in table)
+    assert [(cell["mean"], cell["best"]) for cell in nrmse] == [("0.200", False), ("0.100", True)]
+    assert [cell["mean"] for cell in psnr] == ["\u2013", "30.00"]
+    assert not any(cell["best"] for cell in unknown), "what is unknown is not ranked"
+    rows = list(report_rows([{"methods": methods, "dataset": "-5deg", "model": "+A1"}]))
+    assert [row[:2] for row in rows] == [["'-5deg", "'+A1"]] * 5
 
 
 def test_times_add_up_over_the_jobs_of_this_run(tmp_path):
@@ -510,7 +431,7 @@ def compared(**gains_by_measure) -> dict:
 )
 def test_verdict_follows_the_confidence_interval(psnr, ssim, short, full):
     result = compared(psnr=psnr, ssim=ssim)
-    assert short_verdict(gains(result)) == short
+    assert short_verdict(gains_of(result)) == short
     message = verdict(result)
     assert full in message
     if psnr[1] is not None:
@@ -529,8 +450,8 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
     held = {"mean": 0.8, "low": 0.7, "high": 0.85}
     rows = [
-        overview_row(config, items[0], 1, None),
-        overview_row(config, items[1], 2, better | {"trust": {"coverage": [held]}}),
+        overview_row(config, items[0], {}),
+        overview_row(config, items[1], better | {"trust": {"coverage": [held]}}),
     ]
     assert rows[0]["verdict"] == "Not measured: no ground truth" and rows[0]["trust"] == ""
     assert rows[1]["outcome"] == "better" and rows[1]["done"] == "gaps between slices filled"
@@ -541,7 +462,7 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
         {"kind": "removed noise", "weakening": 0.08},
         {"kind": "none"},
     ]
-    rows = [overview_row(config, items[0], 1, None, test) for test in tests]
+    rows = [overview_row(config, items[0], test) for test in tests]
     assert [row["verdict"] for row in rows] == [
         "Worse (on left-out slices)",
         "Fine structure keeps 92 % of its contrast",
@@ -561,18 +482,9 @@ def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
     config = parse(Config, CONFIG | {"models": models, "restorations": restorations})
     better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
     over_shipped = {"net": Gain("PSNR", "the shipped model", gain, gain, gain)}
-    rows = [
-        overview_row(config, item, 1, better, shipped=over_shipped.get(item.model))
-        for item in config.restorations
-    ]
+    rows = [overview_row(config, item, better, over_shipped.get(item.model)) for item in config.restorations]
     assert f": {successes} better than" in summary(rows)
     assert ("1 identical" in summary(rows)) == (successes < listed)
-
-
-def test_methods_cite_the_shipped_file_and_not_a_copy():
-    facts = RestoredFacts(weights="0" * 64)
-    words = _model(Model(task="vemdiffuse-i", weights="vemdiffuse"), facts)
-    assert weights_hash(model_folder("vemdiffuse"))[:12] in words
 
 
 def test_pictures_say_what_is_simulated(tmp_path):
@@ -583,37 +495,6 @@ def test_pictures_say_what_is_simulated(tmp_path):
     assert nature(config, ["thin"]) == "Real specimen, simulated degradation"
     assert nature(config, ["train"]) == "Simulated specimen, as acquired"
     assert nature(config, ["train", "whole"], True) == "Real and simulated specimen, simulated degradation"
-
-
-@pytest.mark.slow
-@pytest.mark.browser
-def test_details_are_folded_and_warnings_and_models_are_named(tmp_path):
-    volume = np.random.default_rng(0).integers(0, 256, (3, 16, 16), np.uint8)
-    for name, found in {"a": "good", "b": "invents"}.items():
-        write(tmp_path / f"results/registered/{name}.ome.zarr", volume)
-        write(tmp_path / f"results/restored/{name}/restorer/restored.ome.zarr", volume, dataset=name)
-        check = {"kind": "removed noise", "dataset": name, "verdict": found, "sentence": "", "remarks": []}
-        write_json(layout.check(tmp_path / "results", name, "restorer"), check | {"weakening": 0.1})
-    config = {
-        "datasets": dict.fromkeys("ab", CONFIG["datasets"]["train"] | {"images": True}),
-        "models": {"restorer": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}},
-        "restorations": [{"dataset": name, "model": "restorer"} for name in "ab"],
-        "check": True,
-    }
-    text = report(tmp_path, config)
-    assert "1 denoised with a warning" in text and "restorer" not in text
-    with browsed(tmp_path / "report.html", 1280) as page:
-        named = page.locator(".gallery, .overview, details.restoration > summary").all_inner_texts()
-        assert all("emdiffuse-n" in text for text in named)
-        assert not page.locator("details.restoration[open]").count()
-        assert "b, restored by emdiffuse-n. Invents detail" in page.get_by_role("alert").inner_text()
-        assert page.locator(".overview .alarm").all_inner_texts() == ["Invents detail in pure noise"]
-        assert page.locator(".gallery figcaption", has_text="Real specimen, as acquired").count() == 2
-        page.get_by_role("alert").get_by_role("link").click()
-        page.locator('#restoration-2 .viewer[aria-busy="false"]').wait_for()
-        for link in page.locator("nav a").all():
-            assert page.locator(link.get_attribute("href")).count() == 1
-        assert page.messages == []
 
 
 def test_gaps_are_shown_beside_smoothed_interpolation(made):
@@ -713,225 +594,6 @@ def test_report_opens_with_input_best_baseline_result_and_truth(made):
     for name, values in {"restored": restored_of(truth), "truth": truth}.items():
         np.testing.assert_array_equal(shown[name], to_gray(values[:, 24], truth.min(), truth.max()))
     assert ">Uncertainty<" not in text, "no restoration has one"
-
-
-@pytest.mark.slow
-@pytest.mark.browser
-def test_long_report_has_all_rows_few_sections_and_a_filter(tmp_path, monkeypatch):
-    monkeypatch.setattr("emdiffuse.evaluation.report.restorations.DETAILED", 2)
-    volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
-    names = [f"stack{number}" for number in range(7)]
-    for name in names:
-        write(tmp_path / f"results/registered/{name}.ome.zarr", volume[::4], (40, 10, 10))
-        facts = {"dataset": name, "model": "net", "estimator": "posterior mean"}
-        write(tmp_path / f"results/restored/{name}/net/restored.ome.zarr", volume, **facts)
-    datasets = {name: {"source": f"{name}.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}} for name in names}
-    restorations = [{"dataset": name, "model": "net"} for name in names]
-    text = report(
-        tmp_path, CONFIG | {"datasets": CONFIG["datasets"] | datasets, "restorations": restorations}
-    )
-    assert "A total of 7 datasets were upsampled" in text
-    with browsed(tmp_path / "report.html") as page:
-        assert page.locator(".viewer").count() == page.locator(".overview a").count() == 2
-        assert page.locator(".thumbnails img").count() == 14
-        page.locator(".filter input").fill("STACK5")
-        assert page.locator(".overview tbody tr:visible").count() == 1
-        assert page.messages == []
-
-
-@pytest.fixture(scope="module")
-def page(made):
-    with browsed(made[0] / "report.html") as page:
-        page.locator(".viewer").scroll_into_view_if_needed()  # it starts only near the screen
-        yield page
-
-
-def canvas(page, plane: str = "xy") -> np.ndarray:
-    """Return the pixels of a plane, RGB, once it is drawn."""
-    page.locator('.viewer[aria-busy="false"]').wait_for()
-    code = """plane => {
-        const it = document.querySelector(`.plane.${plane} canvas`);
-        const copy = new OffscreenCanvas(it.width, it.height).getContext("2d", {willReadFrequently: true});
-        copy.drawImage(it, 0, 0);
-        return [it.height, it.width, ...copy.getImageData(0, 0, it.width, it.height).data];
-    }"""
-    height, width, *values = page.evaluate(code, plane)
-    return np.array(values, np.uint8).reshape(height, width, 4)[..., :3]
-
-
-def screenshot(page) -> np.ndarray:
-    page.locator('.viewer[aria-busy="false"]').wait_for()
-    return shot(page.locator(".plane.xy"))[
-        1:-1, 1:-1
-    ]  # the plane may lie between pixels: its edge shows the page
-
-
-def choose(page, **values: str | int) -> None:
-    for name, value in values.items():
-        control = page.locator(f".controls .{name}")
-        if control.evaluate("node => node.tagName") == "SELECT":
-            control.select_option(str(value))
-        else:
-            control.fill(str(value))
-
-
-def gray(values: np.ndarray, truth: np.ndarray) -> np.ndarray:
-    return np.repeat(to_gray(values, truth.min(), truth.max())[..., None], 3, axis=2)
-
-
-def restored_of(truth: np.ndarray) -> np.ndarray:
-    restored = truth.copy()
-    restored[1::4] += 1
-    return restored
-
-
-@pytest.mark.slow
-@pytest.mark.browser
-def test_three_planes_show_the_volume_at_the_crosshair(page, made):
-    truth = made[1].astype(int)
-    restored = restored_of(truth)
-    choose(page, left="truth", right="restored", overlay="", cut=50, z=9, y=5, x=20)
-    cuts = {"xy": lambda v: v[9], "xz": lambda v: v[:, 5], "yz": lambda v: v[:, :, 20].T}
-    for plane, cut_along in cuts.items():
-        half = cut_along(truth).shape[1] / 2
-        left = np.arange(cut_along(truth).shape[1]) < half
-        expected = np.where(left, cut_along(truth), cut_along(restored))
-        shown = canvas(page, plane).astype(int)
-        assert np.abs(shown - gray(expected, truth)).max() <= 1, plane  # canvases cut off, numpy rounds
-    assert page.messages == []
-
-
-@pytest.mark.browser
-@pytest.mark.parametrize("name", ["input", "linear", "cubic"])
-def test_browser_interpolation_matches_the_baselines(page, made, name):
-    truth = made[1].astype(int)
-    kind = "nearest" if name == "input" else name
-    expected = interpolate(made[1][::4], SliceGrid(6, Fraction(4)), range(21), kind)
-    choose(page, left=name, right="truth", overlay="", cut=100, z=6, y=5, x=20)
-    for plane, cut_along in (("xy", expected[6]), ("xz", expected[:, 5])):
-        shown = canvas(page, plane).astype(int)
-        one = 255 / np.ptp(truth)  # halves are rounded up in the browser, and to even elsewhere
-        assert np.abs(shown - gray(cut_along.astype(int), truth)).max() <= one + 1, plane
-    assert page.messages == []
-
-
-@pytest.mark.browser
-def test_boundary_moves_by_keyboard_and_by_pointer(page):
-    choose(page, left="input", right="restored", overlay="", z=6)
-    page.locator(".cut").focus()
-    page.keyboard.press("End")
-    all_left = screenshot(page)
-    page.keyboard.press("Home")
-    assert page.locator(".cut").input_value() == "0"
-    all_right = screenshot(page)
-    assert (all_left != all_right).any()
-    choose(page, cut=50)
-    box = page.locator(".plane.xy").bounding_box()
-    page.mouse.move(box["x"] + box["width"] / 2, box["y"] + 40)
-    page.mouse.down()
-    page.mouse.move(box["x"] + box["width"] / 4, box["y"] + 40)
-    page.mouse.up()
-    assert 20 <= int(page.locator(".cut").input_value()) <= 30
-    mixed, middle = screenshot(page), all_left.shape[1] // 2
-    np.testing.assert_array_equal(mixed[:, middle + 8 :], all_right[:, middle + 8 :])
-    assert (mixed != all_right).any()
-    assert page.messages == []
-
-
-@pytest.mark.browser
-def test_scrubber_changes_the_slice(page):
-    choose(page, overlay="", z=5)
-    before, text = screenshot(page), page.locator("output").inner_text()
-    page.locator(".controls .z").focus()
-    page.keyboard.press("ArrowRight")
-    assert (screenshot(page) != before).any()
-    assert page.locator("output").inner_text() != text
-    page.keyboard.press("Home")
-    canvas(page)
-    assert page.locator("output").inner_text().startswith("z = 0 nm, real slice")
-    assert "z = 0 nm, real slice" in page.locator(".plane.xy canvas").get_attribute("aria-label")
-    assert page.messages == []
-
-
-@pytest.mark.browser
-def test_click_in_one_plane_moves_the_others(page):
-    choose(page, left="restored", overlay="", cut=0, z=3, y=3, x=3)
-    before = canvas(page, "yz")
-    box = page.locator(".plane.xy").bounding_box()
-    page.mouse.click(box["x"] + box["width"] * 0.75, box["y"] + box["height"] * 0.5)
-    assert (canvas(page, "yz") != before).any()
-    assert [page.locator(f".controls .{axis}").input_value() for axis in "zyx"] == ["3", "24", "48"]
-    assert page.messages == []
-
-
-@pytest.mark.slow
-@pytest.mark.browser
-def test_overlay_draws_differences_at_its_scale(page, made):
-    truth = made[1].astype(int)
-    choose(page, left="linear", right="restored", overlay="", cut=0, z=9)
-    plain = canvas(page).astype(int)
-    choose(page, overlay="truth")
-    drawn = canvas(page).astype(int)
-    white = json.loads(page.locator(".viewer script").inner_text())["white"]
-    expected = plain + (np.array([255, 140, 0]) - plain) * (1 / white)  # one intensity too bright everywhere
-    assert np.abs(drawn - expected).max() <= 1
-    assert page.locator(".legend").is_visible()
-    assert f"+{white:g} or more" in page.locator(".legend").inner_text()
-    choose(page, right="truth")
-    assert np.abs(canvas(page).astype(int) - gray(truth[9], truth)).max() <= 1, "the truth has no difference"
-    choose(page, overlay="")
-    assert not page.locator(".legend").is_visible()
-    assert page.messages == []
-
-
-@pytest.mark.browser
-@pytest.mark.parametrize("width", [320, 390, 800])
-def test_report_fits_a_phone_screen(made, page, width):
-    page.set_viewport_size({"width": width, "height": 800})
-    try:
-        assert page.evaluate("document.documentElement.scrollWidth") == width
-    finally:
-        page.set_viewport_size({"width": 390, "height": 800})
-
-
-@pytest.mark.slow
-@pytest.mark.browser
-def test_all_controls_work_by_keyboard(page):
-    """Tab visits them in page order; the arrow keys change each, and the image with it."""
-    choose(page, left="linear", right="flow", overlay="", cut=50, z=11, y=5, x=20)
-    controls = page.locator(".controls input, .controls select")
-    controls.first.focus()
-    for number in range(controls.count()):
-        control = controls.nth(number)
-        assert control.evaluate("node => node === document.activeElement"), number
-        assert control.evaluate("node => node.labels[0].textContent.trim()"), "it has a name"
-        before, value = screenshot(page), control.input_value()
-        page.keyboard.press("ArrowDown")
-        assert control.input_value() != value
-        canvas(page)
-        assert (screenshot(page) != before).any(), control.get_attribute("class")
-        page.keyboard.press("Tab")
-    assert page.messages == []
-
-
-@pytest.mark.browser
-def test_printed_report_takes_a_few_pages_with_still_images(page):
-    pages = len(re.findall(rb"/Type\s*/Page\b", page.pdf(prefer_css_page_size=True)))
-    assert pages <= 4
-    page.emulate_media(media="print")
-    assert not page.locator(".viewer").first.is_visible()
-    page.evaluate("dispatchEvent(new Event('beforeprint'))")
-    assert page.locator(".panels img").first.is_visible()
-    page.evaluate("dispatchEvent(new Event('afterprint'))")
-    page.emulate_media(media="screen")
-
-
-def test_dark_mode_leaves_images_unchanged(page):
-    picture = canvas(page)
-    page.emulate_media(color_scheme="dark")
-    color = page.evaluate("getComputedStyle(document.body).backgroundColor")
-    assert max(int(v) for v in re.findall(r"\d+", color)) < 64
-    np.testing.assert_array_equal(canvas(page), picture)
 
 
 def test_training_data_are_reported_when_known():

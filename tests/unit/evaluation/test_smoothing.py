@@ -37,7 +37,7 @@ def write_case(folder, truth, task, **facts):
 )
 def test_smoothing_is_the_best_baseline_of_noisy_data(specimen, tmp_path, monkeypatch, task, kind):
     without_bm3d(monkeypatch)
-    result = evaluate(*write_case(tmp_path, specimen[:9, :64, :64], task, kind=kind), tmp_path / "e.json")
+    result = evaluate(*write_case(tmp_path, specimen[:5, :48, :48], task, kind=kind), tmp_path / "e.json")
     assert result["best"]["psnr"]["method"] == "smoothed"
     assert result["smoothing"]["sigma_xy"] > 0
     if task != "vemdiffuse-i":
@@ -53,7 +53,7 @@ def test_smoothing_of_a_box_equals_that_of_the_whole(specimen):
 
 
 def test_baselines_of_earlier_versions_gain_the_smoothing(specimen, tmp_path):
-    restored, given, truth = write_case(tmp_path, specimen[:5, :32, :32], "vemdiffuse-i")
+    restored, given, truth = write_case(tmp_path, specimen[:5, :24, :24], "vemdiffuse-i")
     file = tmp_path / "baselines.json"
     measure_baselines(given, truth, "vemdiffuse-i", file)
     content = json.loads(file.read_text())

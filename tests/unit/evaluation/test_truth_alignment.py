@@ -42,7 +42,7 @@ def test_each_image_has_its_own_shift(specimen, tmp_path, task):
     shifts = [(5, -3), (0, 0), (-1.5, 0.6), (-22, 14)]
     alignment = alignment_of(tmp_path, specimen[:4], shifted(specimen[:4], shifts), task, kind="images")
     np.testing.assert_allclose(alignment.shifts, shifts, atol=0.31)
-    assert "is displaced by up to 26.1" in alignment.correction and not alignment.warning
+    assert "26.1" in alignment.correction and not alignment.warning
 
 
 @pytest.mark.slow
@@ -72,9 +72,9 @@ def test_displaced_truth_scores_like_an_aligned_one(real_medulla, tmp_path, monk
 @pytest.mark.parametrize(
     ("task", "spoil", "words"),
     [
-        ("vemdiffuse-i", lambda clean: np.roll(clean, 2, 0), "displaced along z by about +2"),
-        ("emdiffuse-n", lambda clean: np.roll(clean, -1, 0), "displaced along z by about -1"),
-        ("emdiffuse-n", lambda clean: ndimage.rotate(clean, 2, (1, 2), reshape=False), "remain displaced"),
+        ("vemdiffuse-i", lambda clean: np.roll(clean, 2, 0), "+2"),
+        ("emdiffuse-n", lambda clean: np.roll(clean, -1, 0), "-1"),
+        ("emdiffuse-n", lambda clean: ndimage.rotate(clean, 2, (1, 2), reshape=False), "`pairs`"),
         ("emdiffuse-n", lambda clean: clean[:, ::-1, ::-1], "not aligned"),
     ],
 )
@@ -89,6 +89,7 @@ def test_simulated_warps_raise_no_alarm(specimen, tmp_path):
     assert not open_evaluation_data(thick, truth, "vemdiffuse-i").alignment.warning
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("noise", [0, 20, 80])
 @pytest.mark.parametrize("task", ["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i"])
 def test_aligned_truth_raises_no_alarm(specimen, tmp_path, task, noise):

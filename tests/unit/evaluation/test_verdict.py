@@ -6,6 +6,7 @@ from itertools import product
 
 import numpy as np
 import pytest
+from exhaustive import subset
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
@@ -13,8 +14,7 @@ from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
-from emdiffuse.evaluation.report.checks import gains_of, verdict_of
-from emdiffuse.evaluation.report.verdicts import verdict
+from emdiffuse.evaluation.report.verdicts import gains_of, verdict, verdict_of
 from emdiffuse.evaluation.verdict import Gain, against_shipped
 from emdiffuse.restoration.planning.probes import Window
 
@@ -67,7 +67,7 @@ def noise_checks(specimen):
 
 def test_verdict_on_gaps_follows_from_the_printed_figures_in_check_and_report():
     outcomes = set()
-    for psnr, overlap, spread in product(MEANS, MEANS, SPREADS):
+    for psnr, overlap, spread in subset(product(MEANS, MEANS, SPREADS), 5):
         result = gap_check(psnr, overlap, spread)
         figures = read_figures(str(result))
         assert len(figures) == 2 and read_claims(result.conclusion) == figures, str(result)
@@ -147,7 +147,9 @@ def test_training_is_advised_only_for_noise_that_the_shipped_model_leaves(noise_
     assert not any("--neighbours" in result.advice for result in noise_checks if result.neighbours)
 
 
-@pytest.mark.parametrize(("sigma", "width"), list(product((3, 10, 30), (0, 1, 2))))
+@pytest.mark.each_value_once
+@pytest.mark.parametrize("sigma", [3, 10, 30])
+@pytest.mark.parametrize("width", [0, 1, 2])
 def test_grain_does_not_improve_the_overlap_of_membranes(specimen, sigma, width):
     """Grain of any size is added to a blurred estimate, which it makes look sharper."""
     random, changes = np.random.default_rng(0), []

@@ -56,7 +56,7 @@ def test_region_is_read_from_the_matching_level():
     np.testing.assert_array_equal(levels.part([2, 5, 6], [3, 9, 20], (1, 1, 1)), fine[2:3, 5:9, 6:20])
     assert (levels.part([0, 0, 0], [7, 31, 25], (1, 2, 2)) == 250).all()
     assert levels.part([0, 0, 0], [2, 16, 13], (4, 4, 4)).shape == (2, 16, 13)
-    with pytest.raises(ValueError, match="no such part"):
+    with pytest.raises(ValueError, match="part"):
         levels.get_encoded_subvolume("npz", np.array([0, 0, 0]), np.array([8, 1, 1]), "1,1,1")
 
 
@@ -76,16 +76,16 @@ def test_missing_chunk_raises_instead_of_showing_black(store, tmp_path):
     shutil.rmtree(tmp_path / "cell.ome.zarr/0/c")
     (layer,), messages = layers_of(tmp_path / "cell.ome.zarr"), []
     levels = Levels(layer["data"], (40, 8, 8), on_error=messages.append)
-    with pytest.raises(DataError, match="a chunk is missing"):
+    with pytest.raises(DataError, match=r"cell\.ome\.zarr/0.*chunk"):
         levels.get_encoded_subvolume("npz", np.array([0, 0, 0]), np.array([1, 9, 9]), "1,1,1")
-    assert "cell.ome.zarr/0: a chunk is missing" in messages[0]
-    with pytest.raises(DataError, match="a chunk is missing"):
+    assert "cell.ome.zarr/0" in messages[0]
+    with pytest.raises(DataError, match=r"cell\.ome\.zarr/0.*chunk"):
         layer["data"][0].dask[0].compute()
 
 
 def test_every_readable_source_can_be_viewed_and_exported(store, tmp_path):
     """A URL, an archive, and an array alone; with their coarser levels."""
-    values = np.tile(store[1], (1, 4, 4))
+    values = np.tile(store[1][:8], (1, 4, 4))
     write(tmp_path / "cell.ome.zarr", OutputImage(values, (40, 8, 8)), VolumeFormat.ome_zarr_old)
     archive = shutil.make_archive(str(tmp_path / "packed.ome.zarr"), "zip", tmp_path / "cell.ome.zarr")
     with served(partial(Files, directory=str(tmp_path))) as address:
@@ -221,7 +221,7 @@ def test_napari_gets_every_level_in_nanometres(store, monkeypatch):
     assert (layer["name"], layer["scale"], layer["contrast_limits"]) == ("cell", (40, 8, 8), (20.0, 230.0))
     np.testing.assert_array_equal(layer["data"][0][:2], store[1][:2])
     monkeypatch.setitem(sys.modules, "napari", None)  # as if it were not installed
-    with pytest.raises(DataError, match="napari is not installed"):
+    with pytest.raises(DataError, match=r"\[napari\]"):
         view_in_napari(store[0])
     monkeypatch.setattr("emdiffuse.viewing.find_spec", lambda name: None)  # as on Linux on ARM
     with pytest.raises(DataError, match="`--napari`"):
@@ -229,7 +229,7 @@ def test_napari_gets_every_level_in_nanometres(store, monkeypatch):
 
 
 def test_folder_without_images_is_refused(tmp_path):
-    with pytest.raises(StoreError, match=r"there is no OME-Zarr image"):
+    with pytest.raises(StoreError, match=tmp_path.name):
         find_images(tmp_path)
 
 
@@ -266,7 +266,7 @@ def test_busy_port_gives_one_line_error():
         taken.listen()
         port = taken.getsockname()[1]
         with (
-            pytest.raises(DataError, match=f"127.0.0.1:{port} cannot be listened on"),
+            pytest.raises(DataError, match=f"127.0.0.1:{port}"),
             browser("127.0.0.1", port),
         ):
             pass
@@ -275,11 +275,11 @@ def test_busy_port_gives_one_line_error():
 def test_viewer_listens_only_on_loopback(monkeypatch):
     monkeypatch.setattr("neuroglancer.set_server_bind_address", lambda *given: pytest.fail("it was bound"))
     for port in (-1, 70000):
-        with pytest.raises(DataError, match="there is no port"), browser("localhost", port):
+        with pytest.raises(DataError, match=f"--port.*{port}"), browser("localhost", port):
             pass
     for host in ("", "many", "0x10", "1,2,3,4", "\udcff"):
         with (
-            pytest.raises(DataError, match="neither an address nor the name of this machine"),
+            pytest.raises(DataError, match="--host"),
             browser(host, 0),
         ):
             pass
