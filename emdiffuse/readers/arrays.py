@@ -14,6 +14,7 @@ import hashlib
 import itertools
 import mmap
 import threading
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Sequence
 from functools import cached_property
@@ -181,10 +182,7 @@ def _location_of(array: Any) -> Location | None:
 
 
 class DaskBlocks:
-    """A dask array with a least-recently-used cache of computed blocks.
-
-    * chunks: shape of the largest block.
-    """
+    """A dask array with a least-recently-used cache of computed blocks; `chunks` is the largest of them."""
 
     def __init__(self, array: Any) -> None:
         self.shape, self.dtype = array.shape, np.dtype(array.dtype)
@@ -196,21 +194,17 @@ class DaskBlocks:
 
     def __getitem__(self, index: Sequence[int | slice]) -> NDArray[Any]:
         box = tuple(slice(n, n + 1) if isinstance(n, int) else n for n in index)
-        numbers = [
-            range(
-                int(np.searchsorted(edges, side.start, "right")) - 1, int(np.searchsorted(edges, side.stop))
-            )
-            for edges, side in zip(self._edges, box, strict=True)
-        ]
+        sides = zip(self._edges, box, strict=True)
+        numbers = [range(bisect_right(edges, n.start) - 1, bisect_left(edges, n.stop)) for edges, n in sides]
         values = np.empty(shape_of(box), self.dtype)
         with self._lock:
-            for position, block in self._get_blocks(list(itertools.product(*numbers))):
+            for position, block in self._get_blocks(list(itertools.product(*numbers))).items():
                 cell = tuple(slice(*edges[n : n + 2]) for edges, n in zip(self._edges, position, strict=True))
                 overlap = intersect(cell, box)
                 values[relative_to(overlap, box)] = block[relative_to(overlap, cell)]
         return values[tuple(0 if isinstance(n, int) else slice(None) for n in index)]
 
-    def _get_blocks(self, positions: Sequence[tuple[int, ...]]) -> list[tuple[tuple[int, ...], NDArray[Any]]]:
+    def _get_blocks(self, positions: Sequence[tuple[int, ...]]) -> dict[tuple[int, ...], NDArray[Any]]:
         """Return the blocks at these grid positions, computing all uncached ones in one call."""
         import dask
 
@@ -221,4 +215,4 @@ class DaskBlocks:
         size = sum(block.nbytes for block in self._cache.values())
         while size > CACHE_BYTES and len(self._cache) > 1:
             size -= self._cache.popitem(last=False)[1].nbytes
-        return [(position, blocks[position]) for position in positions]
+        return blocks

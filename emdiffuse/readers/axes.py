@@ -133,8 +133,9 @@ def find_layout(
     if len(lengths) < 2:
         _refuse_row(lengths)
     letters = _axis_letters(lengths, axes, reading)
-    frames = reading.axes is None and reading.timepoint is None and _are_slices(letters, lengths)
-    if frames:
+    along = dict(zip(letters, lengths, strict=True))
+    is_movie = along.get("t", 1) > 1 and along.get("z", 1) == 1
+    if frames := is_movie and reading.axes is None and reading.timepoint is None:
         letters = ["?" if letter == "z" else "z" if letter == "t" else letter for letter in letters]
     unnamed = [i for i, letter in enumerate(letters) if letter == "?" and lengths[i] > 1]
     if "z" not in letters and len(unnamed) == 1:
@@ -196,10 +197,8 @@ def _axis_letters(lengths: tuple[int, ...], axes: Sequence[Axis], reading: Readi
             )
         return list(letters)
     letters = letters_of(axes)
-    if {"y", "x"} <= set(letters) and not _has_duplicates(letters):
-        return list(letters)
     if letters.strip("?") and not _has_duplicates(letters):
-        return _complete_letters(letters, lengths)
+        return list(letters) if {"y", "x"} <= set(letters) else _complete_letters(letters, lengths)
     letters = default_letters(lengths)
     if letters.endswith("zyx") and lengths[-1] <= MAX_CHANNELS and min(lengths[-3:-1]) > 8 * lengths[-1]:
         rest = letters[:-3].replace("?", "t")
@@ -227,12 +226,6 @@ def _complete_letters(letters: str, lengths: tuple[int, ...]) -> list[str]:
     for position, letter in zip(unnamed, unused, strict=True):
         completed[position] = letter
     return completed
-
-
-def _are_slices(letters: Sequence[str], lengths: Sequence[int]) -> bool:
-    """Return whether time points should be read as slices, because there is no z axis."""
-    along = dict(zip(letters, lengths, strict=True))
-    return along.get("t", 1) > 1 and along.get("z", 1) == 1
 
 
 def index_of(choice: int | str, names: Sequence[str], count: int) -> int | None:

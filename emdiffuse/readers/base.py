@@ -51,13 +51,18 @@ MAX_LENGTH = 2**22
 """Maximum number of slices, rows or columns."""
 MAX_LISTED, MAX_COUNTED = 3, 1000
 """Maximum number of missing chunks that a message names, and that are counted."""
+INHERITED = (
+    "name", "files", "checksums", "identify", "altered", "choice", "shape", "block", "chunks", "dtype",
+    "stored", "masked", "voxel_size", "start", "bar", "upright", "shown", "display_range", "channel",
+    "channel_count", "missing", "evenly_spaced", "labels", "declared_labels", "separate", "flat", "frames",
+    "interval", "odd_slices", "particles", "corrected", "auto_correct", "damage", "repair", "placement",
+)  # fmt: skip
+"""Attributes that a source takes from the one that it wraps."""
 
 
 class Source(ABC):
-    """A stack of slices on disk or on the web.
+    """A stack of slices (z, y, x) on disk or on the web, which messages call `name`.
 
-    * name: name of the data, for messages.
-    * shape: shape (z, y, x).
     * dtype: one of `DTYPES`, in native byte order; `stored` is that of the file.
     * block: shape (z, y, x) that is decoded at once; reading less costs as much.
     * files: files of the source; empty for a URL. A folder stands for all its content.
@@ -163,24 +168,9 @@ class Source(ABC):
     def wrap(self, source: Source) -> None:
         """Wrap another source and inherit its metadata; subclasses transform its voxels."""
         self._source, self._origin, self._rows = source, (0, 0, 0), source.shape[1]
-        self.name, self.files, self.checksums = source.name, source.files, source.checksums
-        self.identify, self.altered, self.choice = source.identify, source.altered, source.choice
-        self.shape, self.block, self.chunks = source.shape, source.block, source.chunks
-        self.dtype, self.stored, self.masked = source.dtype, source.stored, source.masked
-        self.voxel_size, self.start, self.bar = source.voxel_size, source.start, source.bar
-        self.upright, self.shown, self.display_range = source.upright, source.shown, source.display_range
-        self.channel, self.channel_count = source.channel, source.channel_count
-        self.missing, self.evenly_spaced = source.missing, source.evenly_spaced
-        self.declared_labels = source.declared_labels
-        self.separate, self.flat, self.labels = source.separate, source.flat, source.labels
-        self.frames, self.interval = source.frames, source.interval
-        self.odd_slices, self.particles, self.corrected = (
-            source.odd_slices,
-            source.particles,
-            source.corrected,
-        )
-        self.auto_correct, self.damage, self.repair = source.auto_correct, source.damage, source.repair
-        self.placement, self.recorded = source.placement, None
+        self.recorded = None
+        for name in INHERITED:
+            setattr(self, name, getattr(source, name))
 
     @property
     def placement(self) -> Placement:

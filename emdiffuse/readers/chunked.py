@@ -80,7 +80,6 @@ class KeyedArray:
 class StoredArray(KeyedArray):
     """An array of a chunked store, read by tensorstore.
 
-    * path, key: see `KeyedArray`.
     * spec: tensorstore's specification of the array.
     * view: reorders its axes.
     * sharded: whether a shard may leave out chunks, which are then the fill value, and not missing.
@@ -108,9 +107,8 @@ class StoredArray(KeyedArray):
     def _open(self, fill: bool) -> ts.TensorStore:
         with store_errors(self._path):
             spec = {**self._spec, "fill_missing_data_reads": fill}
-            return self._view(
-                while_busy(self._path, lambda: wait_for(ts.open(spec, read=True, context=CONTEXT)))
-            )
+            store = while_busy(self._path, lambda: wait_for(ts.open(spec, read=True, context=CONTEXT)))
+            return self._view(store)
 
     @cached_property
     def _filled(self) -> ts.TensorStore:
@@ -178,7 +176,7 @@ class StoredArray(KeyedArray):
 class RepackedArray(StoredArray):
     """An array whose chunks are fetched and unpacked here, then decoded by tensorstore in memory.
 
-    * path, spec, view, key: see `StoredArray`; the specification needs no ``kvstore``.
+    * spec: tensorstore's specification, without a ``kvstore``.
     * metadata: the metadata file that tensorstore needs, by its key.
     * unpack: returns the content of a chunk as tensorstore reads it, given its key and its content.
     """

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 Index = tuple[slice | int, ...]
 """A part of an array: for each axis a number, or a slice with both ends."""
+Metadata = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
@@ -35,8 +36,6 @@ class Location:
     """A file, folder or URL to open.
 
     * name: the source as the user typed it, for messages.
-    * path: the file, folder or URL.
-    * kind: its format.
     * inside: path of an array within it.
     * raw: shape and type of a headerless file.
     * content: bytes of the file, if already read.
@@ -88,9 +87,8 @@ def boxes_of(region: Index, steps: Sequence[int]) -> Iterator[tuple[slice, ...]]
 
 
 class Axis(NamedTuple):
-    """An axis, as the file states it.
+    """An axis, as the file states it, with its `name` in any spelling.
 
-    * name: its name, in any spelling.
     * step, unit, start: distance of neighbouring voxels, its unit, and the position of the first voxel in
       the same unit, all of the finest level. A number as the unit is its length in nanometers.
     * kind: "space", "channel" or "time", which takes precedence over the name; anything else is unknown.
@@ -116,8 +114,6 @@ class Channel(NamedTuple):
 class Level:
     """One resolution of an image.
 
-    * array: its pixels.
-    * axes: one for each axis of the array.
     * block: shape that is decoded at once.
     * window: first voxel and end of the image within the array, by the letter of an axis, where it is
       smaller.
@@ -141,7 +137,6 @@ class Image:
     * name: its name or path within the file.
     * summary: shape and type, for messages that list the images.
     * address: what a user types to open it alone, if that is possible.
-    * channels: names and display ranges.
     * labels: whether the values are object IDs, not intensities.
     * auxiliary: whether it accompanies another image, like an overview, and is only read if it is chosen.
     * upright: whether the first row is the top of the picture.
@@ -159,7 +154,7 @@ class Image:
     auxiliary: bool = False
     upright: bool = True
     files: Sequence[Path] | None = None
-    metadata: Mapping[str, Any] | None = None
+    metadata: Metadata | None = None
     placement: Any = None
 
 
@@ -169,7 +164,6 @@ class Planes:
     * loops: lengths of the axes along which planes are counted.
     * shape, dtype: those of a plane.
     * read: returns a part of a plane, given its number along each of these axes, and the part.
-    * close: closes the file.
     """
 
     def __init__(

@@ -59,12 +59,9 @@ class Corrected(SourceView):
 
     def __init__(self, source: Source, corrections: Corrections) -> None:
         self.wrap(source)
-        self.corrections, marked = corrections, int(source.damage is not None)
-        counts = {
-            "inverted": len(corrections.inverted),
-            "repaired": len(corrections.repaired),
-            "marked": marked,
-        }
+        self.corrections = corrections
+        counts = {"inverted": len(corrections.inverted), "repaired": len(corrections.repaired)}
+        counts["marked"] = int(source.damage is not None)
         self.corrected = source.corrected | {kind: count for kind, count in counts.items() if count}
         self.odd_slices, self.damage = "keep", None  # later stages must not screen it again
         self.missing = tuple(sorted({*source.missing, *corrections.missing}))
@@ -80,11 +77,9 @@ class Corrected(SourceView):
         return values
 
 
-def leave_out(source: Source, numbers: Sequence[int]) -> Source:
+def leave_out(source: Source, numbers: Sequence[int]) -> None:
     """Mark the slices that the user excludes as missing, in place; two or more must remain."""
     depth = source.shape[0]
-    if not numbers:
-        return source
     if max(numbers) >= depth:
         raise ConfigError(
             f"{source.name}: there is no slice {max(numbers)} to leave out; give numbers from 0 to "
@@ -96,7 +91,6 @@ def leave_out(source: Source, numbers: Sequence[int]) -> Source:
             f"{source.name}: without {in_words(numbers)}, fewer than two slices remain; leave out fewer"
         )
     source.missing = tuple(sorted(missing))
-    return source
 
 
 class Upright(Source):

@@ -60,14 +60,12 @@ def detect_data_bar(plane: NDArray[Any]) -> int:
         return 0
     upwards = plane[: height - rows][:-5:-1]  # a bar may begin with a line of one grey, apart from its ends
     rows += sum(1 for _ in takewhile(lambda row: _histogram(row)[1][0] >= LINE, upwards))
-    (_, tones), (_, above) = (
-        _histogram(plane[height - rows :]),
-        _histogram(plane[: height - rows][-max_rows:]),
-    )
+    image, bar = plane[: height - rows], plane[height - rows :]
+    tones, above = _histogram(bar)[1], _histogram(image[-max_rows:])[1]
     span = float(plane.max()) - float(plane.min()) or 1.0
-    contrast = np.abs(plane[height - rows :].astype(np.float64) - background) / span
+    contrast = np.abs(bar.astype(np.float64) - background) / span
     has_text = sum(tones[:2]) >= TWO_TONES and _is_drawn(contrast)
-    has_edge = _uniformity(plane[height - rows :][:3]) - _uniformity(plane[: height - rows][-2:-1]) >= EDGE
+    has_edge = _uniformity(bar[:3]) - _uniformity(image[-2:-1]) >= EDGE
     return rows if has_text and has_edge and above[0] <= IMAGE_TONE else 0
 
 

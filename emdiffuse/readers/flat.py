@@ -31,14 +31,10 @@ OPENERS: dict[str, Callable[..., Any]] = {".gz": gzip.open, ".bz2": bz2.open}
 
 
 class MappedArray:
-    """Uncompressed pixels in a file.
+    """Uncompressed pixels in a file, from the byte `offset` on.
 
-    * file: the file, or decompressed bytes.
-    * shape: shape as stored; a truncated file has fewer pixels.
-    * stored: type as stored, with its byte order.
-    * offset: first byte of the pixels.
-    * order: "F" if the first axis varies fastest.
-    * view: slices that reverse axes.
+    `stored` is their type with its byte order, and `view` holds slices that reverse axes. A truncated file
+    has fewer pixels than its `shape` states.
     """
 
     def __init__(

@@ -6,7 +6,6 @@ Conventions
   "0 is white" is applied, and nothing is detected or corrected.
 * Masks are mostly 0, and most programs do not write such chunks, so a missing chunk is the fill value.
 * The geometry is that of an image in the same format: axes, orientation, voxel size and position.
-* Like any source, they are read region by region.
 """
 
 from __future__ import annotations
@@ -187,9 +186,8 @@ class _Realigned(Nearest):
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         rows, columns = (np.arange(side.start, side.stop, dtype=np.float64) for side in (y, x))
         bands = np.array_split(rows, min(len(rows) * len(columns) // BAND + 1, len(rows)))
-        return np.stack(
-            [np.concatenate([self._band(z, band, columns) for band in bands]) for z in range(z0, z1)]
-        )
+        planes = [np.concatenate([self._band(z, band, columns) for band in bands]) for z in range(z0, z1)]
+        return np.stack(planes)
 
     def _band(self, z: int, rows: NDArray[np.float64], columns: NDArray[np.float64]) -> NDArray[Any]:
         number, y, x = map(nearest, self._mapping(z, rows[:, None], columns[None]))
@@ -199,9 +197,8 @@ class _Realigned(Nearest):
         if inside.any():
             y, x = y[inside], x[inside]
             box = (slice(int(side.min()), int(side.max()) + 1) for side in (y, x))
-            values[inside] = self._source.read(int(number), int(number) + 1, *box)[
-                0, y - y.min(), x - x.min()
-            ]
+            plane = self._source.read(int(number), int(number) + 1, *box)[0]
+            values[inside] = plane[y - y.min(), x - x.min()]
         return values
 
 

@@ -92,12 +92,8 @@ def _diagnose(file: Path, format_name: str, text: str, unpacking: bool, truncate
     supported = kind_of(remedy) == kind if remedy.startswith(".") else not remedy
     if unpacking or (supported and truncated):
         return f"it ends early: the {format_name} is truncated; copy or export it again"
-    if (
-        not remedy
-        and format_name == "TIFF"
-        and file.is_file()
-        and not file.name.lower().endswith((*SUFFIXES, *PICTURES))
-    ):
+    has_image_extension = file.name.lower().endswith((*SUFFIXES, *PICTURES))
+    if not remedy and format_name == "TIFF" and file.is_file() and not has_image_extension:
         return f"its format is unknown; {EXPORT}, or state shape and type of bare pixels with `raw`"
     if not remedy:
         return f"not a readable {format_name} ({text}); export it again"

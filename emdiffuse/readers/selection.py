@@ -33,7 +33,6 @@ FORMAT_NAMES = {
     "nrrd": "NRRD file", "npy": "NumPy array", "raw": "headerless file", "zarr": "Zarr array",
     "n5": "N5 array", "precomputed": "precomputed volume", "webknossos": "webknossos dataset",
 }  # fmt: skip
-"""Format names for messages."""
 MAX_LISTED = 5
 """Maximum number of images that a message lists."""
 
@@ -174,9 +173,8 @@ def _format_images(images: Sequence[Image], numbers: Sequence[int]) -> str:
         f"{i}: {images[i].summary}" + (f" '{images[i].name}'" if images[i].name else "")
         for i in numbers[:MAX_LISTED]
     ]
-    return "; ".join(entries) + (
-        f"; and {len(numbers) - MAX_LISTED} more" if len(numbers) > MAX_LISTED else ""
-    )
+    more = f"; and {len(numbers) - MAX_LISTED} more" if len(numbers) > MAX_LISTED else ""
+    return "; ".join(entries) + more
 
 
 def _truncated(name: str, array: MappedArray, layout: Layout, reading: Reading) -> Layout:
@@ -186,13 +184,9 @@ def _truncated(name: str, array: MappedArray, layout: Layout, reading: Reading) 
     if selected is not None and selected[1] <= complete:
         warn_once("%s: the file is truncated after %d of %d slices", name, complete, layout.lengths[0])
         return replace(layout, lengths=(complete, *layout.lengths[1:]))
-    alternative = (
-        f", or keep the {complete} slices that are there by `crop: {{z: [0, {complete}]}}`"
-        if complete
-        else ""
-    )
+    alternative = f", or keep the {complete} slices that are there by `crop: {{z: [0, {complete}]}}`"
     raise Reason(
         f"the file is truncated: its header states {times(layout.lengths)} pixels of {array.dtype.name}, "
         f"which are {array.needed} bytes, but there are {array.available}; "
-        f"copy or export it again{alternative}"
+        f"copy or export it again{alternative if complete else ''}"
     )

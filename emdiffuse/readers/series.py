@@ -2,8 +2,7 @@
 
 Conventions
 -----------
-* See `base` and `names`. All slices have the same type and pixel size.
-* Their shapes may differ only on a `canvas`.
+* All slices have the same type and pixel size. Their shapes may differ only on a `canvas`.
 * TIFF and image files are read once, both for their pixels and for their checksum, unless they are so large
   that they are read in bands.
 """
@@ -30,7 +29,7 @@ from emdiffuse.readers.canvas import (
     on_canvas,
     warn_of_canvas,
 )
-from emdiffuse.readers.contents import Location
+from emdiffuse.readers.contents import Location, times
 from emdiffuse.readers.names import sort_slices
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.readers.selection import Stack, open_location
@@ -104,9 +103,8 @@ def _on_canvas(image: Stack, y: slice, x: slice) -> NDArray[Any]:
 
 
 def _open(file: Path, reading: Reading, labels: bool, content: bytes | None = None) -> Stack:
-    return open_location(
-        Location(str(file), str(file), kind_of(file.name), "", reading.raw, content, labels), reading
-    )
+    location = Location(str(file), str(file), kind_of(file.name), "", reading.raw, content, labels)
+    return open_location(location, reading)
 
 
 def open_series(
@@ -167,10 +165,7 @@ def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None
     """Refuse a slice with another shape, type or pixel size than the first; see also `canvas`."""
     similar = candidate.stored == first.stored and are_similar(candidate.shape[1:], first.shape[1:])
     if not similar or (candidate.shape != first.shape and not canvas):
-        actual, other = (
-            f"{image.shape[1]} x {image.shape[2]} pixels of {image.stored.name}"
-            for image in (candidate, first)
-        )
+        actual, other = (f"{times(s.shape[1:])} pixels of {s.stored.name}" for s in (candidate, first))
         problem = (
             f"{candidate.name}: {actual}, unlike {first.name} with {other}; all slices must have "
             "the same shape and type"

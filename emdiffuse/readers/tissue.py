@@ -150,9 +150,7 @@ def _readings(mapping: Mapping, mask_shape: Sequence[int]) -> list[Mapping]:
     resized, levels = [], []
     for length, mask_length in zip(fit.shape, mask_shape, strict=True):
         factors = (2**level for level in range(1, int(log2(length)) + 1))
-        fitting = (
-            1 / factor for factor in factors if mask_length in (length // factor, -(-length // factor))
-        )
+        fitting = (1 / n for n in factors if mask_length in (length // n, -(-length // n)))
         resized.append(mask_length / length)
         levels.append(next(fitting, resized[-1]))
     fits = dict.fromkeys((fit, Step.resampling(fit.shape, resized), Step.resampling(fit.shape, levels)))

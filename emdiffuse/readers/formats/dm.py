@@ -20,11 +20,9 @@ from emdiffuse.runtime.extras import require
 
 def images(location: Location) -> list[Image]:
     """Return the images of a file, without its thumbnail."""
-    reader = require(
-        "rsciio.digitalmicrograph", "formats", f"{location.file}: reading DM3 and DM4"
-    ).file_reader
+    library = require("rsciio.digitalmicrograph", "formats", f"{location.file}: reading DM3 and DM4")
     try:
-        signals = reader(str(location.file), lazy=True)
+        signals = library.file_reader(str(location.file), lazy=True)
     except (NotImplementedError, OSError, ValueError) as error:
         if "RGB" not in str(error):  # for colours the library only reports that it cannot read them lazily
             raise

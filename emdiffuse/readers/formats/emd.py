@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -56,7 +56,8 @@ def axes_of(node: Any) -> list[Axis] | None:
 def names_of(file: Any) -> dict[str, str]:
     """Return the names under which Velox displays its images, by the path of their arrays."""
     names: dict[str, str] = {}
-    for entry in _entries(file):
+    groups = (file[name] for name in NAMES if name in file and hasattr(file[name], "values"))
+    for entry in (_read_json(dataset) for group in groups for dataset in group.values()):
         path = entry.get("dataPath")
         if path is None and isinstance(reference := entry.get("data"), str) and reference in file:
             path = _read_json(file[reference]).get("dataPath")
@@ -82,23 +83,17 @@ def detector(node: Any) -> str:
 def _metadata(node: Any) -> dict[str, Any]:
     """Return the Velox metadata of the first frame; empty if it cannot be parsed."""
     stored = node.parent.get("Metadata")
-    try:
-        parsed = json.loads(bytes(np.asarray(stored[:, 0], np.uint8)).rstrip(b"\0"))
-    except (TypeError, ValueError, IndexError):
-        return {}
-    return parsed if isinstance(parsed, dict) else {}
-
-
-def _entries(file: Any) -> Iterator[dict[str, Any]]:
-    for group in NAMES:
-        if group in file and hasattr(file[group], "values"):
-            yield from map(_read_json, file[group].values())
+    return _parsed(lambda: bytes(np.asarray(stored[:, 0], np.uint8)).rstrip(b"\0"))
 
 
 def _read_json(dataset: Any) -> dict[str, Any]:
-    """Return the JSON text of a dataset; empty if it cannot be parsed."""
+    return _parsed(lambda: np.asarray(dataset).ravel()[0])
+
+
+def _parsed(read: Callable[[], Any]) -> dict[str, Any]:
+    """Return the JSON object in the text that a function reads; empty if there is none."""
     try:
-        parsed = json.loads(np.asarray(dataset).ravel()[0])
+        parsed = json.loads(read())
     except (TypeError, ValueError, IndexError):
         return {}
     return parsed if isinstance(parsed, dict) else {}

@@ -60,7 +60,6 @@ class Dataset:
         unsigned = VIEW.search(dataset.name) is not None and dataset.dtype == np.int16
         self.dtype = np.dtype(np.uint16) if unsigned else dataset.dtype
         self.chunks: Sequence[int] = dataset.chunks or dataset.shape
-        self.block: Sequence[int] | None = dataset.chunks
         self.fill = False
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:
@@ -158,9 +157,7 @@ def _explain_no_image(location: Location, images: dict[str, Any], arrays: dict[s
 
 
 def _level(node: Any) -> Level:
-    array = Dataset(node)
-    axes = emd.axes_of(node) or _with_sizes(node, _named_axes(node))
-    return Level(array, axes, array.block)
+    return Level(Dataset(node), emd.axes_of(node) or _with_sizes(node, _named_axes(node)), node.chunks)
 
 
 def _named_axes(node: Any) -> list[Axis]:
@@ -199,7 +196,7 @@ def _with_sizes(node: Any, axes: list[Axis]) -> list[Axis]:
 def _numbers(value: Any) -> list[float]:
     """Return an attribute as numbers; empty if it is free text."""
     try:
-        return [] if value is None else [float(v) for v in np.atleast_1d(np.asarray(value, float)).ravel()]
+        return [] if value is None else [float(v) for v in np.asarray(value, float).ravel()]
     except (TypeError, ValueError):
         return []
 
@@ -211,9 +208,7 @@ class StackedDatasets(Planes):
         parts = np.empty(len(nodes), object)
         parts[:] = [Dataset(node) for node in nodes]
         self._parts, first = parts.reshape(lengths), parts[0]
-        super().__init__(
-            lengths, first.shape, first.dtype, lambda position, part: self._parts[position][part]
-        )
+        super().__init__(lengths, first.shape, first.dtype, lambda index, part: self._parts[index][part])
         self.chunks: Sequence[int] = (*(1 for _ in lengths), *first.chunks)
         self.fill = False
 
@@ -253,13 +248,11 @@ def _imaris(file: Any) -> Image:
         times, channels = len(group), len(group["TimePoint 0"])
         parts = [group[f"TimePoint {t}/Channel {c}"] for t in range(times) for c in range(channels)]
         shape = _imaris_shape(parts[0])
-        axes = [Axis("t"), Axis("c")]
+        axes, unit = [Axis("t"), Axis("c")], info.get("Unit", "um")
         for i, (letter, full_length, count) in enumerate(zip("zyx", finest, shape, strict=True)):
             first, last = (float(info.get(f"Ext{end}{2 - i}", "nan")) for end in ("Min", "Max"))
             step = (last - first) / full_length
-            axes.append(
-                Axis(letter, step, info.get("Unit", "um"), first + step / 2, factor=full_length / count)
-            )
+            axes.append(Axis(letter, step, unit, first + step / 2, factor=full_length / count))
         array = StackedDatasets([part["Data"] for part in parts], (times, channels))
         window = {letter: (0, n) for letter, n in zip("zyx", shape, strict=True)}
         return Level(array, axes, array.chunks, window)

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,13 +28,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.readers.chunked import RepackedArray, StoredArray, open_chunked, slowest_first
-from emdiffuse.readers.contents import Axis, Image, Level, Location, times
+from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, times
 from emdiffuse.readers.formats.bigdataviewer import setups
 from emdiffuse.readers.groups import images_below
 from emdiffuse.readers.reasons import Reason
 from emdiffuse.readers.stores import key_value_store, read_json, read_optional_json
 
-Metadata = Mapping[str, Any]
 COMPRESSIONS = ("raw", "gzip", "bzip2", "xz", "blosc", "zstd", "lz4")
 PARAMETERS = ("type", "level", "useZlib", "blockSize", "preset", "cname", "clevel", "shuffle", "blocksize")
 """Parameters of compressions that tensorstore knows; it refuses others, although reading needs none."""
@@ -83,9 +82,8 @@ def _attributes(path: str) -> dict[str, Any]:
 def _level(path: str, number: int, attributes: Metadata, group_attributes: Metadata) -> Level:
     if attributes.get("isLabelMultiset"):
         raise Reason("its voxels are lists of labels (a Paintera multiset); export them as plain labels")
-    compression = attributes.get("compression") or {
-        "type": attributes.get("compressionType", "raw")
-    }  # version 0
+    of_version_0 = {"type": attributes.get("compressionType", "raw")}
+    compression = attributes.get("compression") or of_version_0
     kind = compression.get("type")
     if kind not in COMPRESSIONS:
         raise Reason(
@@ -121,13 +119,10 @@ def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: i
     """Return the axes of a level, slowest first: with its own sizes, or those of its group."""
     level_axes, group = _parse_axes(attributes, rank), _parse_axes(group_attributes, rank)
     names = [axis.name for axis in (level_axes if any(axis.name for axis in level_axes) else group)]
-    if any(
-        axis.unit for axis in level_axes
-    ):  # as in N5 Viewer, `pixelResolution` is that before downsampling
-        sized, factors = (
-            level_axes,
-            _factors(attributes, {}, 0, rank) if "pixelResolution" in attributes else [1.0] * rank,
-        )
+    if any(axis.unit for axis in level_axes):
+        # as in N5 Viewer, `pixelResolution` is that before downsampling
+        sized = level_axes
+        factors = _factors(attributes if "pixelResolution" in attributes else {}, {}, 0, rank)
     else:
         sized, factors = group, _factors(attributes, group_attributes, number, rank)
     view = re.match(r"((.+\.n5)/setup(\d+))/", path)  # of BigDataViewer
@@ -189,10 +184,8 @@ def unpacked(content: bytes) -> bytes:
             expected.append(checksum)
     for length in {len(part) for part in parts}:  # all but the last one are equally long, and checked at once
         same_length = [i for i, part in enumerate(parts) if len(part) == length]
-        actual = checksums(
-            np.frombuffer(b"".join(parts[i] for i in same_length), np.uint8).reshape(-1, length)
-        )
-        if [int(n) & 0x0FFFFFFF for n in actual] != [expected[i] for i in same_length]:
+        rows = np.frombuffer(b"".join(parts[i] for i in same_length), np.uint8).reshape(-1, length)
+        if [int(n) & 0x0FFFFFFF for n in checksums(rows)] != [expected[i] for i in same_length]:
             raise ValueError("its checksum is wrong: the block is damaged")
     return b"".join(parts)
 
@@ -208,9 +201,7 @@ def checksums(parts: NDArray[np.uint8]) -> NDArray[np.uint32]:
         stripes = np.ascontiguousarray(parts[:, :stripes_end]).view("<u4").reshape(count, -1, 4) * second
         for stripe in np.ascontiguousarray(stripes.swapaxes(0, 1)):
             lanes = _rotated(lanes + stripe, 13) * first
-        total = np.stack([_rotated(lanes[:, i], bits) for i, bits in enumerate((1, 7, 12, 18))]).sum(
-            0, np.uint32
-        )
+        total = _rotated(lanes, np.array([1, 7, 12, 18], np.uint32)).sum(1, np.uint32)
     else:
         total = np.full(count, SEED + PRIMES[4]).astype(np.uint32)
     total = total + np.uint32(length)
@@ -223,5 +214,5 @@ def checksums(parts: NDArray[np.uint8]) -> NDArray[np.uint32]:
     return np.asarray(total, np.uint32)
 
 
-def _rotated(values: NDArray[np.uint32], bits: int) -> NDArray[np.uint32]:
+def _rotated(values: NDArray[np.uint32], bits: Any) -> NDArray[np.uint32]:
     return values << np.uint32(bits) | values >> np.uint32(32 - bits)

@@ -43,9 +43,8 @@ def images(location: Location) -> list[Image]:
         skip = int(header.get("byte skip", header.get("byteskip", 0)))
         data_file = str(header.get("data file", header.get("datafile", "")))
         files = [location.file, *([location.file.parent / data_file] if data_file else [])]
-        needs_pynrrd = (
-            skip < 0 or int(header.get("line skip", header.get("lineskip", 0))) or len(data_file.split()) > 1
-        )
+        line_skip = int(header.get("line skip", header.get("lineskip", 0)))
+        needs_pynrrd = skip < 0 or line_skip or len(data_file.split()) > 1
         axes, view = _axes(header, shape[::-1])
         array: Voxels
         if not files[-1].is_file() and not needs_pynrrd:
@@ -86,9 +85,8 @@ def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis]
         start = origin[space_axis]
         if oriented and direction is not None and direction[space_axis] < 0:
             start, view[i] = start + direction[space_axis] * (lengths[i] - 1), slice(None, None, -1)
-        axes.append(
-            Axis("xyz"[space_axis], step, space[space_axis] if space_axis < len(space) else units[i], start)
-        )
+        unit = space[space_axis] if space_axis < len(space) else units[i]
+        axes.append(Axis("xyz"[space_axis], step, unit, start))
     return axes[::-1], tuple(view[::-1]) if slice(None, None, -1) in view else ()
 
 

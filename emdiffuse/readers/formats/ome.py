@@ -17,22 +17,16 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.readers.contents import Axis, Channel
+from emdiffuse.readers.contents import Axis, Channel, Metadata
 from emdiffuse.stores.placement import RECORD
-
-Metadata = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
 class OmeImage:
-    """A multiscale image of a group.
+    """A multiscale image of a group; see `Image`.
 
-    * name: its name; may be empty.
     * paths: paths of its levels from the group, finest first.
     * axes: axes of each level; empty if the group does not name them.
-    * channels: names and display ranges.
-    * labels: whether its values are object IDs.
-    * placement: see `Image`.
     """
 
     name: str
@@ -48,7 +42,7 @@ def images_of(attributes: Metadata) -> list[OmeImage]:
     ome = attributes.get("ome", attributes)
     if not isinstance(ome, Mapping):
         return []
-    channels = _channels(ome.get("omero") or {})
+    channels = [_channel(entry) for entry in (ome.get("omero") or {}).get("channels") or []]
     return [
         OmeImage(
             str(image.get("name") or ""),
@@ -142,13 +136,7 @@ def _step(step: Metadata, rank: int) -> tuple[Any, Any]:
     return unknown
 
 
-def _channels(omero: Metadata) -> list[Channel]:
-    channels = []
-    for channel in omero.get("channels") or []:
-        window = channel.get("window") or {}
-        display_range = (
-            (float(window["start"]), float(window["end"])) if {"start", "end"} <= window.keys() else None
-        )
-        label = channel.get("label")
-        channels.append(Channel(None if label is None else str(label), display_range))
-    return channels
+def _channel(omero: Metadata) -> Channel:
+    window, label = omero.get("window") or {}, omero.get("label")
+    ends = (float(window["start"]), float(window["end"])) if {"start", "end"} <= window.keys() else None
+    return Channel(None if label is None else str(label), ends)

@@ -11,14 +11,14 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from math import prod
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.readers.chunked import Key, RepackedArray, StoredArray, open_chunked, slowest_first
-from emdiffuse.readers.contents import Axis, Image, Level, Location, times
+from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, times
 from emdiffuse.readers.reasons import Reason
 from emdiffuse.readers.stores import key_value_store, read_json, redirect_target
 from emdiffuse.stores.placement import RECORD
@@ -26,7 +26,6 @@ from emdiffuse.stores.placement import RECORD
 DECODERS = {".gz": "gzip_decode", ".br": "brotli_decode", ".zstd": "zstd_decode"}
 """Suffixes of compressed chunks, and what imagecodecs calls the codec."""
 DRIVER = "neuroglancer_precomputed"
-Metadata = Mapping[str, Any]
 
 
 def images(location: Location) -> list[Image]:

@@ -1,9 +1,7 @@
 """Headerless pixels, whose shape and type the user states with `raw`.
 
-Conventions
------------
-* Without a stated byte order, pixels that make sense only in the other one are refused. Fiji writes
-  big-endian files.
+Without a stated byte order, pixels that make sense only in the other one are refused. Fiji writes big-endian
+files.
 """
 
 from __future__ import annotations
@@ -43,10 +41,8 @@ def images(location: Location) -> list[Image]:
         )
     if "byte_order" not in raw.model_fields_set:
         *slices, rows, columns = raw.shape
-        sample_rows = min(rows, max(2, SAMPLE // columns))
-        if is_swapped(
-            array[(*(slice(n // 2, n // 2 + 1) for n in slices), slice(0, sample_rows), slice(0, columns))]
-        ):
+        middle = (slice(n // 2, n // 2 + 1) for n in slices)
+        if is_swapped(array[(*middle, slice(0, min(rows, max(2, SAMPLE // columns))), slice(0, columns))]):
             raise Reason(
                 "its pixels are an image only in the other byte order; state `byte_order: big` in `raw`, or "
                 "`little` if they are right as they are"

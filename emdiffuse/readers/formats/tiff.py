@@ -134,9 +134,8 @@ def _level(location: Location, tif: tifffile.TiffFile, number: int, level: int, 
     planes = prod(lengths[: len(lengths) - keyframe.ndim])
     array: Voxels
     if len(series.pages) == 1 and planes > 1:  # as ImageJ stores a large stack
-        pixels = MappedArray(
-            location.file, lengths, series.dtype.newbyteorder(tif.byteorder), series.dataoffset or 0
-        )
+        stored = series.dtype.newbyteorder(tif.byteorder)
+        pixels = MappedArray(location.file, lengths, stored, series.dataoffset or 0)
         if series.dataoffset is None or pixels.available < pixels.needed:
             raise Reason("the file is truncated; copy or export it again")
         if transform.orientation != 1 or transform.palette is not None:
@@ -209,11 +208,8 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, planes: int) -> None:
             raise Reason(f"{subject}the image has no height or width; export it again")
         require_plausible((page.imagelength, page.imagewidth), size)
         parts = zip(page.dataoffsets, page.databytecounts, strict=False)
-        present, expected = (
-            sum(0 < offset < offset + count <= size for offset, count in parts),
-            prod(page.chunked),
-        )
-        if present < expected:
+        present = sum(0 < offset < offset + count <= size for offset, count in parts)
+        if present < (expected := prod(page.chunked)):
             raise Reason(
                 f"{subject}only {present} of {expected} strips (or tiles) of its pixels exist: the file is "
                 "truncated, or was not completely written; copy or export it again"
@@ -303,9 +299,8 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
         rows, columns = columns, rows
     if not _is_flat(page):
         return _decode(frame, file, rows, columns)
-    pixels = MappedArray(
-        file, page.shape, page.dtype.newbyteorder(page.parent.byteorder), frame.dataoffsets[0]
-    )
+    stored = page.dtype.newbyteorder(page.parent.byteorder)
+    pixels = MappedArray(file, page.shape, stored, frame.dataoffsets[0])
     return pixels[(rows, columns, *(slice(0, samples) for samples in page.shape[2:]))]
 
 

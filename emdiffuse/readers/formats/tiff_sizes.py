@@ -65,14 +65,12 @@ def voxel_size(tif: tifffile.TiffFile, series: int, file: Path) -> Size:
 def level_factors(tif: tifffile.TiffFile, series: int, level: int) -> tuple[float, float, float]:
     """Return the downsampling factors (z, y, x) of a level: integers if the lengths were rounded."""
     full, reduced = (tif.series[series].levels[number].keyframe for number in (0, level))
-    factors = []
-    for length, reduced_length in (
-        (full.imagelength, reduced.imagelength),
-        (full.imagewidth, reduced.imagewidth),
-    ):
-        ratio = round(length / reduced_length)
-        factors.append(ratio if abs(length - reduced_length * ratio) < ratio else length / reduced_length)
-    return 1, factors[0], factors[1]
+    return 1, _factor(full.imagelength, reduced.imagelength), _factor(full.imagewidth, reduced.imagewidth)
+
+
+def _factor(length: int, reduced: int) -> float:
+    ratio = round(length / reduced)
+    return ratio if abs(length - reduced * ratio) < ratio else length / reduced
 
 
 def ome_image(tif: tifffile.TiffFile, series: int) -> Mapping[str, str]:
@@ -97,9 +95,8 @@ def _ome_element(tif: tifffile.TiffFile, series: int) -> ElementTree.Element:
 def channels_of(tif: tifffile.TiffFile, series: int) -> list[Channel]:
     """Return names and display ranges of the channels, if OME or ImageJ state them."""
     with contextlib.suppress(KeyError, IndexError, ElementTree.ParseError):
-        return [
-            Channel(channel.get("Name")) for channel in _ome_element(tif, series).iterfind("Pixels/Channel")
-        ]
+        channels = _ome_element(tif, series).iterfind("Pixels/Channel")
+        return [Channel(channel.get("Name")) for channel in channels]
     properties = tif.imagej_metadata or {}
     with contextlib.suppress(KeyError, TypeError, ValueError):
         ends = [float(n) for n in properties.get("Ranges") or (properties["min"], properties["max"])]
@@ -174,10 +171,8 @@ def interleaved_detectors(tif: tifffile.TiffFile, series: Any) -> list[str]:
         return []
     labels = list((tif.imagej_metadata or {}).get("Labels") or [])
     detectors = [_detector(page.aspage()) for page in series.pages] if not labels else []
-    for names, min_cycles in (
-        (detectors, 1),
-        (labels or [_title(page.aspage()) for page in series.pages], 2),
-    ):
+    titles = labels or [_title(page.aspage()) for page in series.pages]
+    for names, min_cycles in ((detectors, 1), (titles, 2)):
         distinct = list(dict.fromkeys(names))
         cycles = len(names) // max(len(distinct), 1)
         regular = names == distinct * cycles and len(names) == len(series.pages)

@@ -1,9 +1,4 @@
-"""Conversion between stored and shown pixels of a TIFF: photometric, orientation, palette.
-
-Conventions
------------
-* See `tiff`. A page is a plane (y, x).
-"""
+"""Conversion between stored and shown pixels of a TIFF: photometric, orientation, palette; see `tiff`."""
 
 from __future__ import annotations
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import codecs
 import contextlib
 import re
-from collections.abc import Iterator
 from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -34,11 +33,7 @@ DISPLAY = 1024
 ZEISS_KEYS = ("ap_image_pixel_size", "ap_width", "ap_pixel_size")
 ZEISS_ROUNDED = 0.01
 """Relative tolerance between that number and the rounded size in the text."""
-
-
-UNREADABLE = (
-    KeyError, IndexError, TypeError, ValueError, ZeroDivisionError, StopIteration, ElementTree.ParseError,
-)  # fmt: skip
+UNREADABLE = (KeyError, IndexError, TypeError, ValueError, ZeroDivisionError, ElementTree.ParseError)
 """Exceptions raised by a reader for another vendor's file, or for unexpected metadata."""
 
 
@@ -59,11 +54,9 @@ def vendor_metadata(page: Any, file: Path) -> VendorMetadata:
     for read in readers:
         with contextlib.suppress(*UNREADABLE):
             candidates.append(read(page))
-    sizes = [(plausible_size(metadata.height), plausible_size(metadata.width)) for metadata in candidates]
+    sizes = [(plausible_size(y), plausible_size(x)) for y, x, _ in candidates]
     height, width = next((size for size in sizes if size != (None, None)), (None, None))
-    bars = (
-        metadata.bar for metadata in candidates if metadata.bar and 0 < metadata.bar < page.imagelength / 2
-    )
+    bars = (bar for _, _, bar in candidates if bar and 0 < bar < page.imagelength / 2)
     return VendorMetadata(height, width, next(bars, None))
 
 
@@ -102,9 +95,8 @@ def _parse_properties(text: str, columns: int, rows: int) -> VendorMetadata:
     bar = bar if bar and 0 < bar < rows / 2 else None
     with contextlib.suppress(*UNREADABLE):
         if "PixelSizeX" in properties:  # TESCAN, in meters
-            return VendorMetadata(
-                float(properties["PixelSizeY"]) * 1e9, float(properties["PixelSizeX"]) * 1e9, bar
-            )
+            y, x = (float(properties[f"PixelSize{axis}"]) * 1e9 for axis in "YX")
+            return VendorMetadata(y, x, bar)
         if "[SemImageFile]" in text:  # Hitachi, in nanometers, for an image of the stated width
             width = properties.get("DataSize", "").partition("x")[0]
             pixel = float(properties["PixelSize"]) if width in ("", str(columns)) else None
@@ -226,13 +218,9 @@ def _xml(text: str) -> ElementTree.Element:
     return ElementTree.fromstring(re.sub(r"[\x00-\x08\x0b-\x1f]", "", text).strip())
 
 
-def _elements(root: ElementTree.Element, name: str) -> Iterator[ElementTree.Element]:
-    """Yield the elements of a name, in any namespace."""
-    return (element for element in root.iter() if str(element.tag).rpartition("}")[2] == name)
-
-
 def _element(root: ElementTree.Element, name: str) -> ElementTree.Element | None:
-    return next(_elements(root, name), None)
+    """Return the first element of a name, in any namespace."""
+    return root.find(f".//{{*}}{name}")
 
 
 def _number(root: ElementTree.Element, name: str) -> float | None:
@@ -250,6 +238,6 @@ def _unit(element: ElementTree.Element | None, default_unit: str) -> float:
 
 
 def _length(root: ElementTree.Element, name: str, default_unit: str = "m") -> float:
-    """Return a length with its unit; raise StopIteration if there is none."""
-    element = next(_elements(root, name))
+    """Return a length with its unit; raise IndexError if there is none."""
+    element = root.findall(f".//{{*}}{name}")[0]
     return float(element.text or "nan") * _unit(element, default_unit)

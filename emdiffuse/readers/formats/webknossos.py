@@ -35,14 +35,13 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import intersect, relative_to, shape_of
 from emdiffuse.readers.axes import letters_of
 from emdiffuse.readers.chunked import KeyedArray
-from emdiffuse.readers.contents import Axis, Image, Index, Level, Location, boxes_of
+from emdiffuse.readers.contents import Axis, Image, Index, Level, Location, Metadata, boxes_of
 from emdiffuse.readers.formats import n5, precomputed, zarr
 from emdiffuse.readers.reasons import Reason, read_errors
 from emdiffuse.readers.stores import NoResponseError, read_json, read_optional_json
 from emdiffuse.runtime.system import as_posix
 
 PROPERTIES = "datasource-properties.json"
-Metadata = Mapping[str, Any]
 
 HEADER = struct.Struct("<3sBBBBBQ")
 TYPES = ("u1", "u2", "u4", "u8", "f4", "f8", "i1", "i2", "i4", "i8")
@@ -205,12 +204,8 @@ def read_header(file: Path) -> Header:
         with file.open("rb") as stream:
             content = stream.read(HEADER.size)
         magic, version, sides, compression, kind, size, offset = HEADER.unpack(content)
-        if (
-            magic != b"WKW"
-            or version != 1
-            or not 1 <= kind <= len(TYPES)
-            or compression not in (RAW, LZ4, LZ4HC)
-        ):
+        is_supported = version == 1 and 1 <= kind <= len(TYPES) and compression in (RAW, LZ4, LZ4HC)
+        if magic != b"WKW" or not is_supported:
             raise ValueError("its header is of an unknown kind")
         dtype = np.dtype(TYPES[kind - 1]).newbyteorder("<")
         block = 1 << (sides & 15)

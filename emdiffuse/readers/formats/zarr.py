@@ -11,14 +11,14 @@ Conventions
 from __future__ import annotations
 
 import zipfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.readers.chunked import StoredArray, open_chunked
-from emdiffuse.readers.contents import Axis, Image, Level, Location, times
+from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, times
 from emdiffuse.readers.formats import ome
 from emdiffuse.readers.groups import images_at, images_below
 from emdiffuse.readers.reasons import Reason
@@ -31,7 +31,6 @@ from emdiffuse.readers.stores import (
     read_optional_json,
 )
 
-Metadata = Mapping[str, Any]
 CODECS = ("codec", "compressor", "filter", "chunk_key_encoding", "data_type", "dtype")
 """Words in tensorstore's errors about features that zarr-python may support."""
 
@@ -70,17 +69,15 @@ def _nested_images(location: Location, attributes: Metadata) -> list[Image]:
         return [image for number in numbers for image in images_at(location, str(number), images)]
     archive, inside = archive_of(location.path)
     root = Path(location.path) if archive is None else zipfile.Path(archive, f"{inside}/" if inside else "")
-    matches = images_below(
-        location,
-        root,
-        lambda child: _node_images(child.path, *node_at(child.path, required=False), min_rank=2),
-    )
-    if not matches:
-        container, remedy = (
-            ("Zarr group", "check the path") if archive is None else ("ZIP archive", "unpack it first")
-        )
-        raise Reason(f"this {container} contains no Zarr or N5 image; {remedy}")
-    return matches
+    if matches := images_below(location, root, _child_images):
+        return matches
+    if archive is None:
+        raise Reason("this Zarr group contains no Zarr or N5 image; check the path")
+    raise Reason("this ZIP archive contains no Zarr or N5 image; unpack it first")
+
+
+def _child_images(child: Location) -> list[Image]:
+    return _node_images(child.path, *node_at(child.path, required=False), min_rank=2)
 
 
 def _array_image(path: str, attributes: Metadata, array: Metadata) -> Image:
