@@ -17,7 +17,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from emdiffuse.runtime.errors import ConfigError, InUseError
+from emdiffuse.runtime.errors import ConfigError, DataError, InUseError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.atomic import scratch, swap_in
@@ -103,15 +103,15 @@ def require_fitting(
     path: Path, shape: Sequence[int], overwrite: bool = False, format: VolumeFormat | None = None
 ) -> None:
     """Refuse a shape (z, y, x) that the format, or users' additions to an earlier output, cannot take."""
-    from emdiffuse.writers import hdf5, png
+    from emdiffuse.writers import hdf5
 
     format = format or format_of(path)
     if format.folder:
         require_own_folder(path, grid=Grid(tuple(shape)), overwrite=overwrite)
     elif format is VolumeFormat.hdf5 and not overwrite and is_own_file(path):
         hdf5.require_fitting(path, tuple(shape))
-    elif format is VolumeFormat.png:
-        png.require_single(path, shape)
+    elif format is VolumeFormat.png and shape[0] != 1:
+        raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")
 
 
 def write(

@@ -116,12 +116,9 @@ def _labels_like(
     canvas = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
     mapping = mapping_to_labels(volume, labels, measured_size, canvas)
     require_overlap(mapping, labels.placement, volume.placement, labels.name)
-    image, grid = (
-        image_of_source(labels, Path(source), reading),
-        image_of_source(volume, Path(like), Reading()),
-    )
+    image = image_of_source(labels, Path(source), reading)
     return replace(
-        grid,
+        image_of_source(volume, Path(like), Reading()),
         voxels=placed(upright(labels), mapping, volume.shape).voxels,
         display=Display(),
         name=image.name,
@@ -144,9 +141,8 @@ def _narrowed(labels: OutputImage, bits: int, source: Path | str) -> OutputImage
             )
         return narrow
 
-    return replace(
-        labels, voxels=LazyVoxels(labels.voxels.shape, dtype, read), coarser=(), tiff_metadata=None
-    )
+    voxels = LazyVoxels(labels.voxels.shape, dtype, read)
+    return replace(labels, voxels=voxels, coarser=(), tiff_metadata=None)
 
 
 def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
@@ -212,9 +208,7 @@ def resampled(image: OutputImage, voxel_size: Sequence[float], source: Path | st
             f"{source}: its voxels have {stated_size} nm; choose a `--voxel-size` that is closer to it"
         )
     z, y, x = (position + (b - (a or b)) / 2 for position, a, b in zip(image.origin, old, new, strict=True))
-    voxels = (nearest_voxels if image.objects else resample_voxels)(
-        image.voxels, (steps[0], steps[1], steps[2])
-    )
+    voxels = (nearest_voxels if image.objects else resample_voxels)(image.voxels, steps)
     return replace(
         image,
         voxels=voxels,

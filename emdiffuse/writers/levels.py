@@ -1,17 +1,16 @@
 """Copy an image into formats with several resolution levels, box by box.
 
-Conventions
------------
-* Existing coarser levels are copied; otherwise each is averaged from the one that was written before, so that
-  the image itself is read once. Labels are subsampled instead.
+Existing coarser levels are copied; otherwise each is averaged from the one that was written before, so that
+the image itself is read once. Labels are subsampled instead.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -24,13 +23,6 @@ from emdiffuse.stores.pyramid import average_box, halving
 from emdiffuse.writers.output_image import OutputImage
 
 Scale = tuple[int, int, int]
-
-
-class Target(Voxels, Protocol):
-    """An array that can be written, and read again."""
-
-    def __setitem__(self, box: Box, values: NDArray[Any], /) -> None:
-        """Write a box."""
 
 
 def downsample(voxels: Voxels, step: Scale) -> LazyVoxels:
@@ -68,14 +60,14 @@ def boxes_of(shape: Sequence[int], size: Sequence[int] = SHARD) -> list[Box]:
 
 def write_levels(
     image: OutputImage,
-    create: Callable[[int, Voxels, Scale], Target],
+    create: Callable[[int, Voxels, Scale], Any],
     destination: Path,
     offset: Sequence[int] = (0, 0, 0),
 ) -> list[Scale]:
     """Write all resolution levels, and return the downsampling factors (z, y, x) of each.
 
-    `create` makes a level from its number, its voxels and its factors. `offset` is the index of the first
-    voxel in a global grid; coarser voxels start at multiples of their factors in that grid.
+    `create` makes a level, an `Array` or a TensorStore, from its number, its voxels and its factors. `offset`
+    is the index of the first voxel in a global grid, where coarser ones start at multiples of their factors.
     """
     on_grid = not any(np.mod(offset, scale).any() for scale in image.scales)
     copy_levels = bool(image.coarser) and on_grid
@@ -98,6 +90,11 @@ def write_levels(
         if step is None:
             return scales
         widths = [first // scale % s for first, scale, s in zip(offset, scales[-1], step, strict=True)]
-        source = (subsample if image.objects else downsample)(pad_front(target, widths), step)
+        written = LazyVoxels(source.shape, np.dtype(source.dtype.name), partial(_read, target))
+        source = (subsample if image.objects else downsample)(pad_front(written, widths), step)
         z, y, x = (a * b for a, b in zip(scales[-1], step, strict=True))
         scales.append((z, y, x))
+
+
+def _read(level: Any, box: Box) -> NDArray[Any]:
+    return np.asarray(level[box])

@@ -10,6 +10,7 @@ Conventions
 
 from __future__ import annotations
 
+from math import prod
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
             f"{destination}: MRC does not support {dtype}; convert to {', '.join(MODES)}, "
             "such as by `--bits 16`"
         )
-    count, total, squares = 0, 0.0, 0.0
+    count, total, squares = prod(shape), 0.0, 0.0
     low, high = np.inf, -np.inf
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
     placement = MRC_MARK + image.record.encode() if image.record else b""
@@ -49,11 +50,8 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
             file.data[z] = plane
             values = plane.astype(np.float64)
             low, high = min(low, float(values.min())), max(high, float(values.max()))
-            count, total, squares = (
-                count + values.size,
-                total + float(values.sum()),
-                squares + float((values**2).sum()),
-            )
+            total += float(values.sum())
+            squares += float((values**2).sum())
         if image.volume and not image.display.frames:
             file.set_volume()
         else:

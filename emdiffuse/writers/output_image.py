@@ -60,7 +60,8 @@ class OutputImage:
     placement: Placement | None = None
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "history", ascii_of(self.history))
+        line = " ".join(self.history.split()).encode("ascii", "backslashreplace").decode()
+        object.__setattr__(self, "history", line)
 
     @property
     def record(self) -> str:
@@ -71,11 +72,6 @@ class OutputImage:
     def axes(self) -> str:
         """Letters of the axes: "zyx", or "tyx" for a movie."""
         return "tyx" if self.display.frames else "zyx"
-
-
-def ascii_of(text: str) -> str:
-    """Return a history as the formats require it: one line of ASCII."""
-    return " ".join(text.split()).encode("ascii", "backslashreplace").decode()
 
 
 def slices_of(voxels: Voxels, transform: Callable[[NDArray[Any]], NDArray[Any]]) -> Iterator[NDArray[Any]]:

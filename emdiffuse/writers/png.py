@@ -1,13 +1,10 @@
 """Write PNG, for images that came as PNG or JPEG.
 
-Conventions
------------
-* A PNG holds one image of 8 or 16 bits. Its text states the program and how the image was made.
+A PNG holds one image of 8 or 16 bits. Its text states the program and how the image was made.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
@@ -18,17 +15,10 @@ from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.output_image import OutputImage
 
 
-def require_single(path: Path, shape: Sequence[int]) -> None:
-    """Refuse several slices."""
-    if shape[0] != 1:
-        raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")
-
-
 def write_png(path: Path, image: OutputImage, destination: Path) -> None:
     """Write an image as PNG; see `tiff.write_tiff`."""
     from PIL import Image, PngImagePlugin
 
-    require_single(destination, image.voxels.shape)
     if image.voxels.dtype.name not in ("uint8", "uint16"):
         raise DataError(f"{destination}: a PNG does not support {image.voxels.dtype}; write .tif instead")
     text = PngImagePlugin.PngInfo()

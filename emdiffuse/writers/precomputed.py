@@ -69,7 +69,7 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
             },
         }
         store = ts.open(spec, create=True, open=True).result()
-        return BlockingArray(store[..., 0][ts.d[:].transpose[::-1]][ts.d[:].translate_to[0]])
+        return store[..., 0][ts.d[:].transpose[::-1]][ts.d[:].translate_to[0]]
 
     write_levels(image, create, destination, offset)
     info = json.loads((folder / "info").read_text(encoding="utf-8"))
@@ -106,20 +106,3 @@ def _origin_beside_raw_data(image: OutputImage, size: Sequence[float]) -> Sequen
 
 def _voxel_at(position: float, side: float) -> int:
     return floor(position / side + 1e-3)
-
-
-class BlockingArray:
-    """A tensorstore array (z, y, x) with blocking reads and writes."""
-
-    def __init__(self, store: Any) -> None:
-        self._store = store
-        self.shape = tuple(store.shape)
-        self.dtype = np.dtype(store.dtype.numpy_dtype)
-
-    def __getitem__(self, box: tuple[slice, ...]) -> Any:
-        """Return the values of a box."""
-        return self._store[box].read().result()
-
-    def __setitem__(self, box: tuple[slice, ...], values: Any) -> None:
-        """Write a box."""
-        self._store[box].write(values).result()

@@ -26,6 +26,7 @@ from emdiffuse.config.units import UNITS
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.progress import progress
+from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import TIFF_TAG
 from emdiffuse.writers.output_image import OutputImage, slices_of
 from emdiffuse.writers.tiff_facts import IMAGE_HISTORY, TiffFacts
@@ -46,16 +47,17 @@ def write_tiff(path: Path, image: OutputImage, destination: Path) -> None:
     `path` is a temporary file; messages name `destination`.
     """
     original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
-    dtype = _type_to_write(image.voxels.dtype, original.stored)
+    stored = original.stored
+    dtype = stored if stored is not None and stored.name in ROUND_TRIP_TYPES else np.dtype(image.voxels.dtype)
     depth, *sides = image.voxels.shape
     shape = (depth, *(sides[::-1] if original.shown.orientation >= 5 else sides))
     big = int(np.prod(shape)) * dtype.itemsize > CLASSIC_TIFF_BYTES
     kind = _kind(destination, image, original, dtype, big)
-    tags = (*original.tags, (IMAGE_HISTORY, 2, None, image.history, True))
+    tags = [*original.tags, (IMAGE_HISTORY, 2, None, image.history, True)]
     if image.record:
-        tags = (*tags, (TIFF_TAG, 2, None, image.record, True))
+        tags.append((TIFF_TAG, 2, None, image.record, True))
     if original.shown.orientation != 1:
-        tags = (*tags, (ORIENTATION, 3, 1, original.shown.orientation, True))
+        tags.append((ORIENTATION, 3, 1, original.shown.orientation, True))
     options = {"imagej": _imagej, "ome": _ome, "plain": _plain}[kind](image, original)
     options["extratags"] = (*tags, *options.get("extratags", ()))
     planes = slices_of(image.voxels, lambda plane: _as_stored(plane, original.shown, dtype))
@@ -114,9 +116,8 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     properties = {**original.imagej, "axes": image.axes.upper()}
     properties["Info"] = _description(image, original)
     if "vunit" in properties:  # it stands in the description, where ImageJ writes µ as \u00B5
-        properties["vunit"] = re.sub(
-            r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", str(properties["vunit"])
-        )
+        unit = str(properties["vunit"])
+        properties["vunit"] = re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", unit)
     options: dict[str, Any] = {"metadata": properties}
     if width is not None and height is not None:
         properties["unit"] = "nm"
@@ -193,19 +194,9 @@ def _rational(value: float) -> tuple[int, int]:
     return Fraction(value).limit_denominator(int((2**32 - 1) / max(value, 1))).as_integer_ratio()
 
 
-def _type_to_write(dtype: np.dtype[Any], stored: np.dtype[Any] | None) -> np.dtype[Any]:
-    """Return the data type to write: that of the input if it can represent the result."""
-    return stored if stored is not None and stored.name in ROUND_TRIP_TYPES else np.dtype(dtype)
-
-
 def _as_stored(plane: NDArray[Any], transform: PixelTransform, dtype: np.dtype[Any]) -> NDArray[Any]:
     """Convert a plane to the stored form of the input's file."""
-    if plane.dtype != dtype:
-        if dtype.kind in "iu":
-            limits = np.iinfo(dtype)
-            plane = np.clip(np.rint(plane.astype(np.float64)), limits.min, limits.max)
-        plane = plane.astype(dtype)
-    return transform.undo(plane)
+    return transform.undo(plane if plane.dtype == dtype else cast_to(plane.astype(np.float64), dtype))
 
 
 def without_calibration(original: TiffFacts) -> TiffFacts:

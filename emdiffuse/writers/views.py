@@ -9,6 +9,7 @@ Conventions
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import ceil
 from typing import Any
 
@@ -37,7 +38,7 @@ def rescale_intensity(voxels: Voxels, low: float, high: float, dtype: DTypeLike)
     return LazyVoxels(voxels.shape, target, read)
 
 
-def resample_voxels(voxels: Voxels, steps: tuple[float, float, float]) -> LazyVoxels:
+def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     """Resample to voxels whose size (z, y, x) is `steps` of the original ones."""
     shape = tuple(max(1, round(n / step)) for n, step in zip(voxels.shape, steps, strict=True))
 
@@ -51,14 +52,14 @@ def resample_voxels(voxels: Voxels, steps: tuple[float, float, float]) -> LazyVo
     return LazyVoxels(shape, voxels.dtype, read)
 
 
-def nearest_voxels(labels: Voxels, steps: tuple[float, float, float]) -> LazyVoxels:
+def nearest_voxels(labels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     """Resample labels to the grid of `resample_voxels`, by nearest neighbour."""
     sides = zip(resample_voxels(labels, steps).shape, steps, labels.shape, strict=True)
     positions = [np.minimum((np.arange(new) + 0.5) * step - 0.5, old - 1) for new, step, old in sides]
     return Nearest(open_labels(labels, Reading(axes="zyx")), positions).voxels
 
 
-def _resample_box(voxels: Voxels, steps: tuple[float, float, float], box: Box) -> NDArray[Any]:
+def _resample_box(voxels: Voxels, steps: Sequence[float], box: Box) -> NDArray[Any]:
     kernels = [_kernel(side, step, n) for side, step, n in zip(box, steps, voxels.shape, strict=True)]
     values = np.asarray(voxels[tuple(slice(int(taps.min()), int(taps.max()) + 1) for taps, _ in kernels)])
     for axis, (taps, weights) in enumerate(kernels):

@@ -21,7 +21,6 @@ from emdiffuse.stores.placement import RECORD
 from emdiffuse.stores.volume import as_frames, multiscale, omero
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.precomputed import BlockingArray
 
 CHUNK = (64, 128, 128)
 """Chunks of Zarr 2, which has no shards: large enough for few files, small enough for viewers."""
@@ -56,7 +55,7 @@ def write_old_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
             },
             "store_data_equal_to_fill_value": True,
         }
-        return BlockingArray(ts.open(spec, create=True, open=True).result())
+        return ts.open(spec, create=True, open=True).result()
 
     entry = {"version": "0.4"} | _multiscale(image, write_levels(image, create, destination))
     write_json(folder / ".zgroup", {"zarr_format": 2})
