@@ -86,10 +86,10 @@ class Array:
         self.attributes: dict[str, Any] = metadata.get("attributes", {})
         self.shape: tuple[int, ...] = tuple(self._store.shape)
         self.dtype: np.dtype[Any] = self._store.dtype.numpy_dtype
-        written = self._store.chunk_layout.write_chunk.shape or ()
-        self.chunk: tuple[int, ...] = tuple(int(n or 0) for n in written)
+        self.chunk = tuple(int(n or 0) for n in self._store.chunk_layout.write_chunk.shape or ())
         self.read_chunk = tuple(int(n or 0) for n in self._store.chunk_layout.read_chunk.shape or ())
-        if 0 in self.shape or not 0 < prod(self.chunk) * self.dtype.itemsize <= LARGEST_CHUNK:
+        self._chunk_bytes = prod(self.chunk) * self.dtype.itemsize
+        if 0 in self.shape or not 0 < self._chunk_bytes <= LARGEST_CHUNK:
             raise StoreError(
                 f"{path}: emdiffuse does not write arrays of this size or with such chunks; recreate it"
             )
@@ -137,9 +137,8 @@ class Array:
         except ValueError as error:
             if is_usage_error(error):
                 raise
-            raise AccessError(
-                describe_failure(self.path, "written", os_error(error), first_line(error))
-            ) from None
+            failure = describe_failure(self.path, "written", os_error(error), first_line(error))
+            raise AccessError(failure) from None
 
     def _write_chunk(self, index: Sequence[int], values: NDArray[Any]) -> None:
         content = self._encoded(index, values)
@@ -170,7 +169,7 @@ class Array:
         """Return the value that fills a chunk (or shard), without decoding it; None if there is none."""
         path, box = self.chunk_path(index), self.box(index)
         with suppress(OSError):  # reading its voxels will report this
-            if path.stat().st_size * BLANK_RATIO < prod(self.chunk) * self.dtype.itemsize:
+            if path.stat().st_size * BLANK_RATIO < self._chunk_bytes:
                 first = self[tuple(slice(side.start, side.start + 1) for side in box)]
                 if path.read_bytes() == self._encoded(index, np.broadcast_to(first, shape_of(box))):
                     return first.flat[0]
@@ -185,7 +184,7 @@ class Array:
         path = self.chunk_path(index)
         if not path.exists():
             return MISSING
-        return damage_of(path, self.path / "zarr.json", self.chunk, self.dtype)
+        return damage_of(path, self.path / "zarr.json", self.box(index), self._chunk_bytes)
 
     @property
     def grid(self) -> tuple[int, ...]:
@@ -208,27 +207,17 @@ class Array:
         return self.chunk_path(index).exists()
 
     def intact(self, index: Sequence[int]) -> bool:
-        """Return whether the chunk (or shard) at a grid position was written, and is not damaged.
-
-        A damaged one is removed, to be recomputed, because parts of it could not be rewritten.
-        """
-        if not self.exists(index):
-            return False
-        try:
-            self[self.box(index)]
-        except DamagedError as error:
-            logger.warning("%s; recomputing it", error)
-            self.chunk_path(index).unlink(missing_ok=True)
-            return False
-        return True
+        """Return whether the chunk (or shard) at a grid position was written, and is not damaged."""
+        return self.exists(index) and self._read_or_discard(self.box(index))
 
     def is_complete(self, box: Box) -> bool:
-        """Return whether the shard of a box exists and is not truncated, without decoding all of it.
+        """Return whether the shard of a box exists and is not truncated, without decoding all of it."""
+        return self._read_or_discard(tuple(slice(side.start, side.start + 1) for side in box))
 
-        A truncated one is removed, to be recomputed.
-        """
+    def _read_or_discard(self, box: Box) -> bool:
+        """Return whether a box is readable; a damaged shard is removed, as it cannot be rewritten in part."""
         try:
-            self[tuple(slice(side.start, side.start + 1) for side in box)]
+            self[box]
         except DamagedError as error:
             logger.warning("%s; recomputing it", error)
             error.chunk.unlink(missing_ok=True)

@@ -8,59 +8,41 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Sequence
-from math import prod
 from pathlib import Path
-from typing import Any
 
-import numpy as np
 import tensorstore as ts
 
-from emdiffuse.runtime.errors import AccessError, StoreError
+from emdiffuse.core.boxes import Box
+from emdiffuse.runtime.errors import AccessError
 from emdiffuse.runtime.files.disks import describe_failure
 from emdiffuse.runtime.system import errno_of
 
 MISSING = "missing"
 
 
-def damage_of(path: Path, metadata: Path, chunk: Sequence[int], dtype: np.dtype[Any]) -> str | None:
-    """Return what is wrong with a chunk (or shard) of a Zarr 3 array; None if it can be decoded.
+def damage_of(path: Path, metadata: Path, box: Box, size: int) -> str | None:
+    """Return what is wrong with a chunk (or shard) that holds a `box` of `size` bytes; None if nothing is.
 
     All its bytes are read first and then decoded in memory, so that file errors are not mistaken for damage.
     Memory for the result is allocated first, because a decoder without memory fails as on damaged data.
     """
     try:
         content, text = path.read_bytes(), metadata.read_bytes()
-        bytearray(2 * prod(chunk) * dtype.itemsize)
+        bytearray(2 * size)
     except OSError as error:
         raise AccessError(describe_failure(path, "read", error.errno or 0, str(error))) from None
     except MemoryError:
         raise AccessError(describe_failure(path, "read", errno.ENOMEM)) from None
-    index = path.parts[-len(chunk) :]
+    index = path.parts[-len(box) :]
     context = ts.Context()
     copy = ts.KvStore.open({"driver": "memory"}, context=context).result()
     copy["zarr.json"], copy["/".join(("c", *index))] = text, content
     try:
         spec = {"driver": "zarr3", "kvstore": {"driver": "memory"}, "fill_missing_data_reads": False}
-        array = ts.open(spec, context=context).result()
-        box = tuple(
-            slice(int(i) * c, min((int(i) + 1) * c, n))
-            for i, c, n in zip(index, chunk, array.shape, strict=True)
-        )
-        array[box].read().result()
+        ts.open(spec, context=context).result()[box].read().result()
     except ValueError as error:
         return f"damaged ({first_line(error)})"
     return None
-
-
-def require_mappings(metadata: dict[str, Any], path: Path) -> None:
-    """Refuse a node's metadata if known attributes are not mappings."""
-    attributes = metadata.get("attributes", {})
-    sections = [attributes]
-    if isinstance(attributes, dict):
-        sections += [attributes[key] for key in ("ome", "emdiffuse") if key in attributes]
-    if not all(isinstance(part, dict) for part in sections):
-        raise StoreError(f"{path}/zarr.json: its attributes are not mappings; recreate the store")
 
 
 def first_line(error: Exception) -> str:

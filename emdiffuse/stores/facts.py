@@ -291,12 +291,6 @@ def parse_facts(kind: type[FactsType], content: Any, path: Path) -> FactsType:
     return parse_record(kind, content, path, StoreError, remedy)
 
 
-def parse_volume_facts(content: Any, path: Path) -> VolumeFacts:
-    """Read the facts of an image; an image not made by emdiffuse has none."""
-    restored = isinstance(content, dict) and content.get("stage") == "restored"
-    return parse_facts(RestoredFacts if restored else VolumeFacts, content or {}, path)
-
-
 def require_made(facts: Facts, path: Path) -> Link:
     """Return the provenance of a store."""
     if facts.made is None:

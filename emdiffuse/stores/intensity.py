@@ -244,11 +244,8 @@ def _medians(
     near_valid = np.stack([dilate(~np.isnan(plane), MEDIAN_RADIUS) for plane in valid])
     indices = np.nonzero(hidden & near_valid)
     medians = np.empty(len(indices[0]), np.float32)
-    padded = np.pad(
-        valid,
-        ((0, 0), (MEDIAN_RADIUS, MEDIAN_RADIUS), (MEDIAN_RADIUS, MEDIAN_RADIUS)),
-        constant_values=np.nan,
-    )
+    margin = (MEDIAN_RADIUS, MEDIAN_RADIUS)
+    padded = np.pad(valid, ((0, 0), margin, margin), constant_values=np.nan)
     for start in range(0, len(medians), 2**16):
         part = slice(start, start + 2**16)
         z, y, x = (axis[part, None, None] for axis in indices)

@@ -8,7 +8,6 @@ from typing import Any
 
 from emdiffuse.runtime.errors import AccessError, StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
-from emdiffuse.stores.damage import require_mappings
 
 
 def read_metadata(path: Path, kind: str) -> dict[str, Any]:
@@ -25,5 +24,8 @@ def read_metadata(path: Path, kind: str) -> dict[str, Any]:
         ) from None
     if not isinstance(metadata, dict) or metadata.get("node_type") != kind:
         raise StoreError(f"{path}: not a Zarr {kind}")
-    require_mappings(metadata, path)
+    attributes = metadata.get("attributes", {})
+    sections = (attributes.get(key, {}) for key in ("ome", "emdiffuse"))
+    if not isinstance(attributes, dict) or not all(isinstance(section, dict) for section in sections):
+        raise StoreError(f"{path}/zarr.json: its attributes are not mappings; recreate the store")
     return metadata

@@ -70,8 +70,6 @@ def _varying(array: Array, box: Box) -> Mask:
     lowest = highest = array[box][:, ::STEP, ::STEP].view(f"u{array.dtype.itemsize}")
     for axis in (1, 2):
         starts = np.arange(0, lowest.shape[axis], array.read_chunk[axis] // STEP)
-        lowest, highest = (
-            np.minimum.reduceat(lowest, starts, axis),
-            np.maximum.reduceat(highest, starts, axis),
-        )
+        lowest = np.minimum.reduceat(lowest, starts, axis)
+        highest = np.maximum.reduceat(highest, starts, axis)
     return np.asarray(lowest != highest)

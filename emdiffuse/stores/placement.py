@@ -165,9 +165,8 @@ class Placement(Record):
 
     def then(self, step: Step) -> Placement:
         """Return the placement after one more step."""
-        return (
-            self if step == Step(shape=self.shape) else self.model_copy(update={"steps": (*self.steps, step)})
-        )
+        is_identity = step == Step(shape=self.shape)
+        return self if is_identity else self.model_copy(update={"steps": (*self.steps, step)})
 
     def of_copy(self) -> Placement:
         """Return the placement for a mere copy of the file, which has the same raw data."""

@@ -55,10 +55,9 @@ class Pyramid:
     def below(self, level: int, index: Index) -> Iterator[tuple[int, Index]]:
         """Yield level and position of the shards that a shard depends on, sources first, and then itself."""
         if level:
-            source, box = self.levels[level - 1], self.levels[level].box(index)
-            for child, _ in cells_in(
-                _finer(box, self._step(level), source.shape), source.chunk, source.shape
-            ):
+            source = self.levels[level - 1]
+            box = _finer(self.levels[level].box(index), self._step(level), source.shape)
+            for child, _ in cells_in(box, source.chunk, source.shape):
                 yield from self.below(level - 1, child)
         yield level, index
 

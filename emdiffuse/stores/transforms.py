@@ -83,19 +83,11 @@ class Transforms:
         """Map positions (2, ...) in an aligned slice to the stored slice."""
         if self.bends[z].any():
             positions = positions + bend_at(self.bends[z], self.size, positions)
-        matrix = self.matrices[z]
-        y, x = positions
-        return np.stack(
-            [
-                matrix[1, 0] * x + matrix[1, 1] * y + matrix[1, 2],
-                matrix[0, 0] * x + matrix[0, 1] * y + matrix[0, 2],
-            ]
-        )
+        return _affine(self.matrices[z], positions)
 
     def destination(self, z: int, origins: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in the stored slice to the aligned slice z; the inverse of `origin`."""
-        inverse, (y, x) = np.linalg.inv(self.matrices[z]), origins
-        positions = bent = np.stack([row[0] * x + row[1] * y + row[2] for row in inverse[1::-1]])
+        positions = bent = _affine(np.linalg.inv(self.matrices[z]), origins)
         for _ in range(INVERSION_ROUNDS if self.bends[z].any() else 0):
             positions = bent - bend_at(self.bends[z], self.size, positions)
         return positions
@@ -109,11 +101,8 @@ class Transforms:
     def packed(self) -> str:
         """Return the transforms as compressed text, for a placement; it is empty if nothing moves."""
         bends = (np.rint(self.bends / BEND_STEP) * BEND_STEP).astype("<f4")
-        if (
-            not bends.any()
-            and np.allclose(self.matrices, np.eye(3))
-            and [*self.order] == [*range(len(bends))]
-        ):
+        in_order = [*self.order] == [*range(len(bends))]
+        if in_order and not bends.any() and np.allclose(self.matrices, np.eye(3)):
             return ""
         numbers = np.array([*bends.shape[2:], *self.order], "<i4")
         content = numbers.tobytes() + self.matrices.astype("<f8").tobytes() + bends.tobytes()
@@ -174,6 +163,11 @@ def unpacked(text: str, shape: tuple[int, int, int]) -> Transforms:
     except (ValueError, zlib.error):
         raise DataError("the alignment that a result records is damaged; restore it again") from None
     return Transforms((height, width), matrices, bends, tuple(numbers[2:].tolist()))
+
+
+def _affine(matrix: NDArray[Any], positions: NDArray[np.float64]) -> NDArray[np.float64]:
+    y, x = positions
+    return np.stack([row[0] * x + row[1] * y + row[2] for row in matrix[1::-1]])
 
 
 def bend_at(grid: Map, size: tuple[int, int], positions: NDArray[np.floating]) -> NDArray[np.float32]:

@@ -26,14 +26,7 @@ from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import Check, write_json
 from emdiffuse.stores.array import Array, Box
-from emdiffuse.stores.facts import (
-    Display,
-    Facts,
-    RestoredFacts,
-    VolumeFacts,
-    parse_volume_facts,
-    require_made,
-)
+from emdiffuse.stores.facts import Display, Facts, RestoredFacts, VolumeFacts, parse_facts, require_made
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.placement import Placement, VoxelGrid
@@ -77,29 +70,14 @@ def multiscale(
     `voxel_size` and `origin` are those of level 0, in nanometers. Each level has a relative path and a
     downsampling factor (z, y, x) in `scales`.
     """
-    return {
-        "name": name,
-        "axes": [{"name": axis, "type": "space", "unit": "nanometer"} for axis in "zyx"],
-        "datasets": [
-            {
-                "path": path,
-                "coordinateTransformations": [
-                    {
-                        "type": "scale",
-                        "scale": [float(v * s) for v, s in zip(voxel_size, scale, strict=True)],
-                    },
-                    {
-                        "type": "translation",
-                        "translation": [
-                            float(p + v * (s - 1) / 2)
-                            for p, v, s in zip(origin, voxel_size, scale, strict=True)
-                        ],
-                    },
-                ],
-            }
-            for path, scale in zip(paths, scales, strict=True)
-        ],
-    }
+    datasets = []
+    for path, scale in zip(paths, scales, strict=True):
+        size = [float(v * s) for v, s in zip(voxel_size, scale, strict=True)]
+        centre = [float(p + v * (s - 1) / 2) for p, v, s in zip(origin, voxel_size, scale, strict=True)]
+        steps = [{"type": "scale", "scale": size}, {"type": "translation", "translation": centre}]
+        datasets.append({"path": path, "coordinateTransformations": steps})
+    axes = [{"name": axis, "type": "space", "unit": "nanometer"} for axis in "zyx"]
+    return {"name": name, "axes": axes, "datasets": datasets}
 
 
 def as_frames(image: dict[str, Any], interval: float | None) -> None:
@@ -204,7 +182,9 @@ def open_volume(path: Path) -> Volume:
     array = Array(path / level_path)
     if len(array.shape) != 3:
         raise StoreError(f"{array.path}: expected three axes (z, y, x), not {len(array.shape)}")
-    return Volume(path, array, (z, y, x), parse_volume_facts(attributes.get("emdiffuse"), path), origin)
+    content = attributes.get("emdiffuse", {})  # a foreign image has no facts
+    facts = parse_facts(RestoredFacts if content.get("stage") == "restored" else VolumeFacts, content, path)
+    return Volume(path, array, (z, y, x), facts, origin)
 
 
 def _origin(image: dict[str, Any], level: dict[str, Any]) -> tuple[float, float, float]:
