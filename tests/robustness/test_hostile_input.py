@@ -121,7 +121,7 @@ def test_input_file_cannot_reference_other_files(tmp_path, kind):
         with h5py.File(tmp_path / "b.h5", "w") as file:
             file["v"] = h5py.ExternalLink(str(tmp_path / "a.h5"), "v")
     name = tmp_path / ("a.h5" if kind == "external" else "b.h5")
-    with pytest.raises(DataError, match="in another file"):
+    with pytest.raises(DataError, match=r"\.h5:/v: .*another file"):
         open_source(f"{name}:/v")
 
 
@@ -200,6 +200,6 @@ def test_full_disk_is_named(image, model, tmp_path, monkeypatch, number):
         raise RuntimeError(f"PytorchStreamWriter failed writing file data/0 (os error {number})")
 
     monkeypatch.setattr("emdiffuse.models.networks.weights.save_file", full)
-    with pytest.raises(AccessError, match=r"the disk at .* is full; free space there"):
+    with pytest.raises(AccessError, match=r"disk.* full"):
         import_model(model, "emdiffuse-n", tmp_path / "copy")
     assert not list((tmp_path / "copy").iterdir())

@@ -54,23 +54,24 @@ STAGES = {
     "report, tables": ("r.csv", lambda w, out: write_report(CONFIG, w, w, out.with_suffix(".html"))),
 }
 FOREIGN = {
-    "text": b"years of work",
-    "nothing": b"",
-    "JSON of another program": json.dumps({"program": "another", "made": None}).encode(),
-    "a table of another program": b"plane,measure\nxy,1\n",
-    "a page of another program": b'<html><meta name="generator" content="another"></html>',
+    ".json": json.dumps({"program": "another", "made": None}).encode(),
+    ".csv": b"plane,measure\nxy,1\n",
+    ".html": b'<html><meta name="generator" content="another"></html>',
+    ".png": b"\x89PNG\r\n\x1a\n",
 }
+"""What another program writes, by extension."""
 
 
-@pytest.mark.parametrize("content", FOREIGN)
 @pytest.mark.parametrize("stage", STAGES)
-def test_foreign_file_is_not_overwritten(workspace, stage, content):
+def test_foreign_file_is_not_overwritten(workspace, stage):
     name, make = STAGES[stage]
-    (workspace / name).write_bytes(FOREIGN[content])
-    before = snapshot(workspace)
-    with pytest.raises(OutputError, match=f"{name}: this file was not written by emdiffuse; move it"):
-        make(workspace, workspace / name)
-    assert snapshot(workspace) == before
+    out = workspace / name
+    for content in (b"years of work", b"", FOREIGN[out.suffix]):
+        out.write_bytes(content)
+        before = snapshot(workspace)
+        with pytest.raises(OutputError, match=f"{name}: .*not written"):
+            make(workspace, out)
+        assert snapshot(workspace) == before
 
 
 @pytest.mark.parametrize("stage", STAGES)
@@ -90,7 +91,7 @@ def test_folder_or_input_at_the_output_path_is_kept(workspace, stage, what):
 def test_stage_does_not_overwrite_its_input_metrics(workspace):
     baselines = workspace / "b.json"
     baselines.write_text(json.dumps({"program": "emdiffuse", "made": {"stage": "baselines"}}))
-    with pytest.raises(OutputError, match=r"b\.json: this is the input"):
+    with pytest.raises(OutputError, match=r"b\.json: .*the input"):
         evaluate(workspace / TRUE, workspace / THIN, workspace / TRUE, baselines, baselines)
-    with pytest.raises(OutputError, match=r"b\.json: this is the input"):
+    with pytest.raises(OutputError, match=r"b\.json: .*the input"):
         make_plan(workspace / THIN, workspace / "model", settings(), baselines, calibration=baselines)

@@ -137,7 +137,7 @@ def test_plan_deletes_no_foreign_files(workspace, small_model, victim, name):
 def test_plan_does_not_delete_its_own_input(workspace, small_model):
     shutil.copytree(workspace / "thin.ome.zarr", workspace / "plans/restored.ome.zarr")
     before = snapshot(workspace)
-    with pytest.raises(OutputError, match="this is the input"):
+    with pytest.raises(OutputError, match=r": .*the input"):
         make_plan(
             workspace / "plans/restored.ome.zarr", small_model, settings(), workspace / "plans/plan.json"
         )
@@ -189,7 +189,7 @@ def test_foreign_file_is_not_replaced(workspace, maker):
     for content in ("years of work", (workspace / "scan.tif").read_bytes().decode("latin-1"), ""):
         out.write_text(content, encoding="latin-1")
         before = snapshot(workspace)
-        with pytest.raises(OutputError, match=r"add `--overwrite`"):
+        with pytest.raises(OutputError, match=f"{out.name}: .*`--overwrite`"):
             make(workspace, out)
         assert snapshot(workspace) == before
 
@@ -223,13 +223,13 @@ def test_overwrite_replaces_a_file_but_never_an_input(workspace):
     settings = Enhancement(workspace / "model", ONE_CALL)
     enhance(workspace / "scan.tif", workspace / "stack.tif", settings, overwrite=True)
     assert tifffile.imread(workspace / "stack.tif").shape == (48, 48)
-    with pytest.raises(OutputError, match="this is the input"):
+    with pytest.raises(OutputError, match=r": .*the input"):
         enhance(workspace / "scan.tif", workspace / "scan.tif", settings, overwrite=True)
 
 
 def test_output_is_not_written_into_the_input_series(workspace):
     for name in ("2.tif", "clean.tif"):
-        with pytest.raises(OutputError, match="is inside the input"):
+        with pytest.raises(OutputError, match=f"{name}: .*inside"):
             enhance(
                 workspace / "slices", workspace / "slices" / name, Enhancement(workspace / "model", ONE_CALL)
             )
@@ -250,7 +250,7 @@ def test_watch_skips_images_that_would_replace_a_foreign_file(workspace):
     )
     assert snapshot(workspace).items() >= before.items()
     reasons = {path.name: path.read_text() for path in (workspace / "out/failed").iterdir()}
-    assert "not written by emdiffuse" in reasons["01.tif.txt"] and "is the input" in reasons["02.tif.txt"]
+    assert "not written" in reasons["01.tif.txt"] and "the input" in reasons["02.tif.txt"]
     assert (workspace / "out/00.tif").exists() and (workspace / "out/03.tif").exists()
 
 

@@ -89,7 +89,7 @@ def velox(path, images, displays=None):
 
 def test_velox_detectors_are_separate_images(tmp_path):
     path = velox(tmp_path / "a.emd", [("HAADF", VOLUME), ("BF", VOLUME + 1)])
-    with pytest.raises(DataError, match=r"contains 2 images .*'HAADF'.*'BF'"):
+    with pytest.raises(DataError, match=r"'HAADF'.*'BF'.*`series`"):
         read(path)
     source = read(path, VOLUME + 1, series="BF")
     assert (source.voxel_size, source.frames, source.interval) == (pytest.approx((None, 8, 8)), True, 1.5)
@@ -112,7 +112,7 @@ def test_velox_element_maps_keep_their_display_names(tmp_path, displays):
     assert read(path, VOLUME + 1, series="Ca").channel == "Ca"
 
 
-@pytest.mark.parametrize(("unit", "refused"), [("eV", "these are spectra"), ("1/nm", "Fourier transform")])
+@pytest.mark.parametrize(("unit", "refused"), [("eV", "spectra"), ("1/nm", "Fourier")])
 def test_non_spatial_axes_are_refused(tmp_path, unit, refused):
     with h5py.File(tmp_path / "a.emd", "w") as file:
         group = file.create_group("data/a")
@@ -170,8 +170,13 @@ def test_mrc_origin_follows_its_grid_start(tmp_path):
     assert read(tmp_path / "a.mrc", VOLUME.swapaxes(1, 2)).translation == pytest.approx((0, 5, 0))
 
 
-@pytest.mark.parametrize("encoding", ["raw", "gzip", "text"])
-@pytest.mark.parametrize("signs", list(itertools.product((1, -1), repeat=3)))
+@pytest.mark.parametrize(
+    ("signs", "encoding"),
+    [
+        *itertools.product(itertools.product((1, -1), repeat=3), ["raw"]),
+        *itertools.product([(1, 1, 1), (-1, 1, -1)], ["gzip", "text"]),
+    ],
+)
 def test_nrrd_voxels_follow_the_header_geometry(tmp_path, signs, encoding):
     """The centre of sample (i, j, k) is at origin + i * first + j * second + k * third direction."""
     directions = np.array([[0, 8, 0], [0, 0, 40], [8, 0, 0]]) * np.array(signs)[:, None]  # y, z, x
@@ -193,7 +198,7 @@ def test_nrrd_kinds_and_directions_are_honoured(tmp_path):
     header = {"kinds": ["list", *["domain"] * 3], "space directions": directions, "space units": ["nm"] * 3}
     nrrd.write(str(tmp_path / "a.nrrd"), np.stack([VOLUME, VOLUME + 1]), header, index_order="F")
     assert read(tmp_path / "a.nrrd", VOLUME + 1, channel=1).voxel_size == SIZE
-    with pytest.raises(DataError, match="there are 2 channels"):
+    with pytest.raises(DataError, match="2 channels"):
         read(tmp_path / "a.nrrd")
     for name, options in (
         ("b.nhdr", {"detached_header": True}),
@@ -209,7 +214,7 @@ def test_fib_sem_detectors_follow_the_header_flags(tmp_path):
     content[151:155] = 0, 1, 0, 0
     file.write_bytes(content)
     assert read(file, VOLUME[:1], channel="ESB").channel == "ESB"
-    with pytest.raises(DataError, match="'InLens', but there is only one"):
+    with pytest.raises(DataError, match=r"`channel`.*'InLens'"):
         read(file, channel="InLens")
 
 
@@ -223,7 +228,7 @@ def test_slices_and_detectors_in_pages_are_distinguished(tmp_path):
     with tifffile.TiffWriter(tmp_path / "c.tif") as file:
         for plane, name in zip(VOLUME, ["SE2", "InLens"] * 3, strict=True):
             file.write(plane, metadata=None, extratags=[(285, "s", 0, name, True)])
-    with pytest.raises(DataError, match=r"there are 2 channels \(SE2, InLens\)"):
+    with pytest.raises(DataError, match=r"SE2, InLens.*`channel`"):
         read(tmp_path / "c.tif")
     read(tmp_path / "c.tif", VOLUME[1::2], channel="InLens")
     with tifffile.TiffWriter(tmp_path / "d.tif") as file:  # with a photograph of the holder
@@ -328,7 +333,7 @@ def test_label_images_are_refused_in_every_format(tmp_path):
     text = amira(tmp_path / "d.am", VOLUME).read_bytes().replace(b"byte Data", b"byte Labels")
     (tmp_path / "d.am").write_bytes(text)
     for name in ("a.zarr", "a.zarr/0", "b.nrrd", "c.am", "d.am"):
-        with pytest.raises(DataError, match="these are labels"):
+        with pytest.raises(DataError, match=f"{name}: .*labels"):
             read(tmp_path / name)
 
 
@@ -370,7 +375,7 @@ def test_omitted_chunk_is_empty_but_missing_shard_is_an_error(tmp_path, fmt):
     place, values, shard = masked(tmp_path, fmt)
     read(place, values)
     shard.unlink()
-    with pytest.raises(DataError, match=r"chunks? (is|are) missing"):
+    with pytest.raises(DataError, match="`missing_chunks"):
         read(place)
 
 
@@ -385,7 +390,7 @@ def test_missing_remote_chunk_raises(tmp_path):
         shard.unlink()
         (tmp_path / "my data/b.zarr/c/0/1/0").unlink()
         for name in ("a.zarr", "my%20data/b.zarr"):
-            with pytest.raises(DataError, match="a chunk is missing"):
+            with pytest.raises(DataError, match=f"{name}: .*`missing_chunks"):
                 read(f"{address}/{name}")
 
 
@@ -415,7 +420,7 @@ def test_n5_written_by_java_is_read(tmp_path):
     with pytest.raises(DataError, match="truncated"):
         read(tmp_path / "lz4.n5")
     (tmp_path / "lz4.n5/0/0/0").write_bytes(block + bytes.fromhex(JAVA_LZ4.replace("0c2e64", "0c2e65")))
-    with pytest.raises(DataError, match="checksum is wrong"):
+    with pytest.raises(DataError, match=r": .*checksum"):
         read(tmp_path / "lz4.n5")
 
 

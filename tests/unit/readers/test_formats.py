@@ -1,6 +1,7 @@
 """MRC, HDF5, Zarr, N5 and precomputed: read box by box with their voxel size, or one sentence of error."""
 
 import json
+import re
 import socket
 
 import h5py
@@ -179,10 +180,16 @@ def test_remote_volume_is_read(tmp_path, address, write):
     assert source.voxel_size == pytest.approx(SIZE)
     np.testing.assert_array_equal(source.read(2, 7, slice(5, 9)), VOLUME[2:, 5:9])
     assert source_files(location) == []
-    acquire(location, None, tmp_path / "out.ome.zarr", "out")
+
+
+def test_remote_volume_is_acquired(tmp_path, address):
+    acquire(f"{address}/{ome_zarr(tmp_path).name}", None, tmp_path / "out.ome.zarr", "out")
     volume = open_volume(tmp_path / "out.ome.zarr")
     np.testing.assert_array_equal(volume.array[:, :, :], VOLUME)
     assert volume.voxel_size == pytest.approx(SIZE)
+
+
+def test_missing_remote_volume_is_named(address):
     for wrong in (f"{address}/nowhere", f"{address}/nowhere.zarr", f"zarr://{address}/nowhere"):
         assert wrong in error_of(wrong)
 
@@ -209,8 +216,8 @@ def test_array_inside_a_store_is_selected(tmp_path):
     hdf5(tmp_path, inside="one")
     assert open_source(f"{tmp_path}/a.h5").shape == VOLUME.shape
     hdf5(tmp_path, inside="two")
-    assert "contains 2 images (0: 7 x 20 x 30 uint8 'one'; 1: " in error_of(tmp_path / "a.h5")
-    assert "no array '/three' in it; it contains" in error_of(f"{tmp_path}/a.h5:/three")
+    assert re.search("7 x 20 x 30 uint8 'one'.*'two'.*`series`", error_of(tmp_path / "a.h5"))
+    assert re.search("'/three'.*:/one.*:/two", error_of(f"{tmp_path}/a.h5:/three"))
 
 
 def test_store_format_is_recognised_without_an_extension(tmp_path):
@@ -221,7 +228,7 @@ def test_store_format_is_recognised_without_an_extension(tmp_path):
 
 def test_precomputed_channels_are_selected(tmp_path):
     location = f"precomputed://{precomputed(tmp_path, channels=2)}"
-    assert "there are 2 channels; choose one with `channel`" in error_of(location)
+    assert "`channel`" in error_of(location)
     source = open_source(location, reading=Reading(channel=1))
     np.testing.assert_array_equal(source.read(0, 7), VOLUME + np.uint8(1))
 
@@ -248,56 +255,56 @@ def test_volume_has_three_axes_and_an_image_two(tmp_path, write):
 
 
 @pytest.mark.parametrize(
-    ("write", "sentence"),
+    ("write", "named"),
     [
-        (mrc, "there are 3 time points"),
-        (hdf5, "its shape is 3 x 5 x 6 x 7"),
-        (n5, "its shape is 3 x 5 x 6 x 7"),
+        (mrc, "3 time points"),
+        (hdf5, "3 x 5 x 6 x 7"),
+        (n5, "3 x 5 x 6 x 7"),
     ],
 )
-def test_four_axes_must_be_named(tmp_path, write, sentence):
-    assert sentence in error_of(write(tmp_path, np.ones((3, 5, 6, 7), np.float32)))
+def test_four_axes_must_be_named(tmp_path, write, named):
+    assert named in error_of(write(tmp_path, np.ones((3, 5, 6, 7), np.float32)))
 
 
 def test_channels_and_colours_are_refused(tmp_path):
-    assert "there are 2 channels" in error_of(ome_zarr(tmp_path, np.stack([VOLUME, VOLUME]), axes="czyx"))
+    assert "2 channels" in error_of(ome_zarr(tmp_path, np.stack([VOLUME, VOLUME]), axes="czyx"))
     assert "axes" in error_of(hdf5(tmp_path, np.zeros((7, 20, 30, 3), np.uint8)))
 
 
 @pytest.mark.parametrize("write", [hdf5, ome_zarr, mrc])
 def test_non_intensity_dtypes_are_refused(tmp_path, write):
-    assert "complex64 are not supported" in error_of(write(tmp_path, VOLUME.astype(np.complex64)))
+    assert "complex64" in error_of(write(tmp_path, VOLUME.astype(np.complex64)))
 
 
 @pytest.mark.parametrize("write", [hdf5, ome_zarr, n5])
 def test_non_finite_values_are_refused(tmp_path, write):
     values = VOLUME.astype(np.float32)
     values[4, 2, 2] = np.nan
-    assert "slice 4 (counted from 0): there are NaN" in error_of(write(tmp_path, values))
+    assert re.search("slice 4 .*NaN", error_of(write(tmp_path, values)))
 
 
 def test_missing_and_broken_stores_are_refused(tmp_path):
     for name in ("a.mrc", "a.h5:/raw", "a.zarr", "a.n5", "precomputed://a"):
         scheme, _, location = name.rpartition("://")
         source = f"{scheme}://{tmp_path}/{location}" if scheme else f"{tmp_path}/{name}"
-        assert "no such file or folder" in error_of(source)
+        assert re.search(f"{location}.*no such", error_of(source))
     (tmp_path / "b.zarr").mkdir()
-    assert "contains no Zarr or N5 image" in error_of(tmp_path / "b.zarr")
+    assert "no Zarr" in error_of(tmp_path / "b.zarr")
     zarr.open_group(tmp_path / "b.zarr", mode="w")
-    assert "contains no Zarr or N5 image" in error_of(tmp_path / "b.zarr")
+    assert "no Zarr" in error_of(tmp_path / "b.zarr")
     (tmp_path / "b.zarr/zarr.json").write_text("{")
-    assert "'zarr.json' is not readable as JSON" in error_of(tmp_path / "b.zarr")
+    assert "'zarr.json'" in error_of(tmp_path / "b.zarr")
     (tmp_path / "b.h5").write_text("no HDF5")
-    assert "this is a text file" in error_of(tmp_path / "b.h5")
+    assert "text file" in error_of(tmp_path / "b.h5")
     (tmp_path / "info").write_text(json.dumps({"scales": []}))
-    assert "no precomputed volume" in error_of(tmp_path)
+    assert "'info'" in error_of(tmp_path)
 
 
 @pytest.mark.parametrize("library", ["h5py", "mrcfile"])
 def test_missing_library_is_reported(tmp_path, monkeypatch, library):
     source = mrc(tmp_path) if library == "mrcfile" else hdf5(tmp_path)
     monkeypatch.setitem(__import__("sys").modules, library, None)
-    with pytest.raises(ConfigError, match=rf"needs {library}; run pip install '.\[formats\]'"):
+    with pytest.raises(ConfigError, match=rf"{library}.*\[formats\]"):
         open_source(str(source))
 
 
@@ -307,12 +314,10 @@ def test_voxel_size_is_taken_from_the_source_or_must_agree(tmp_path):
     assert open_volume(out).voxel_size == pytest.approx(SIZE)
     acquire(source, (40.2, 4, 4), out, "out")
     assert open_volume(out).voxel_size == (40.2, 4, 4)
-    with pytest.raises(DataError, match=r"voxel of 40 x 4 x 4 nm .* is 50 x 4 x 4 nm"):
+    with pytest.raises(DataError, match=r"40 x 4 x 4 nm.*50 x 4 x 4 nm"):
         acquire(source, (50, 4, 4), out, "out")
     zarr.save_array(tmp_path / "plain.zarr", VOLUME)
-    with pytest.raises(
-        DataError, match=r"plain.zarr: the file does not state its voxel size; set `voxel_size`"
-    ):
+    with pytest.raises(DataError, match=r"plain\.zarr: .*`voxel_size`"):
         acquire(str(tmp_path / "plain.zarr"), None, out, "out")
 
 

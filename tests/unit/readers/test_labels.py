@@ -111,7 +111,7 @@ def test_labels_and_masks_have_their_stored_values(kind, tmp_path, caplog):
 
 
 def test_labels_are_still_refused_as_an_image(tmp_path):
-    with pytest.raises(DataError, match="these are labels"):
+    with pytest.raises(DataError, match=r"folds: .*labels"):
         open_source(str(ome_labels(tmp_path)[0]))
 
 

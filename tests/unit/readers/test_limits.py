@@ -65,14 +65,15 @@ STORES = {
 
 @pytest.mark.parametrize("store", STORES)
 def test_huge_empty_store_is_refused_without_listing_its_chunks(tmp_path, store):
-    with pytest.raises(DataError, match=r"more than 1000 of \d{9} chunks are missing"):
+    with pytest.raises(DataError, match=r"1000 of \d{9} .*`missing_chunks"):
         open_source(str(STORES[store](tmp_path)))
 
 
 @pytest.mark.parametrize("store", STORES)
 def test_huge_empty_store_is_not_searched_for_labels_to_its_end(tmp_path, store, monkeypatch):
     monkeypatch.setattr("emdiffuse.readers.labels.MAX_SEARCHED", 2**22)
-    with pytest.raises(DataError, match="chunks are missing"):
+    monkeypatch.setattr("emdiffuse.readers.chunked.MAX_QUERIED", 2**10)
+    with pytest.raises(DataError, match="`missing_chunks"):
         export_volume(STORES[store](tmp_path), tmp_path.with_suffix(".ome.zarr"))
 
 
@@ -84,7 +85,7 @@ def test_crop_of_a_huge_store_needs_only_its_own_chunks(tmp_path):
 
 
 def test_absurd_depth_is_refused_even_if_chunks_are_filled(tmp_path):
-    with pytest.raises(DataError, match=r"a\.zarr: .* the limit is 4,194,304"):
+    with pytest.raises(DataError, match=r"a\.zarr: .*4,194,304"):
         open_source(str(write_zarr(tmp_path, [10**12, 64, 64])), reading=Reading(missing_chunks="fill"))
 
 
@@ -104,7 +105,7 @@ def jpeg(side):
 @pytest.mark.parametrize("encode", [png, jpeg, lambda side: b"P5 %d %d 255 abc" % (side, side)])
 def test_tiny_picture_of_absurd_size_is_refused_unread(tmp_path, encode):
     (tmp_path / "a.png").write_bytes(encode(55_000))
-    with pytest.raises(DataError, match=r"a\.png: its header states 55000 x 55000 pixels, but"):
+    with pytest.raises(DataError, match=r"a\.png: .*55000 x 55000 .* bytes"):
         open_source(str(tmp_path / "a.png"))
 
 
@@ -114,7 +115,7 @@ def test_tiny_tiff_of_absurd_size_is_refused_unread(tmp_path, compression):
     with tifffile.TiffFile(tmp_path / "a.tif", mode="r+") as tif:
         for tag in ("ImageWidth", "ImageLength", "RowsPerStrip"):
             tif.pages.first.tags[tag].overwrite(55_000)
-    with pytest.raises(DataError, match=r"a\.tif: its header states 55000 x 55000 pixels, but"):
+    with pytest.raises(DataError, match=r"a\.tif: .*55000 x 55000 .* bytes"):
         open_source(str(tmp_path / "a.tif"))
 
 
@@ -126,4 +127,4 @@ def test_row_of_numbers_is_refused_without_advice_on_axes(tmp_path, axes):
     for source in (row, tmp_path / "a.npy", tmp_path / "a.zarr"):
         with pytest.raises(EmdiffuseError) as refusal:
             emdiffuse.open(source, **({"axes": axes} if axes else {}))
-        assert "one row of 2048 numbers" in str(refusal.value) and "`axes" not in str(refusal.value)
+        assert "2048 numbers" in str(refusal.value) and "`axes" not in str(refusal.value)

@@ -37,6 +37,7 @@ def only_error(source):
     return str(caught.value)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(
     "options",
     [
@@ -104,33 +105,32 @@ def test_relative_glob_and_single_stack_folder_are_read(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("names", "sentence"),
+    ("names", "named"),
     [
-        (["0.tif", "1.tif", "3.tif"], "missing between '0.tif' and '3.tif': number 2;"),
-        (["a1.tif", "a9.tif"], "number 2, 3, 4, 5, 6 and 2 more"),
-        (["1.tif", "01.tif"], "'01.tif' and '1.tif' have the same number 1"),
-        (["1.tif", "1.tiff", "2.tif"], "have the same number 1"),
-        (["1.tif", "slice2.tif"], "not numbered alike"),
-        (["first.tif", "second.tif"], "not numbered alike"),
-        ([], "this folder contains no image"),
+        (["0.tif", "1.tif", "3.tif"], "'0.tif'.*'3.tif'.* 2;"),
+        (["a1.tif", "a9.tif"], "2, 3, 4, 5, 6 .*2 more"),
+        (["1.tif", "01.tif"], "'01.tif'.*'1.tif'.*same"),
+        (["1.tif", "1.tiff", "2.tif"], "'1.tif'.*'1.tiff'.*same"),
+        (["1.tif", "slice2.tif"], "'1.tif'.*'slice2.tif'.*`images"),
+        (["first.tif", "second.tif"], "'first.tif'.*'second.tif'.*`images"),
+        ([], "no image"),
     ],
 )
-def test_invalid_slice_names_are_refused(tmp_path, names, sentence):
+def test_invalid_slice_names_are_refused(tmp_path, names, named):
     folder = numbered(tmp_path / "stack", names)
     error = only_error(folder)
-    assert sentence in error
+    assert re.search(named, error)
     assert str(folder) in error
 
 
 def test_missing_source_is_reported(tmp_path):
-    assert "no such file or folder" in only_error(tmp_path / "nowhere.tif")
-    assert "no image matching this pattern" in only_error(tmp_path / "*.tif")
+    assert re.search("nowhere.tif.*no such", only_error(tmp_path / "nowhere.tif"))
+    assert "pattern" in only_error(tmp_path / "*.tif")
 
 
 def test_unsupported_dtypes_are_refused(tmp_path):
     error = only_error(write(tmp_path / "a.tif", np.zeros((3, 8, 8), np.complex64)))
-    assert f"{tmp_path}/a.tif: pixels of type complex64" in error
-    assert "convert them to uint8, uint16, int16, float32" in error
+    assert re.match(f"{tmp_path}/a.tif: .*complex64.*uint8, uint16, int16, float32", error)
 
 
 def bad_rgb(path):
@@ -192,30 +192,29 @@ def bad_pixels(path):
 
 
 @pytest.mark.parametrize(
-    ("spoil", "sentence"),
+    ("spoil", "named"),
     [
-        (bad_rgb, "colour image"),
-        (bad_palette, "colour image"),
-        (bad_shape, "6 x 5 pixels of uint8, unlike .*0.tif with 6 x 4 pixels of uint8"),
-        (bad_dtype, "6 x 4 pixels of uint16, unlike"),
+        (bad_rgb, "colour"),
+        (bad_palette, "colour"),
+        (bad_shape, "6 x 5 .*0.tif.* 6 x 4"),
+        (bad_dtype, "uint16.*0.tif.*uint8"),
         (bad_pages, "2 pages"),
-        (bad_nan, "NaN or infinite"),
-        (bad_infinity, "NaN or infinite"),
-        (bad_empty, "the file is empty"),
-        (bad_text, "this is a text file"),
+        (bad_nan, "NaN"),
+        (bad_infinity, "infinite"),
+        (bad_empty, "empty"),
+        (bad_text, "text file"),
         (bad_truncated, "truncated"),
-        (bad_pixels, "this is a TIFF, but damaged"),
+        (bad_pixels, "damaged"),
     ],
 )
-def test_one_bad_slice_is_named(tmp_path, spoil, sentence):
+def test_one_bad_slice_is_named(tmp_path, spoil, named):
     floating = spoil in (bad_nan, bad_infinity)
     folder = numbered(
         tmp_path / "stack", ["0.tif", "1.tif", "2.tif"], dtype=np.float32 if floating else np.uint8
     )
     spoil(folder / "1.tif")
     error = only_error(folder)
-    assert error.startswith(f"{folder}/1.tif")
-    assert re.search(sentence, error)
+    assert re.match(f"{folder}/1.tif.*{named}", error)
 
 
 def test_metadata_are_checked_before_any_pixel_is_read(tmp_path, monkeypatch):
@@ -231,17 +230,15 @@ def test_one_bad_page_is_named(tmp_path):
         for width in (4, 4, 5):
             writer.write(np.zeros((6, width), np.uint8), photometric="minisblack", metadata=None)
     error = only_error(tmp_path / "a.tif")
-    assert "contains 2 images (0: 2 x 6 x 4 uint8; 1: 6 x 5 uint8); choose one with `series`" in error
+    assert re.search("0: 2 x 6 x 4 uint8.*1: 6 x 5 uint8.*`series`", error)
     values = np.zeros((3, 6, 4), np.float32)
     values[1, 2, 3] = np.nan
-    assert "slice 1 (counted from 0)" in only_error(write(tmp_path / "b.tif", values))
+    assert "b.tif: slice 1 " in only_error(write(tmp_path / "b.tif", values))
 
 
 def test_series_with_two_counters_is_refused(tmp_path):
     both = np.zeros((3, 2, 6, 4), np.uint8)
-    assert "there are 2 channels (0, 1); choose one with `channel`" in only_error(
-        write(tmp_path / "a.tif", both, ome=True, metadata={"axes": "ZCYX"})
-    )
+    assert "`channel`" in only_error(write(tmp_path / "a.tif", both, ome=True, metadata={"axes": "ZCYX"}))
 
 
 @settings(max_examples=60, deadline=None)

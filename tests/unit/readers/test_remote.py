@@ -110,7 +110,7 @@ def test_every_store_is_read_from_every_kind_of_server(root, server, store):
     with serve(root, SERVERS[server]) as address:
         source = open_source(f"{address}/data/{store}")
         if (server, store) == ("chunks elsewhere", "sharded-precomputed"):
-            with pytest.raises(DataError, match="redirects requests for its shards; give the final URL"):
+            with pytest.raises(DataError, match=f"{store}: .*redirects"):
                 source.read(0, 8)
         else:
             np.testing.assert_array_equal(source.read(1, 8, x=slice(2, 7)), VOLUME[1:, :, 2:7])
@@ -119,7 +119,7 @@ def test_every_store_is_read_from_every_kind_of_server(root, server, store):
 def test_missing_chunk_is_detected_behind_a_redirect(root):
     with serve(root, SERVERS["chunks elsewhere"]) as address:
         url = f"{address}/data/incomplete.zarr"
-        with pytest.raises(DataError, match="a chunk is missing"):
+        with pytest.raises(DataError, match=f"{url}: .*`missing_chunks"):
             open_source(url).read(0, 8)
         assert not open_source(url, reading=Reading(missing_chunks="fill")).read(0, 8)[:, 8:, :8].any()
 
@@ -140,7 +140,7 @@ def test_retries_honour_the_server_and_are_limited(root, monkeypatch):
 
     delays = []
     monkeypatch.setattr(web, "sleep", delays.append)
-    with served_folder(root, Busy) as address, pytest.raises(DataError, match="503: Service Unavailable"):
+    with served_folder(root, Busy) as address, pytest.raises(DataError, match=r"plain\.zarr: .*503"):
         open_source(f"{address}/data/plain.zarr")
     assert delays == [7, 7]
 
@@ -179,7 +179,7 @@ def test_rare_codec_in_a_bucket_needs_an_extra_but_no_credentials(
     monkeypatch.setattr(zarr_python.FsspecStore, "from_url", local_store)
     arguments = f"{scheme}://data/lzma.zarr", json.loads((root / "data/lzma.zarr/.zarray").read_text()), None
     monkeypatch.setitem(sys.modules, package, None)
-    with pytest.raises(ConfigError, match=rf"needs {package}; run pip install '.\[remote\]'"):
+    with pytest.raises(ConfigError, match=rf"{package}.*\[remote\]"):
         zarr_python.ZarrPythonArray(*arguments)
     monkeypatch.setitem(sys.modules, package, ModuleType(package))
     assert zarr_python.ZarrPythonArray(*arguments).shape == VOLUME.shape
@@ -188,8 +188,8 @@ def test_rare_codec_in_a_bucket_needs_an_extra_but_no_credentials(
 @pytest.mark.parametrize(
     ("codec", "message"),
     [
-        ("pickle", "never loaded"),
-        ("pcodec", r"pip install 'numcodecs\[pcodec\]'"),
+        ("pickle", "pickled"),
+        ("pcodec", r"numcodecs\[pcodec\]"),
         ("imagecodecs_lzma", None),
     ],
 )
@@ -216,6 +216,7 @@ def test_transfer_that_breaks_off_is_retried(root, server, store):
         np.testing.assert_array_equal(open_source(f"{address}/data/{store}").read(0, 8), VOLUME)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("retry_after", ["45", "Thu, 01 Jan 1970 00:00:45 GMT"])
 def test_chunks_wait_as_long_as_the_server_asks(root, monkeypatch, store, retry_after):
@@ -232,5 +233,5 @@ def test_chunks_wait_as_long_as_the_server_asks(root, monkeypatch, store, retry_
 
 @pytest.mark.parametrize("store", ["sharded.zarr", "sharded-precomputed"])
 def test_server_without_ranges_is_named_as_the_cause(root, store):
-    with served_folder(root) as address, pytest.raises(DataError, match="does not support range requests"):
+    with served_folder(root) as address, pytest.raises(DataError, match=f"{store}: .*range requests"):
         open_source(f"{address}/data/{store}").read(0, 8, x=slice(0, 4))

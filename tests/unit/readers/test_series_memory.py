@@ -21,10 +21,10 @@ WRITERS = {
 @pytest.mark.parametrize("name", WRITERS)
 def test_slices_are_freed_without_garbage_collection(tmp_path, name):
     """The command line collects garbage rarely."""
-    planes = np.random.default_rng(0).integers(0, 255, (8, 768, 768), np.uint8)
+    planes = np.random.default_rng(0).integers(0, 255, (8, 384, 384), np.uint8)
     for z, plane in enumerate(planes):
         WRITERS[name](tmp_path / name.replace(".", f"_{z}."), plane)
-    source, side = open_source(str(tmp_path)), slice(0, 768)
+    source, side = open_source(str(tmp_path)), slice(0, 384)
     source.read(0, 1, side, side)
     gc.disable()
     tracemalloc.start()

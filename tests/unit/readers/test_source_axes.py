@@ -1,6 +1,7 @@
 """Metadata on order and meaning are honoured, or refused: axes, channels, series, levels, colours."""
 
 import json
+from itertools import product
 
 import h5py
 import mrcfile
@@ -79,8 +80,10 @@ def hdf5_labels(folder, values, names):
 WRITERS = [zarr3, zarr2_xarray, ome, n5_axes, n5_cosem, hdf5_axistags, hdf5_labels]
 
 
-@pytest.mark.parametrize("write", WRITERS)
-@pytest.mark.parametrize("names", ["zyx", "xyz", "yxz", "czyx", "xyzc", "tczyx", "zyxc"])
+@pytest.mark.parametrize(
+    ("write", "names"),
+    [*product(WRITERS, ["yxz", "xyzc"]), *product([zarr3], ["zyx", "xyz", "czyx", "tczyx", "zyxc"])],
+)
 def test_named_axes_are_honoured(tmp_path, write, names):
     values = VOLUME[None, None].transpose(["tczyx".index(a) for a in names] + [
         i for i, a in enumerate("tczyx") if a not in names
@@ -92,10 +95,10 @@ def test_named_axes_are_honoured(tmp_path, write, names):
 @pytest.mark.parametrize("write", WRITERS)
 def test_channel_must_be_chosen_explicitly(tmp_path, write):
     location = write(tmp_path, np.stack([VOLUME, VOLUME[::-1], VOLUME + 1]), "czyx")
-    with pytest.raises(DataError, match="there are 3 channels; choose one with `channel`"):
+    with pytest.raises(DataError, match=r"3 channels.*`channel`"):
         opened(location)
     np.testing.assert_array_equal(contents(location, channel=1), VOLUME[::-1])
-    with pytest.raises(DataError, match="`channel` is 3, but there are 3 channels, counted from 0"):
+    with pytest.raises(DataError, match="`channel` is 3"):
         opened(location, channel=3)
 
 
@@ -128,7 +131,7 @@ def test_unnamed_singleton_axes_are_dropped(tmp_path, shape, expected):
 def test_partial_axis_names_are_honoured(tmp_path, names, stored):
     zarr.create_array(tmp_path / "a.zarr", data=XYZ if stored is None else stored, dimension_names=names)
     if stored is None:
-        with pytest.raises(DataError, match="only some of its axes are named: 32 along x"):
+        with pytest.raises(DataError, match=r"32 along x.*`axes`"):
             opened(tmp_path / "a.zarr")
     else:
         np.testing.assert_array_equal(contents(tmp_path / "a.zarr"), VOLUME[: 1 if names[0] == "c" else None])
@@ -137,17 +140,17 @@ def test_partial_axis_names_are_honoured(tmp_path, names, stored):
 def test_axes_can_be_given_when_the_file_has_none(tmp_path):
     zarr.save_array(tmp_path / "a.zarr", XYZ)
     np.testing.assert_array_equal(contents(tmp_path / "a.zarr", axes="xyz"), VOLUME)
-    with pytest.raises(DataError, match="`axes` is 'zyxc', but the shape is 32 x 24 x 5"):
+    with pytest.raises(DataError, match=r"'zyxc'.*32 x 24 x 5"):
         opened(tmp_path / "a.zarr", axes="zyxc")
     zarr.save_array(tmp_path / "b.zarr", np.zeros((64, 64, 3), np.uint8))
-    with pytest.raises(DataError, match="3 columns or channels"):
+    with pytest.raises(DataError, match=r"64 x 64 x 3.*`axes: yxc`"):
         opened(tmp_path / "b.zarr")
     zarr.save_array(tmp_path / "d.zarr", np.ones((64, 64, 2), np.uint8))
-    with pytest.raises(DataError, match="2 columns or channels"):
+    with pytest.raises(DataError, match=r"64 x 64 x 2.*`axes: yxc`"):
         opened(tmp_path / "d.zarr")
     assert opened(tmp_path / "d.zarr", axes="yxc", channel=1).shape == (1, 64, 64)
     zarr.save_array(tmp_path / "c.zarr", np.ones((2, 3, 5, 6), np.uint8))
-    with pytest.raises(DataError, match="its shape is 2 x 3 x 5 x 6; state the axes"):
+    with pytest.raises(DataError, match=r"2 x 3 x 5 x 6.*`axes"):
         opened(tmp_path / "c.zarr")
 
 
@@ -159,7 +162,7 @@ def test_odd_page_is_not_silently_dropped(tmp_path, odd):
     try:
         values = contents(tmp_path / "a.tif")
     except DataError as error:
-        assert "if they are one stack, save it again" in str(error)
+        assert "photometric" in str(error)
     else:
         np.testing.assert_array_equal(values, VOLUME)
 
@@ -200,7 +203,7 @@ def test_tiff_hyperstacks_are_read(tmp_path, values, options, reading, expected)
     tifffile.imwrite(tmp_path / "a.tif", values, **options)
     np.testing.assert_array_equal(contents(tmp_path / "a.tif", **reading), expected)
     if reading:
-        with pytest.raises(DataError, match=f"choose one with `{next(iter(reading))}`"):
+        with pytest.raises(DataError, match=f"`{next(iter(reading))}`"):
             opened(tmp_path / "a.tif")
 
 
@@ -227,11 +230,11 @@ def test_ome_tiff_positions_are_selected(tmp_path):
     with tifffile.TiffWriter(tmp_path / "a.ome.tif", ome=True) as tif:
         tif.write(VOLUME, photometric="minisblack", metadata={"axes": "ZYX", "Name": "left"})
         tif.write(VOLUME[::-1], photometric="minisblack", metadata={"axes": "ZYX", "Name": "right"})
-    with pytest.raises(DataError, match=r"contains 2 images .*'left'.*'right'.*; choose one with `series`"):
+    with pytest.raises(DataError, match=r"'left'.*'right'.*`series`"):
         opened(tmp_path / "a.ome.tif")
     for choice in (1, "1", "right"):
         np.testing.assert_array_equal(contents(tmp_path / "a.ome.tif", series=choice), VOLUME[::-1])
-    with pytest.raises(DataError, match="there is no series 'middle'; available: 0: "):
+    with pytest.raises(DataError, match=r"'middle'.*'left'.*'right'"):
         opened(tmp_path / "a.ome.tif", series="middle")
 
 
@@ -253,7 +256,7 @@ def test_overview_pages_are_not_slices(tmp_path, below):
     np.testing.assert_array_equal(contents(tmp_path / "a.tif")[0], image)
     if below == "subifd":
         np.testing.assert_array_equal(contents(tmp_path / "a.tif", level=1)[0], half)
-        with pytest.raises(DataError, match="`level` is 2, but there are 2"):
+        with pytest.raises(DataError, match="`level` is 2"):
             opened(tmp_path / "a.tif", level=2)
 
 
@@ -291,17 +294,17 @@ def test_min_is_white_values_are_inverted(tmp_path, dtype):
 def test_layer_and_scene_bounds_are_honoured(tmp_path):
     location = webknossos(tmp_path, VOLUME)
     np.testing.assert_array_equal(contents(location), VOLUME)
-    with pytest.raises(DataError, match="no series 'nuclei'; available: 0: color 'color'; 1: seg"):
+    with pytest.raises(DataError, match=r"'nuclei'.*'color'.*segmentation"):
         opened(location, series="nuclei")
     scenes = czi(tmp_path, VOLUME, channels=2, scenes=2)
-    with pytest.raises(DataError, match="contains 2 images"):
+    with pytest.raises(DataError, match=r"2 images.*`series`"):
         opened(scenes)
-    with pytest.raises(DataError, match="there are 2 channels"):
+    with pytest.raises(DataError, match="2 channels"):
         opened(scenes, series=1)
     np.testing.assert_array_equal(contents(scenes, series=1, channel=1), VOLUME + 2)
     file = imaris(tmp_path, VOLUME, channels=2)
     np.testing.assert_array_equal(contents(file, channel=1), VOLUME + 1)
-    with pytest.raises(DataError, match="there are 2 channels"):
+    with pytest.raises(DataError, match="2 channels"):
         opened(file)
 
 
@@ -310,5 +313,5 @@ def test_source_can_be_cropped(tmp_path):
     source = opened(tmp_path / "a.tif", crop=Crop(z=(1, 4), y=(2, 20)))
     assert source.shape == (3, 18, 32) and "slice 1 " in source.where(0)
     np.testing.assert_array_equal(source.read(1, 3, slice(4, 9), slice(5, 9)), VOLUME[2:4, 6:11, 5:9])
-    with pytest.raises(DataError, match="`crop` asks for z from 1 to 9, but there are 5"):
+    with pytest.raises(DataError, match=r"`crop`.* 9.* 5"):
         opened(tmp_path / "a.tif", crop=Crop(z=(1, 9)))

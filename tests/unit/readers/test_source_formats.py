@@ -157,22 +157,22 @@ def test_npy_axes_can_be_given(tmp_path, order):
     np.testing.assert_array_equal(contents(location, axes="xyz"), VOLUME)
     location = array(tmp_path, np.array([VOLUME, VOLUME + 1], order=order))
     np.testing.assert_array_equal(contents(location, axes="czyx", channel=1), VOLUME + 1)
-    with pytest.raises(DataError, match="state the axes"):
+    with pytest.raises(DataError, match="`axes"):
         contents(location)
 
 
 def test_npy_pickles_are_not_executed(tmp_path):
     np.save(tmp_path / "a.npy", np.array([[{}, 1]]), allow_pickle=True)
-    with pytest.raises(DataError, match="Python objects or records, not numbers"):
+    with pytest.raises(DataError, match=r"a\.npy: .*objects"):
         contents(tmp_path / "a.npy")
 
 
 def test_raw_pixels_are_read_with_a_given_shape(tmp_path):
     stated = {"shape": VOLUME.shape, "dtype": "uint16", "offset": 4, "byte_order": "big"}
     np.testing.assert_array_equal(contents(raw(tmp_path), raw=Raw(**stated)), VOLUME)
-    with pytest.raises(DataError, match="does not state its shape; give `raw:"):
+    with pytest.raises(DataError, match=r"a\.raw: .*`raw:"):
         open_source(str(tmp_path / "a.raw"))
-    with pytest.raises(DataError, match=r"`raw` states 5 x 24 x 32 pixels of uint8 .* but the file has 7684"):
+    with pytest.raises(DataError, match=r"`raw`.*5 x 24 x 32.*7684"):
         open_source(str(tmp_path / "a.raw"), reading=Reading(raw=Raw(shape=VOLUME.shape, dtype="uint8")))
 
 
@@ -187,7 +187,7 @@ def test_wrong_byte_order_of_raw_pixels_is_detected(tmp_path, dtype, scale):
         np.testing.assert_array_equal(
             contents(tmp_path / "a.raw", raw=Raw(**stated, byte_order=order)), values
         )
-    with pytest.raises(DataError, match="state `byte_order: big`"):
+    with pytest.raises(DataError, match="`byte_order: big`"):
         contents(tmp_path / "a.raw", raw=Raw(**stated))
     (tmp_path / "a.raw").write_bytes(little.tobytes())
     np.testing.assert_array_equal(contents(tmp_path / "a.raw", raw=Raw(**stated)), values)
@@ -196,7 +196,7 @@ def test_wrong_byte_order_of_raw_pixels_is_detected(tmp_path, dtype, scale):
 def test_fib_sem_detectors_are_read(tmp_path):
     both = np.stack([VOLUME[0], VOLUME[1]], -1).astype(np.int16) * 100 - 9000
     fibsem(tmp_path / "a.dat", both)
-    with pytest.raises(DataError, match=r"there are 2 channels \(InLens, ESB\)"):
+    with pytest.raises(DataError, match=r"InLens, ESB.*`channel`"):
         open_source(str(tmp_path / "a.dat"))
     source = open_source(str(tmp_path / "a.dat"), reading=Reading(channel="ESB"))
     np.testing.assert_array_equal(source.read(0, 1)[0], both[..., 1])
@@ -204,7 +204,7 @@ def test_fib_sem_detectors_are_read(tmp_path):
 
 def test_dm_images_are_selected(tmp_path):
     digital_micrograph(tmp_path / "a.dm4", [VOLUME[0], VOLUME[1]], 4)
-    with pytest.raises(DataError, match=r"contains 2 images .*'image 0'.*'image 1'"):
+    with pytest.raises(DataError, match=r"'image 0'.*'image 1'.*`series`"):
         open_source(str(tmp_path / "a.dm4"))
     source = open_source(str(tmp_path / "a.dm4"), reading=Reading(series="image 1"))
     np.testing.assert_array_equal(source.read(0, 1)[0], VOLUME[1])
@@ -237,7 +237,7 @@ def test_grey_stored_as_colour_is_read(tmp_path, options):
         image = image.copy()
         image.flat[5] += 1
     tifffile.imwrite(tmp_path / "b.tif", image, metadata=None, **coloured)
-    with pytest.raises(DataError, match=r"b\.tif: this is a colour image"):
+    with pytest.raises(DataError, match=r"b\.tif: .*colour"):
         open_source(str(tmp_path / "b.tif")).read(0, 1)
 
 
@@ -270,7 +270,7 @@ def test_other_dtypes_are_converted_losslessly(tmp_path, stored, read, write):
 
 def test_integers_without_an_exact_dtype_are_refused(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", VOLUME.astype(np.uint32) + 2**25, photometric="minisblack")
-    with pytest.raises(DataError, match=f"there are values of {2**25 + int(VOLUME[0].max())}"):
+    with pytest.raises(DataError, match=str(2**25 + int(VOLUME[0].max()))):
         open_source(str(tmp_path / "a.tif")).read(0, 1)
 
 
@@ -365,7 +365,7 @@ def test_colour_annotations_over_a_grey_palette_are_read(tmp_path, coloured, cap
     plane.ravel()[: int(coloured * plane.size)] = 9
     tifffile.imwrite(tmp_path / "a.tif", plane, photometric="palette", colormap=palette, metadata=None)
     if coloured > 0.01:
-        with pytest.raises(DataError, match="this is a colour image"):
+        with pytest.raises(DataError, match=r"a\.tif: .*colour"):
             open_source(str(tmp_path / "a.tif"))
         return
     np.testing.assert_array_equal(one(tmp_path / "a.tif"), np.where(plane == 9, 76, plane))
@@ -410,8 +410,8 @@ def test_webknossos_wkw_is_read(tmp_path, packing, dtype):
     assert open_source(str(location)).voxel_size == (40, 8, 8)
     cube = location / "color/1/z0/y1/x1.wkw"
     cube.write_bytes(cube.read_bytes()[:-40])
-    with pytest.raises(DataError, match=r"y1/x1\.wkw: it ends early: the WKW file is truncated"):
+    with pytest.raises(DataError, match=r"y1/x1\.wkw: .*truncated"):
         contents(location)
     cube.unlink()
-    with pytest.raises(DataError, match=r"1 of \d+ chunks are missing"):
+    with pytest.raises(DataError, match=r"1 of \d+ .*`missing_chunks"):
         open_source(str(location))

@@ -85,10 +85,7 @@ def test_only_image_of_a_group_is_found(tmp_path, write):
 def test_one_of_several_images_in_a_group_is_selected(tmp_path):
     for i in range(12):
         zarr.create_array(tmp_path / f"a.zarr/{i}", data=VOLUME + i)
-    with pytest.raises(
-        DataError,
-        match=r"contains 12 images \(0: 5 x 24 x 32 uint8 '0'; .* and 7 more\); .* or open it as .*a\.zarr/0",
-    ):
+    with pytest.raises(DataError, match=r"12 images.*5 x 24 x 32 uint8 '0'.*7 more.*`series`.*a\.zarr/0"):
         open_source(str(tmp_path / "a.zarr"))
     np.testing.assert_array_equal(contents(tmp_path / "a.zarr", series=10), VOLUME + 10)
     np.testing.assert_array_equal(contents(tmp_path / "a.zarr/2"), VOLUME + 2)

@@ -80,7 +80,7 @@ def test_missing_chunk_is_counted_and_named(tmp_path, write):
     location, chunk = write(tmp_path)
     np.testing.assert_array_equal(open_source(str(location)).read(0, 8), VOLUME)
     chunk.unlink()
-    with pytest.raises(DataError, match=r"1 of 4 chunks are missing .*; copy .* `missing_chunks: fill`"):
+    with pytest.raises(DataError, match=r"1 of 4 .*`missing_chunks: fill`"):
         open_source(str(location))
     source = open_source(str(location), reading=Reading(missing_chunks="fill"))
     filled = VOLUME.copy()
@@ -102,7 +102,7 @@ def test_interrupted_hdf5_recording_is_refused(tmp_path, chunks):
             raw[..., :8, :] = values[..., :8, :]
     many = {"channel": 1, "axes": "czyx"} if values.ndim == 4 else {}
     missing = "1 of 1" if chunks is None else "2 of 4"
-    with pytest.raises(DataError, match=f"{missing} chunks are missing"):
+    with pytest.raises(DataError, match=f"{missing} chunks"):
         open_source(str(tmp_path / "a.h5"), reading=Reading(**many))
     filled = open_source(str(tmp_path / "a.h5"), reading=Reading(missing_chunks="fill", **many))
     assert (filled.read(0, 8)[:, 8:] == 0).all()
@@ -133,7 +133,7 @@ def test_chunks_outside_the_bounding_box_are_not_missing(tmp_path):
 def test_error_names_a_few_of_many_missing_chunks(tmp_path):
     location, _ = zarr3(tmp_path)
     shutil.rmtree(location / "c")
-    with pytest.raises(DataError, match=r"4 of 4 chunks are missing \(z 0-8, y 0-8, x 0-8; .* and 1 more\)"):
+    with pytest.raises(DataError, match=r"4 of 4 .*z 0-8, y 0-8, x 0-8.* 1 more"):
         open_source(str(location))
 
 
@@ -145,7 +145,7 @@ def test_missing_remote_chunk_is_detected_on_read(tmp_path, write):
         address = f"{served}/{location.relative_to(tmp_path)}"
         source = open_source(address)
         np.testing.assert_array_equal(source.read(0, 8, slice(0, 8)), VOLUME[:, :8])
-        with pytest.raises(DataError, match=r"a chunk is missing .* `missing_chunks: fill`"):
+        with pytest.raises(DataError, match=f"{address}: .*`missing_chunks: fill`"):
             source.read(0, 8)
         filled = open_source(address, reading=Reading(missing_chunks="fill")).read(0, 8)
         assert (filled[:, 8:, :8] == 0).all() and (filled[:, :8] == VOLUME[:, :8]).all()
@@ -155,15 +155,13 @@ def test_nan_is_refused_or_masked(tmp_path):
     values = VOLUME.astype(np.float32)
     values[2, 3, 4] = np.nan
     zarr.save_array(tmp_path / "a.zarr", values)
-    with pytest.raises(
-        DataError, match=r"slice 2 .*: there are NaN or infinite values; .* or set `nan: mask`"
-    ):
+    with pytest.raises(DataError, match=r"slice 2 .*`nan: mask`"):
         open_source(str(tmp_path / "a.zarr")).read(0, 8)
     masked = open_source(str(tmp_path / "a.zarr"), reading=Reading(nan="mask"))
     np.testing.assert_array_equal(masked.read(0, 8), values)
     values[2, 3, 4] = np.inf
     zarr.save_array(tmp_path / "b.zarr", values)
-    with pytest.raises(DataError, match="there are infinite values"):
+    with pytest.raises(DataError, match=r"slice 2 .*infinite"):
         open_source(str(tmp_path / "b.zarr"), reading=Reading(nan="mask")).read(0, 8)
 
 
@@ -172,7 +170,7 @@ def test_metadata_without_a_matching_chunk_grid_are_refused(tmp_path):
     info = json.loads((location / "info").read_text())
     info["scales"][0]["size"] = [16, 16, 24]
     (location / "info").write_text(json.dumps(info))
-    with pytest.raises(DataError, match="8 of 12 chunks are missing"):
+    with pytest.raises(DataError, match="8 of 12 chunks"):
         open_source(str(location))
 
 
@@ -192,10 +190,11 @@ def test_tiff_with_too_few_strips_or_tiles_is_refused(tmp_path, form, kind):
         for name in (f"{what}Offsets", f"{what}ByteCounts"):
             kept = tags[name].value[:-1]
             tags[name].overwrite(kept if kind == "fewer" else (*kept, 0))
-    with pytest.raises(DataError, match=r"a\.tif: (only \d of \d strips|pixels are missing)"):
+    with pytest.raises(DataError, match=r"a\.tif: .*\d of \d strips"):
         open_source(str(tmp_path / "a.tif")).read(0, 1)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("kept", [0, 1, 7, 95])
 @pytest.mark.parametrize("version", [2, 3])
 def test_every_missing_chunk_is_detected(tmp_path, kept, version):

@@ -1,11 +1,14 @@
 """Slices by the numbers in their names, as written by microscopes and people."""
 
+from pathlib import Path
+
 import numpy as np
 import pytest
 import tifffile
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
+from emdiffuse.readers.names import sort_slices
 from emdiffuse.runtime.errors import DataError
 
 
@@ -41,40 +44,31 @@ NAMES = {
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_slice_counter_is_found_in_file_names(tmp_path, name):
+def test_slice_counter_is_found_in_file_names(name):
+    files = list(map(Path, NAMES[name]))
+    assert sort_slices("stack", sorted(files)) == files
+
+
+@pytest.mark.parametrize("name", ["signs first", "spaces, braces and lines", "other scripts"])
+def test_files_with_unusual_names_are_read_in_order(tmp_path, name):
     source = open_source(str(series(tmp_path / "a", NAMES[name])))
     np.testing.assert_array_equal(source.read(0, 12)[:, 0, 0], TWELVE)
     assert source.missing == ()
 
 
 @pytest.mark.parametrize(
-    ("names", "sentence"),
+    ("names", "named"),
     [
-        (
-            [f"s_{i + (i >= 5):04d}.tif" for i in TWELVE],
-            "number 5; add them, renumber the files, or set `repair",
-        ),
-        (
-            [f"{c}_{i:03d}.tif" for c in ("ch0", "ch1") for i in range(6)],
-            "'ch0_000.tif' and 'ch1_000.tif' have the",
-        ),
-        (
-            ["a.tif", "b.tif", "c.tif"],
-            "not numbered alike; .* if these are separate images, set `images: true`",
-        ),
-        (
-            [*(f"s{i:03d}.tif" for i in range(11)), "overview.tif"],
-            "'s000.tif' and 'overview.tif' are not numbered",
-        ),
-        (
-            [f"up{i:02d}_down{11 - i:02d}.tif" for i in TWELVE],
-            r"several numbers .* different orders .* write {z}",
-        ),
-        ([f"s_{10 * i:04d}.tif" for i in TWELVE if i not in (4, 5)], "number 40, 50; add them"),
+        ([f"s_{i + (i >= 5):04d}.tif" for i in TWELVE], "number 5;.*`repair"),
+        ([f"ch{c}_{i:03d}.tif" for c in (0, 1) for i in range(6)], "'ch0_000.tif'.*'ch1_000.tif'.*same"),
+        (["a.tif", "b.tif", "c.tif"], "`images: true`"),
+        ([*(f"s{i:03d}.tif" for i in range(11)), "overview.tif"], "'s000.tif'.*'overview.tif'.*`images"),
+        ([f"up{i:02d}_down{11 - i:02d}.tif" for i in TWELVE], "up{z}_down"),
+        ([f"s_{10 * i:04d}.tif" for i in TWELVE if i not in (4, 5)], "number 40, 50;"),
     ],
 )
-def test_ambiguous_slice_counter_is_refused(tmp_path, names, sentence):
-    with pytest.raises(DataError, match=sentence):
+def test_ambiguous_slice_counter_is_refused(tmp_path, names, named):
+    with pytest.raises(DataError, match=named):
         open_source(str(series(tmp_path / "a", names)))
 
 
@@ -83,7 +77,7 @@ def test_slice_counter_can_be_marked(tmp_path):
     for pattern, order in (("up{z}_down*.tif", 1), ("up*_down{z}.tif", -1)):
         source = open_source(f"{folder}/{pattern}")
         np.testing.assert_array_equal(source.read(0, 12)[:, 0, 0][::order], TWELVE)
-    with pytest.raises(DataError, match="no image matching this pattern"):
+    with pytest.raises(DataError, match=r"left{z}.tif: .*pattern"):
         open_source(f"{folder}/left{{z}}.tif")
 
 
@@ -91,11 +85,9 @@ def test_given_step_reveals_missing_slices(tmp_path):
     folder = series(tmp_path / "a", ["s0.tif", "s20.tif", "s60.tif"])
     source = open_source(str(folder), repair=True, reading=Reading(step=20))
     assert (source.shape[0], source.missing) == (4, (2,))
-    with pytest.raises(DataError, match="number 40; add them"):
+    with pytest.raises(DataError, match="number 40;"):
         open_source(str(folder), reading=Reading(step=20))
-    with pytest.raises(
-        DataError, match=r"the numbers rise by 15, but 's20.tif' is not among them; correct `step`"
-    ):
+    with pytest.raises(DataError, match=r"15.*'s20.tif'.*`step`"):
         open_source(str(folder), reading=Reading(step=15))
 
 
@@ -107,9 +99,7 @@ def test_separate_images_need_no_numbers(tmp_path):
 
 def test_folder_with_two_formats_is_handled(tmp_path):
     folder = series(tmp_path / "a", ["0.tif", "1.tif", "2.png"])
-    with pytest.raises(
-        DataError, match=r"files of several formats, such as '0.tif' and '2.png'; .* '\*.tif'"
-    ):
+    with pytest.raises(DataError, match=r"'0.tif'.*'2.png'.*'\*.tif'"):
         open_source(str(folder))
     assert open_source(f"{folder}/*.tif").shape[0] == 2
 

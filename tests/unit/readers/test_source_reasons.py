@@ -37,20 +37,20 @@ def error_of(location):
 
 @pytest.mark.parametrize("ending", ["tif", "mrc", "h5", "dm4", "czi", "nrrd", "npy", "am", "dat", "png"])
 @pytest.mark.parametrize(
-    ("content", "sentence"),
+    ("content", "named"),
     [
-        (b"", "the file is empty"),
-        (b"%PDF-1.4 and so on", "a PDF"),
-        (b"hello, this is a note\n" * 9, "a text file"),
-        (b"<!DOCTYPE html><html>404</html>" * 9, "a web page"),
-        (b"version https://git-lfs.github.com/spec/v1\noid sha256:00\n", "a pointer of Git LFS"),
-        (b"II\x97\x01\x20\x02\x22\x41" + bytes(900), "a TIA series"),
+        (b"", "empty"),
+        (b"%PDF-1.4 and so on", "PDF"),
+        (b"hello, this is a note\n" * 9, "text file"),
+        (b"<!DOCTYPE html><html>404</html>" * 9, "web page"),
+        (b"version https://git-lfs.github.com/spec/v1\noid sha256:00\n", "Git LFS"),
+        (b"II\x97\x01\x20\x02\x22\x41" + bytes(900), "TIA"),
     ],
 )
-def test_error_names_type_of_non_image_file(tmp_path, ending, content, sentence):
+def test_error_names_type_of_non_image_file(tmp_path, ending, content, named):
     location = tmp_path / f"a.{ending}"
     location.write_bytes(content)
-    assert sentence in error_of(location)
+    assert named in error_of(location).removeprefix(str(location))
 
 
 @pytest.mark.parametrize(
@@ -65,37 +65,29 @@ def test_random_bytes_give_one_line_error(tmp_path, ending):
 @pytest.mark.parametrize(
     ("content", "ending", "remedy"),
     [
-        (b"\x93NUMPY" + bytes(900), "tif", "give it the extension .npy"),
-        (b"\x1f\x8b" + bytes(900), "tif", "unpack it first"),
-        (b"\x89HDF\r\n\x1a\n" + bytes(900), "mat", "give it the extension .h5"),
-        (
-            b"\x1f\x8b" + bytes(900),
-            "nii.gz",
-            "this is a NIfTI image, which cannot be read; export the image as TIFF",
-        ),
-        (
-            bytes(128) + b"DICM" + bytes(900),
-            "img",
-            "this is a DICOM image, which cannot be read; export the image as TIFF",
-        ),
-        (b"\x89PNG" + bytes(900), "png", "copy or export it again"),
-        (b"\x80" * 900, "xyz", "or state shape and type of bare pixels with `raw`"),
+        (b"\x93NUMPY" + bytes(900), "tif", ".npy"),
+        (b"\x1f\x8b" + bytes(900), "tif", "unpack"),
+        (b"\x89HDF\r\n\x1a\n" + bytes(900), "mat", ".h5"),
+        (b"\x1f\x8b" + bytes(900), "nii.gz", "NIfTI"),
+        (bytes(128) + b"DICM" + bytes(900), "img", "DICOM"),
+        (b"\x89PNG" + bytes(900), "png", "damaged"),
+        (b"\x80" * 900, "xyz", "`raw`"),
     ],
 )
 def test_suggested_remedy_works(tmp_path, content, ending, remedy):
     (tmp_path / f"a.{ending}").write_bytes(content)
-    assert error_of(tmp_path / f"a.{ending}").endswith(remedy)
+    assert remedy in error_of(tmp_path / f"a.{ending}").removeprefix(str(tmp_path))
 
 
 def test_unsupported_archives_and_dtypes_are_refused(tmp_path):
     with zipfile.ZipFile(tmp_path / "a.zip", "w") as archive:
         archive.writestr("a.tif", b"II*\0")
-    assert "this ZIP archive contains no Zarr or N5 image" in error_of(tmp_path / "a.zip")
+    assert "ZIP archive" in error_of(tmp_path / "a.zip")
     with h5py.File(tmp_path / "a.h5", "w") as file:
         file["ctf"] = VOLUME.astype(np.complex64)
-    assert "but /ctf (4 x 16 x 16 complex64)" in error_of(tmp_path / "a.h5")
+    assert "/ctf (4 x 16 x 16 complex64)" in error_of(tmp_path / "a.h5")
     location = n5(tmp_path, VOLUME, compression={"type": "lzo"})
-    assert "compressed with lzo, which cannot be read" in error_of(location)
+    assert "lzo" in error_of(location)
 
 
 def test_internal_error_keeps_its_traceback():
@@ -150,10 +142,10 @@ def slices_nrrd(path):
 def test_complete_slices_of_an_interrupted_recording_can_be_kept(tmp_path, name, write):
     write(tmp_path / name)
     (tmp_path / name).write_bytes((tmp_path / name).read_bytes()[:-700])  # of slices of 512 bytes
-    assert error_of(tmp_path / name).endswith("or keep the 2 slices that are there by `crop: {z: [0, 2]}`")
+    assert "`crop: {z: [0, 2]}`" in error_of(tmp_path / name)
     kept = open_source(str(tmp_path / name), reading=Reading(crop=Crop(z=(1, 2), y=(3, 9))))
     np.testing.assert_array_equal(kept.read(0, 1), VOLUME[1:2, 3:9])
-    with pytest.raises(DataError, match="the file is truncated"):
+    with pytest.raises(DataError, match=f"{name}: .*truncated"):
         open_source(str(tmp_path / name), reading=Reading(crop=Crop(z=(0, 3))))
 
 
@@ -169,7 +161,7 @@ def test_file_locked_by_another_program_is_reported(tmp_path):
     )
     try:
         holder.stdout.readline()
-        assert "another program holds it open for writing" in error_of(tmp_path / "a.h5")
+        assert "another program" in error_of(tmp_path / "a.h5")
     finally:
         holder.kill()
         holder.wait()
@@ -185,13 +177,10 @@ def test_refused_file_is_closed_at_once(tmp_path):
 
 
 def test_missing_hdf5_filter_is_reported(tmp_path):
-    code = (
-        "import h5py, hdf5plugin, numpy, sys\n"
-        "with h5py.File(sys.argv[1], 'w') as file:\n"
-        "    pixels = numpy.ones((4, 16, 16), 'u1')\n"
-        "    file.create_dataset('raw', data=pixels, chunks=(1, 16, 16), **hdf5plugin.LZ4())\n"
-    )
-    subprocess.run([sys.executable, "-c", code, str(tmp_path / "a.h5")], check=True)
+    import hdf5plugin
+
+    with h5py.File(tmp_path / "a.h5", "w") as file:
+        file.create_dataset("raw", data=np.ones_like(VOLUME), chunks=(1, 16, 16), **hdf5plugin.LZ4())
     read = (
         "import sys; sys.modules['hdf5plugin'] = None\n"
         "from emdiffuse.readers import open_source\n"
@@ -202,25 +191,28 @@ def test_missing_hdf5_filter_is_reported(tmp_path):
     done = subprocess.run(
         [sys.executable, "-c", read, str(tmp_path / "a.h5")], capture_output=True, text=True, check=True
     )
-    assert "compressed with a filter that is not installed; install hdf5plugin" in done.stdout
+    assert "hdf5plugin" in done.stdout
 
 
 @pytest.mark.parametrize(
-    ("error", "sentence"),
+    ("error", "named"),
     [
-        (PermissionError(13, "Permission denied"), "no permission to read it; check its permissions"),
-        (FileNotFoundError(2, "No such file"), "it does not exist, or no longer"),
-        (OSError(5, "Input/output error"), r"failed \(Input/output error\)"),
-        (OSError(116, "Stale file handle"), r"failed \(Stale file handle\)"),
-        (OSError("unable to lock file, errno = 11"), "another program holds it open for writing"),
-        (EOFError("Compressed file ended"), "it ends early"),
-        (KeyError(8), "its content does not follow the format"),
-        (ValueError("word " * 200), r"not a readable TIFF \((word )+…\); export it again"),
+        (PermissionError(13, "Permission denied"), "permissions"),
+        (FileNotFoundError(2, "No such file"), "not exist"),
+        (OSError(5, "Input/output error"), "Input/output error"),
+        (OSError(116, "Stale file handle"), "Stale file handle"),
+        (OSError("unable to lock file, errno = 11"), "another program"),
+        (EOFError("Compressed file ended"), "truncated"),
+        (KeyError(8), "format"),
+        (ValueError("word " * 200), r"\((word )+…\)"),
     ],
 )
-def test_read_errors_state_their_cause(tmp_path, error, sentence):
+def test_read_errors_state_their_cause(tmp_path, error, named):
     (tmp_path / "a.tif").write_bytes(b"\xff\xfe\x80" * 300)
-    with pytest.raises(DataError, match=sentence), reasons.read_errors(f"{tmp_path}/a.tif", "TIFF"):
+    with (
+        pytest.raises(DataError, match=rf"a\.tif: .*{named}"),
+        reasons.read_errors(f"{tmp_path}/a.tif", "TIFF"),
+    ):
         raise error
 
 
@@ -255,11 +247,11 @@ def server():
 
 @pytest.mark.parametrize("ending", [".zarr", ".n5", ""])
 def test_http_errors_are_distinguished(server, ending, monkeypatch):
-    assert "reading it is forbidden" in error_of(f"{server}/forbidden{ending}")
+    assert "permissions" in error_of(f"{server}/forbidden{ending}")
     assert "forbidden" not in error_of(f"{server}/nowhere{ending}")
     monkeypatch.setattr(web, "TIMEOUT", 0.5)
     start = time.monotonic()
-    assert "no response within 0 seconds" in error_of(f"{server}/silent{ending}")
+    assert "no response" in error_of(f"{server}/silent{ending}")
     assert time.monotonic() - start < 15
 
 
@@ -285,7 +277,7 @@ def test_server_stalling_during_a_read_is_reported(tmp_path):
             text=True,
             timeout=50,
         )
-    assert "no response within 30 seconds" in ended.stderr
+    assert "no response" in ended.stderr
 
 
 GONE = """
@@ -319,7 +311,7 @@ def test_refused_connection_during_a_read_is_reported(tmp_path):
         text=True,
         timeout=60,
     )
-    assert "no response within 30 seconds" in ended.stderr
+    assert "no response" in ended.stderr
 
 
 @pytest.mark.parametrize(

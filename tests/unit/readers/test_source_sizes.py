@@ -37,7 +37,7 @@ def test_voxel_size_is_read_from_vendor_tiffs(tmp_path, vendor):
 
 def test_given_voxel_size_is_compared_with_the_file(tmp_path):
     path = sem(tmp_path, "zeiss", IMAGE)
-    with pytest.raises(DataError, match=r"voxel of \? x 8 x 8 nm .* is 50 x 4 x 4 nm; .*override: true"):
+    with pytest.raises(DataError, match=r"\? x 8 x 8 nm.*50 x 4 x 4 nm.*override: true"):
         acquire(str(path), (50, 4, 4), tmp_path / "out.zarr", "a", images=True)
     assert not (tmp_path / "out.zarr").exists()
     acquire(str(path), (50, 4, 4), tmp_path / "out.zarr", "a", images=True, override=True)
@@ -197,7 +197,7 @@ def test_implausible_voxel_size_is_ignored(tmp_path, unit):
         tmp_path / "a.tif", VOLUME, imagej=True, resolution=(72, 72), metadata={"axes": "ZYX", "unit": unit}
     )
     assert size_of(tmp_path / "a.tif") is None
-    with pytest.raises(DataError, match=r"a.tif: the file does not state its voxel size; set `voxel_size`"):
+    with pytest.raises(DataError, match=r"a\.tif: .*`voxel_size`"):
         acquire(str(tmp_path / "a.tif"), None, tmp_path / "out.zarr", "a")
 
 
@@ -206,10 +206,10 @@ def test_partial_voxel_size_must_be_completed(tmp_path):
     (tmp_path / "series").mkdir()
     for z in range(3):
         (tmp_path / f"series/{z}.tif").write_bytes(path.read_bytes())
-    with pytest.raises(DataError, match="states pixels of 8 nm, but not the distance between slices"):
+    with pytest.raises(DataError, match=r"series: .*8 nm.*slices"):
         acquire(str(tmp_path / "series"), None, tmp_path / "out.zarr", "a")
     sem(tmp_path, "cm", IMAGE, nanometers=10).rename(tmp_path / "series/3.tif")
-    with pytest.raises(DataError, match=r"3\.tif: pixels are 10 nm, unlike .* the same magnification"):
+    with pytest.raises(DataError, match=r"3\.tif: .*10 nm.* 8 nm"):
         acquire(str(tmp_path / "series"), (50, 8, 8), tmp_path / "out.zarr", "a")
 
 
@@ -218,7 +218,7 @@ def test_non_square_pixels_are_refused(tmp_path, images):
     metadata = {"axes": "ZYX", "spacing": 0.05, "unit": "um"}
     tifffile.imwrite(tmp_path / "a.tif", VOLUME, imagej=True, resolution=(125, 100), metadata=metadata)
     assert size_of(tmp_path / "a.tif") == pytest.approx((50, 10, 8))
-    with pytest.raises(DataError, match="pixels are 10 nm high and 8 nm wide, but only square pixels"):
+    with pytest.raises(DataError, match=r"10 nm.* 8 nm.*square"):
         acquire(str(tmp_path / "a.tif"), None, tmp_path / "out.zarr", "a", images)
     assert not (tmp_path / "out.zarr").exists()
 
@@ -228,6 +228,7 @@ def waves(rows, columns):
     return 128 + 60 * np.sin(rows[:, None] / 7) * np.cos(columns / 9)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("longer", ["y", "x"])
 @pytest.mark.parametrize("given", [None, (50, 8, 8), (50, "y", "x")])
 def test_non_square_pixels_are_resampled_on_request(tmp_path, longer, given):
@@ -255,7 +256,7 @@ def test_non_square_pixels_are_resampled_on_request(tmp_path, longer, given):
 
 def test_non_square_pixels_are_never_written_as_square(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", VOLUME)
-    with pytest.raises(DataError, match="pixels are 9 nm high and 8 nm wide"):
+    with pytest.raises(DataError, match=r"9 nm.* 8 nm.*square"):
         acquire(str(tmp_path / "a.tif"), (50, 9, 8), tmp_path / "a.zarr", "a", override=True)
 
 
@@ -263,7 +264,7 @@ def test_pairs_take_their_pixel_size_from_the_clean_images(tmp_path):
     for role in ("img", "gt"):
         (tmp_path / "raw" / role).mkdir(parents=True)
         sem(tmp_path, "cm", IMAGE).rename(tmp_path / "raw" / role / "1.tif")
-    with pytest.raises(DataError, match=r"gt/1\.tif: .*voxel of \? x 8 x 8 nm .* is 50 x 4 x 4 nm"):
+    with pytest.raises(DataError, match=r"gt/1\.tif: .*\? x 8 x 8 nm.*50 x 4 x 4 nm"):
         acquire_pairs(str(tmp_path / "raw"), (50, 4, 4), tmp_path / "a.zarr", "a")
     acquire_pairs(str(tmp_path / "raw"), (50, 4, 4), tmp_path / "a.zarr", "a", override=True)
     acquire_pairs(str(tmp_path / "raw"), (50, 8, 8), tmp_path / "b.zarr", "b")

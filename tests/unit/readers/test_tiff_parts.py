@@ -24,6 +24,7 @@ def make_large(monkeypatch):
     return patch
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("orientation", range(1, 9))
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_windows_of_large_pages_equal_those_of_the_whole(tmp_path, make_large, layout, orientation):

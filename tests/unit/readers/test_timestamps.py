@@ -35,12 +35,12 @@ def test_slices_are_sorted_by_time_across_midnight(notation):
 def test_long_pause_between_slices_is_reported(caplog):
     files = named(NOTATIONS[0], datetime(2021, 5, 20, 12), [0, 70, 140, 281, 350])
     assert sort_slices("paused", files) == files
-    assert f"may be missing before '{files[3].name}'" in caplog.text
+    assert f"'{files[3].name}'" in caplog.text
 
 
 @pytest.mark.parametrize("name", ["20210520_{n:04}.tif", "20210520_{n:06}.tif", "s{n}_210520_12{n:02}07.tif"])
 def test_slice_number_takes_precedence_over_a_date(name):
-    with pytest.raises(DataError, match=r"slices are missing .*: number 4;"):
+    with pytest.raises(DataError, match="number 4;"):
         sort_slices("stack", [Path(name.format(n=n)) for n in (1, 2, 3, 5, 6)])
 
 
@@ -48,5 +48,5 @@ def test_slice_number_takes_precedence_over_a_date(name):
 def test_tiles_are_not_interleaved(delay):
     start, seconds = datetime(2021, 5, 20, 12), np.arange(4) * 70
     tiles = [named(f"%y-%m-%d_%H%M%S_0-0-{tile}.dat", start, seconds + tile * delay) for tile in (0, 1)]
-    with pytest.raises(DataError, match="unstitched tiles"):
+    with pytest.raises(DataError, match="unstitched"):
         sort_slices("stack", sorted(tiles[0] + tiles[1]))

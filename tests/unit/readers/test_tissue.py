@@ -62,7 +62,7 @@ def test_useless_masks_are_refused(drawn, message):
 
 def test_mask_without_a_voxel_size_is_refused_if_it_could_cover_the_file_or_its_crop():
     cropped = Placement(raw=VoxelGrid(shape=(2, 64, 64)), steps=[Step(shape=(2, 32, 32), start=(0, 32, 32))])
-    with pytest.raises(DataError, match="whole file or only the crop"):
+    with pytest.raises(DataError, match=r"tissue mask: .*crop"):
         tissue.read_tissue_mask(np.eye(16), cropped)
     for side, corner in ((64, 32), (32, 0)):
         drawn = np.zeros((side, side))
@@ -79,12 +79,12 @@ def test_outlines_of_some_slices_apply_to_the_nearest(tmp_path):
     for z in (0, 1, 4):
         tifffile.imwrite(tmp_path / f"tissue_{z}.tif", np.tile(np.arange(32) < 4 * (z + 1), (32, 1)))
     assert read_tissue_mask(tmp_path, (5, 32, 32)).cells[:, 0].sum(1).tolist() == [1, 2, 2, 5, 5]
-    with pytest.raises(DataError, match="the first and the last"):
+    with pytest.raises(DataError, match=f"{tmp_path}: .*outline"):
         read_tissue_mask(tmp_path, (9, 32, 32))
 
 
 def test_refusal_recommends_no_option_for_reading(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", np.eye(32, dtype=np.uint8) * np.uint8([[[1]], [[2]]]), imagej=True)
-    with pytest.raises(DataError, match="save the mask alone") as refusal:
+    with pytest.raises(DataError, match=r"a\.tif: .*alone") as refusal:
         read_tissue_mask(tmp_path / "a.tif", (2, 32, 32))
     assert "`" not in str(refusal.value)

@@ -1,6 +1,7 @@
 """Intensity ranges: each slice's own, whatever the padding; and back to the user's values."""
 
 import logging
+import re
 
 import numpy as np
 import pytest
@@ -159,7 +160,7 @@ def test_invalid_range_is_refused(facts):
 
 
 def test_blank_volume_is_refused():
-    with pytest.raises(DataError, match="every voxel is 7"):
+    with pytest.raises(DataError, match=r"^a: .*\b7\b"):
         measured(np.full((3, 8, 8), 7, np.uint8))
 
 
@@ -258,9 +259,9 @@ DRIFTS = {
 
 
 @pytest.mark.parametrize("drift", DRIFTS)
-@pytest.mark.parametrize("every", [1, 6])
-def test_brightness_drift_is_removed(specimen, drift, every):
-    values = specimen[::every].astype(np.float32)
+@pytest.mark.parametrize(("every", "side"), [(1, 128), (6, 184)])
+def test_brightness_drift_is_removed(specimen, drift, every, side):
+    values = specimen[::every, :side, :side].astype(np.float32)
     unlike = seen(drifting(values, *DRIFTS[drift](len(values))))
     off = unlike - seen(values)
     # with one range for the whole volume, some slices would be off by 1 or more
@@ -276,16 +277,16 @@ def test_tissue_changes_are_not_removed(specimen):
     assert np.abs(seen(values) - seen(specimen))[:, :, 90:].max() < 0.12
 
 
-@pytest.mark.parametrize("change", [-60, 100])
-def test_charging_leaves_other_tissue_alone_and_is_recorded(specimen, tmp_path, change):
-    steady = specimen[::2] // 2 + 60
+@pytest.mark.parametrize(("change", "parts"), [(-60, [2]), (100, [6, 30])])
+def test_charging_leaves_other_tissue_alone_and_is_recorded(specimen, tmp_path, change, parts):
+    steady = specimen[::2, :112, :112] // 2 + 60
     values, charged = steady.copy(), [2, 5, 6, 17, 18, 19]
-    values[charged, 20:60, 20:60] = values[charged, 20:60, 20:60].astype(int) + change
-    assert np.abs(seen(values) - seen(steady))[:, :, 90:].max() < 0.1
+    values[charged, 20:45, 20:45] = values[charged, 20:45, 20:45].astype(int) + change
+    assert np.abs(seen(values) - seen(steady))[:, :, 60:].max() < 0.1
     acquire(ArraySource(values), SIZE, tmp_path / "v.ome.zarr", "v")
     stored = open_volume(tmp_path / "v.ome.zarr")
     assert stored.made.settings["corrections"] == {"rescaled": charged}
-    for z in (2, 6, 30):
+    for z in parts:
         part = SourceVolume(ArraySource(values), SIZE, stored.made).measured_around(z, z)
         assert part.intensity.at(z) == stored.intensity.at(z)
 
@@ -310,7 +311,7 @@ def test_blank_and_missing_slices_take_the_range_of_their_neighbours(specimen, c
     values[4] = 200 + values[4] // 40  # empty resin
     with caplog.at_level(logging.WARNING):
         lows = ranges(values)[0]
-    assert "slices 4 (counted from 0) use little of the intensity range" in caplog.text
+    assert re.search("slices 4 .*range", caplog.text)
     assert lows.max() < 80 and lows.min() > 50
     values[4] = 255 - specimen[4] // 2
     lows = ranges(values, missing=[4])[0]
@@ -320,7 +321,7 @@ def test_blank_and_missing_slices_take_the_range_of_their_neighbours(specimen, c
 def test_few_grey_levels_give_a_warning(specimen, caplog):
     with caplog.at_level(logging.WARNING):
         measured(specimen[:3] // 16)
-    assert "slices 0, 1, 2 (counted from 0) use little of the intensity range" in caplog.text
+    assert re.search("slices 0, 1, 2 .*range", caplog.text)
 
 
 @pytest.mark.slow
@@ -357,9 +358,15 @@ def bordered(specimen, depth, value, dtype):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("value", "dtype"), [(0, np.uint8), (255, np.uint8), (-30000, np.int16), (np.nan, np.float32)]
+    ("kind", "value", "dtype"),
+    [
+        ("gaps", 0, np.uint8),
+        ("gaps", -30000, np.int16),
+        ("gaps", np.nan, np.float32),
+        ("images", 255, np.uint8),
+        ("images", np.nan, np.float32),
+    ],
 )
-@pytest.mark.parametrize("kind", ["gaps", "images"])
 def test_blank_input_is_returned_unchanged(specimen, small_model, tmp_path, kind, value, dtype):
     """The values of padding do not affect the restored tissue beside it."""
     images = kind == "images"

@@ -41,7 +41,7 @@ OTHER = {
     Augmentation: {
         "disturbances": True, "gain": 0.1, "inversion": 0.5, "transposition": False,
         "blur": 0.5, "noise": 0.1, "contrast": 0.1, "brightness_jump": 0.1,
-        "scan_noise": ScanNoise(),
+        "scan_noise": ScanNoise(), "denoiser": "emdiffuse-n@1",
     },
     Network: {
         "options": {"width": 8},
@@ -118,7 +118,7 @@ def test_hash_depends_on_content_and_order_but_not_on_names_or_paths():
 def test_edited_provenance_is_refused():
     content = made_by("acquire", "a", {"size": 1}).model_dump(mode="json")
     assert Link.model_validate(content).hash == content["hash"]
-    with pytest.raises(ValidationError, match="was edited"):
+    with pytest.raises(ValidationError, match="edited"):
         Link.model_validate({**content, "settings": {"size": 2}})
 
 
@@ -140,9 +140,9 @@ def test_provenance_command_prints_the_chain_or_refuses(tmp_path):
     ran = CliRunner().invoke(app, ["provenance", str(store)])
     assert ran.exit_code == 0 and open_volume(store).made.hash[:12] in ran.output
     (tmp_path / "b.json").write_text("{}")
-    with pytest.raises(StoreError, match=r"b\.json: its provenance is not recorded"):
+    with pytest.raises(StoreError, match=r"b\.json: .*provenance"):
         read_link(tmp_path / "b.json")
-    with pytest.raises(StoreError, match=r"none: cannot be read"):
+    with pytest.raises(StoreError, match=r"none: .*read"):
         read_link(tmp_path / "none")
 
 

@@ -78,7 +78,7 @@ def test_stage_refuses_a_store_with_a_lost_shard(specimen, tmp_path, stage, dama
     store = acquired(tmp_path, specimen)
     shard = Array(store / "0").chunk_path((1, 0, 0))
     damage(shard)
-    with pytest.raises(DamagedError, match=f"^{shard}: .*verify {store} --repair. and start again"):
+    with pytest.raises(DamagedError, match=f"^{shard}: .*verify {store} --repair"):
         READERS[stage](store, tmp_path)
     assert not list(tmp_path.glob("*.zarr")) and not list(tmp_path.glob("results/patches/*"))
 
@@ -90,7 +90,7 @@ def test_lost_shard_of_patches_is_refused_in_training(specimen, tmp_path, array)
     store = PatchStore(path)
     store.read(np.array([0]))
     Array(path / array).chunk_path((0, 0, 0, 0)).unlink()
-    with pytest.raises(DamagedError, match=f"{array}.*missing; run `emdiffuse verify {path} --repair`"):
+    with pytest.raises(DamagedError, match=f"{array}.*missing.*verify {path} --repair`"):
         store.read(np.array([0]))
 
 
@@ -98,7 +98,7 @@ def test_chunk_missing_from_a_shard_is_detected(tmp_path):
     array = create_array(tmp_path / "a", (8, 8), np.uint8, chunk=(4, 4), shard=(8, 8))
     array[0:4, 0:4] = np.ones((4, 4), np.uint8)
     assert array[0:4, 0:4].all()
-    with pytest.raises(DamagedError, match="is damaged"):
+    with pytest.raises(DamagedError, match=r"c/0/0: .*damaged"):
         array[:, :]
 
 
@@ -138,7 +138,7 @@ def test_verify_detects_every_lost_file(made, tmp_path, kind, damage, caplog):
     store = folder / KEPT[kind]
     with caplog.at_level(logging.INFO):
         verify_store(store)
-    assert "are intact" in caplog.text
+    assert "intact" in caplog.text
     # hidden files record the provenance; the store is readable without them
     files = [path for path in sorted(store.rglob("*")) if path.is_file() and path.name[0] != "."]
     assert len(files) > 3
@@ -159,7 +159,7 @@ def test_repaired_store_counts_as_unfinished(made, tmp_path, kind):
     chunk = next(path for path in sorted(store.rglob("*")) if path.name.isdigit() and path.is_file())
     chunk.unlink()
     before.pop(chunk)
-    with pytest.raises(StoreError, match=f"^{chunk}: missing of the .*--repair`"):
+    with pytest.raises(StoreError, match=f"^{chunk}: missing.*--repair`"):
         verify_store(store)
     assert before == {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
     verify_store(store, repair=True)
@@ -188,7 +188,7 @@ def test_lost_mask_of_a_registered_pair_is_detected(made, tmp_path):
 def test_verify_ignores_foreign_stores(specimen, tmp_path):
     foreign = write_volume(tmp_path / "raw.zarr", specimen[:2, :32, :32], (1, 1, 1), stage="restored")
     Array(foreign / "0").chunk_path((0, 0, 0)).unlink()
-    for path, message in ((foreign, "not a store of the workflow"), (tmp_path / "no", "there is no store")):
+    for path, message in ((foreign, r"raw\.zarr: .*workflow"), (tmp_path / "no", "/no: .*no store")):
         with pytest.raises(StoreError, match=message):
             verify_store(path, repair=True)
     assert open_volume(foreign)

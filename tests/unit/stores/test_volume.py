@@ -79,7 +79,7 @@ def test_coarse_levels_keep_their_position(image):
 
 def test_unfinished_store_is_refused(tmp_path):
     create_image_array(tmp_path / "a.ome.zarr" / "0", (4, 4, 4), np.uint8)
-    with pytest.raises(StoreError, match="no finished Zarr group"):
+    with pytest.raises(StoreError, match=r"a\.ome\.zarr: .*finished"):
         open_volume(tmp_path / "a.ome.zarr")
 
 

@@ -212,7 +212,7 @@ def test_damage_mask_is_resampled_with_pixels_that_are_not_square(tmp_path):
 def test_labels_of_another_shape_need_a_voxel_size(tmp_path):
     tifffile.imwrite(tmp_path / "labels.tif", LABELS[:, ::2, ::2], photometric="minisblack")
     raw = saved(tmp_path / "raw.tif", IMAGE, (40, 10, 10))
-    with pytest.raises(DataError, match="states no voxel size"):
+    with pytest.raises(DataError, match=r"labels\.tif: .*`--voxel-size`"):
         export_volume(tmp_path / "labels.tif", tmp_path / "out.tif", like=raw)
     export_volume(tmp_path / "labels.tif", tmp_path / "out.tif", like=raw, voxel_size=(40, 20, 20))
     np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), LABELS)

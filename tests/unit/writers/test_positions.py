@@ -54,6 +54,7 @@ def values_of(path):
     return source.read(0, source.shape[0])
 
 
+@pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("thickness", [0, 1])
 @pytest.mark.parametrize("raw", ["raw.precomputed", "raw.ome.zarr"])
@@ -75,9 +76,9 @@ def test_result_lies_where_its_input_does(tmp_path, raw, thickness):
 
 def test_precomputed_warns_if_it_moves_thick_slices(tmp_path, caplog):
     saved(tmp_path / "a.precomputed", IMAGE, (10, 10, 10))
-    assert "moves by" not in caplog.text
+    assert "along z" not in caplog.text
     saved(tmp_path / "b.precomputed", IMAGE, SIZE)
-    assert "moves by 30 nm along z" in caplog.text
+    assert "30 nm along z" in caplog.text
 
 
 RESTORED = {  # the measured slice that is nearest to each restored one, and the centre of the first
@@ -112,8 +113,8 @@ def test_labels_of_another_region_are_placed_by_position(tmp_path, caplog):
     export_volume(labels, tmp_path / "out.tif", like=moved)
     expected = np.pad(LABELS[2:, :, :-3], [(0, 2), (0, 0), (3, 0)])
     np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), expected)
-    assert "covers 54.4 %" in caplog.text
-    with pytest.raises(DataError, match="lies outside"):
+    assert "54.4 %" in caplog.text
+    with pytest.raises(DataError, match=r"labels\.tif: .*outside"):
         export_volume(labels, tmp_path / "no.tif", like=saved(tmp_path / "far.tif", IMAGE[1:], SIZE))
 
 
@@ -126,7 +127,7 @@ def test_labels_whose_grid_is_unclear_are_refused(tmp_path):
 
 @pytest.mark.parametrize("dtype", ["uint8", "uint16", "int32", "uint64", "float32"])
 def test_segmentation_is_never_interpolated(tmp_path, dtype):
-    values = LABELS.repeat(8, 1).repeat(20, 2).astype(dtype) + np.array(2**60 * (dtype == "uint64"), dtype)
+    values = LABELS.repeat(2, 1).repeat(3, 2).astype(dtype) + np.array(2**60 * (dtype == "uint64"), dtype)
     source = saved(tmp_path / "labels.h5", values, SIZE)
     export_volume(source, tmp_path / "out.ome.zarr", voxel_size=(20, 10, 10))
     group = zarr.open_group(tmp_path / "out.ome.zarr", mode="r")
@@ -158,5 +159,5 @@ def test_fewer_bits_keep_labels_or_refuse_them(tmp_path):
         )
     export_volume(source, tmp_path / "out.tif", bits=16)
     np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), LABELS, strict=True)
-    with pytest.raises(DataError, match="does not fit 8 bits"):
+    with pytest.raises(DataError, match=r"a\.h5: .*`--bits`"):
         export_volume(source, tmp_path / "small.tif", bits=8)

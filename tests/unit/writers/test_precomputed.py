@@ -69,9 +69,7 @@ def test_one_image_of_several_must_be_named(tmp_path):
     for name in ("restored", "uncertainty"):
         write_volume(tmp_path / "a.ome.zarr" / name, VALUES[:2, :64, :64], FINE)
     zarr.open_group(tmp_path / "a.ome.zarr", mode="a")
-    with pytest.raises(
-        StoreError, match=r"several images \(restored, uncertainty\); name one, such as .*a.ome.zarr/restored"
-    ):
+    with pytest.raises(StoreError, match=r"restored, uncertainty.*a.ome.zarr/restored"):
         export_precomputed(tmp_path / "a.ome.zarr", tmp_path / "out")
     export_precomputed(tmp_path / "a.ome.zarr/restored", tmp_path / "out")
     assert opened(tmp_path / "out").shape == (64, 64, 2, 1)
@@ -117,5 +115,5 @@ def test_stores_whose_path_is_not_utf8_are_refused_with_that_reason(tmp_path):
         lambda: export_precomputed(store, folder / "out"),
         lambda: write_volume(folder / "b.ome.zarr", VALUES[:4, :8, :8], FINE),
     ):
-        with pytest.raises(EmdiffuseError, match="not valid UTF-8"):
+        with pytest.raises(EmdiffuseError, match="UTF-8"):
             use()

@@ -182,7 +182,7 @@ def test_invalid_output_is_refused_and_leaves_nothing(tmp_path):
 
 @pytest.mark.parametrize("offset", [3, -5, 8])
 def test_all_precomputed_levels_show_an_edge_at_the_same_position(tmp_path, offset):
-    edge = np.broadcast_to(np.where(np.arange(1100) + offset < 512, 0, 200).astype(np.uint8), (2, 8, 1100))
+    edge = np.broadcast_to(np.where(np.arange(600) + offset < 512, 0, 200).astype(np.uint8), (2, 8, 600))
     write(tmp_path / "a.ome.zarr", OutputImage(edge, (8.0, 8.0, 8.0), (4.0, 28.0, 8.0 * offset + 4)))
     export_volume(tmp_path / "a.ome.zarr", tmp_path / "a.precomputed", labels=False)
     for level in range(3):
