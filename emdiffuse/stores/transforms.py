@@ -69,15 +69,16 @@ class Transforms:
         It is a sum of a few products of a function of y and a function of x. A sparse product adds these in
         a fixed order, so that, unlike with BLAS, a position does not depend on the size of the region.
         """
-        y, x, bend = np.r_[rows], np.r_[columns], self.bends[z]
-        down, across = map(_node_weights, bend.shape[1:], self.size, (y, x))
-        bend_y, bend_x = ((csr_array(across) @ part.T.astype(np.float64)).T for part in bend)
-        of_y = csr_array(np.column_stack([np.ones(len(y)), y, down * bend.any()]))
-        of_x = (
-            np.vstack([per_x * x + shift, np.full(len(x), per_y), per_x * bend_x + per_y * bend_y])
-            for per_x, per_y, shift in self.matrices[z, 1::-1]
-        )
-        return np.stack([of_y @ terms for terms in of_x], dtype=np.float32)
+        bend = self.bends[z].astype(np.float64) if self.bends[z].any() else np.zeros((2, 0, 0))
+        lines = (tuple(np.r_[each].tolist()) for each in (rows, columns))
+        of_y, of_x = map(_basis, bend.shape[1:], self.size, lines)
+        origins = np.empty((2, of_y.shape[0], of_x.shape[0]), np.float32)
+        factors = np.zeros((of_y.shape[1], of_x.shape[1]))
+        for axis, (per_x, per_y, shift) in enumerate(self.matrices[z, 1::-1]):
+            factors[:2, :2] = [[shift, per_x], [per_y, 0]]
+            factors[2:, 2:] = per_y * bend[0] + per_x * bend[1]
+            origins[axis] = of_y @ (of_x @ factors.T).T
+        return origins
 
     def origin(self, z: int, positions: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in an aligned slice to the stored slice."""
@@ -179,10 +180,14 @@ def bend_at(grid: Map, size: tuple[int, int], positions: NDArray[np.floating]) -
     return np.stack([warp(part, points) for part in grid])
 
 
-def _node_weights(nodes: int, length: int, positions: NDArray[Any]) -> NDArray[np.float32]:
-    """Return the weights (positions, nodes) with which `bend_at` interpolates along one axis."""
-    points = np.meshgrid(positions * ((nodes - 1) / max(length - 1, 1)), np.arange(nodes), indexing="ij")
-    return warp(np.eye(nodes), np.stack(points, dtype=np.float32))
+@lru_cache(16)  # all slices of a shard have the same
+def _basis(nodes: int, length: int, positions: tuple[float, ...]) -> csr_array:
+    """Return a row for each position on an axis: 1, the position, and the nodes' weights in `bend_at`."""
+    terms = [np.ones(len(positions)), np.array(positions)]
+    if nodes:
+        points = np.meshgrid(terms[1] * ((nodes - 1) / max(length - 1, 1)), np.arange(nodes), indexing="ij")
+        terms.append(warp(np.eye(nodes), np.stack(points, dtype=np.float32)))
+    return csr_array(np.column_stack(terms))
 
 
 def matrix_of(size: tuple[int, int], shift: Any = (0, 0), degrees: float = 0.0) -> Matrix:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
-import cv2
 import numpy as np
 from numpy.typing import NDArray
 
@@ -83,11 +82,12 @@ class Aligned(SourceView):
     def _tile(self, z: int, rows: slice, columns: slice) -> NDArray[Any]:
         """Resample one tile of a moved slice."""
         origins = self.transforms.origins(z, rows, columns)
-        unknown = self._unknown(origins)
+        extremes = np.stack([origins.min((1, 2)), origins.max((1, 2))], 1)[..., None]
+        unknown = self._unknown(origins) if self._unknown(extremes).any() else np.False_
         fill_value = np.nan if self.masked and self.dtype.kind == "f" else 0
         if unknown.all():
-            return np.full(unknown.shape, fill_value, self.dtype)
-        values, corner = self._stored_around(z, origins)
+            return np.full(origins.shape[1:], fill_value, self.dtype)
+        values, corner = self._stored_around(z, extremes)
         if self.labels:
             nearest = (np.rint(origins) - corner).astype(int)
             tile: NDArray[Any] = values[*np.clip(nearest, 0, np.array(values.shape)[:, None, None] - 1)]
@@ -113,9 +113,6 @@ class Aligned(SourceView):
 
 def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
     """Sample an image at positions (2, ...) by Lanczos interpolation, in its type; whole shifts are exact."""
-    if values.dtype == np.uint8:  # faster than by way of floats
-        y, x = positions
-        return cv2.remap(values, x, y, cv2.INTER_LANCZOS4, borderMode=cv2.BORDER_REPLICATE)
     if values.dtype.kind != "f" or not (masked := np.isnan(values)).any():
         return cast_to(resample(values, positions), values.dtype)
     touches_mask = warp(masked.astype(np.float32), positions, cubic=False) > 0
