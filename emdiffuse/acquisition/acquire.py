@@ -11,11 +11,10 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 from collections.abc import Callable, Sequence
 from fractions import Fraction
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +24,7 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.brightness import Evened
 from emdiffuse.acquisition.checksums import checksums, require_state, state_of
 from emdiffuse.acquisition.provenance import Conversion, thinning_link
-from emdiffuse.acquisition.ranges import ENDS
+from emdiffuse.acquisition.ranges import ENDS, with_particles
 from emdiffuse.acquisition.repair import (
     correct_odd_slices,
     corrections_to_record,
@@ -213,7 +212,7 @@ def _convert(
     statistics.extremes(source.name)
     missing = list(source.missing)
     if images:
-        statistics.treat_particles(source.particles == "restore", source.name)
+        statistics.slices = with_particles(statistics.slices, source.particles == "restore", source.name)
         doubtful = statistics.doubtful()
         for z in sorted(doubtful[ENDS] + doubtful["blank"]):
             logger.warning("%s: this image is almost uniform", source.where(z))
@@ -332,7 +331,7 @@ def keep_every(
     require_own_folder(out, [volume])
     with partial_store(out, "acquiring", digest(__version__, provenance.hash), share) as store:
         array = shared_array(store.path / "0", (kept, height, width), original.array.dtype, store.journal)
-        read = functools.partial(_read_thinned, original, factor, weights, disturbances)
+        read = partial(_read_thinned, original, factor, weights, disturbances)
         threads, block = workers or default_workers(), (1, height, width) if disturbances else (1, 1, 1)
         statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
         if share:

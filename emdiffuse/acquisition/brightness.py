@@ -105,10 +105,8 @@ class Evened(SourceView):
             change = self.changes.get(z)
             if change is not None and not np.isnan(change.mean).any():
                 for top in range(0, len(plane), band):
-                    part, box = (
-                        plane[top : top + band],
-                        (slice(y.start + top, min(y.start + top + band, y.stop)), x),
-                    )
+                    part = plane[top : top + band]
+                    box = (slice(y.start + top, y.start + top + len(part)), x)
                     mean, gain, target = (_interpolated(cells, self.valid, box) for cells in change)
                     adjusted = cast_to((part - mean) * gain + target, self.dtype)
                     np.copyto(part, adjusted, where=~unchanged[top : top + band])

@@ -83,10 +83,8 @@ def file_checksums(
         listing = hashes.get(path) or "".join(
             f"{file.relative_to(path).as_posix()}\0{hashes[file]}\n" for file in contents[path]
         )
-        size, sha256 = (
-            sum(sizes[file] for file in contents[path]),
-            hashlib.sha256(listing.encode()).hexdigest(),
-        )
+        size = sum(sizes[file] for file in contents[path])
+        sha256 = hashlib.sha256(listing.encode()).hexdigest()
         return SourceFile(
             path=str(path), bytes=size, sha256=sha256, piece_bytes=PIECE if path in large else None
         )
@@ -155,7 +153,8 @@ def require_unchanged(store: Path) -> None:
     facts = open_pairs(store).facts if holds_pairs(store) else open_volume(store).facts
     for source in facts.sources:
         path = Path(source.path)
-        if not (path.exists() and _touched(path, since)):
+        times = (max(status.st_mtime, status.st_ctime) for status in map(Path.stat, _files(path)))
+        if not (path.exists() and any(time > since for time in times)):
             continue
         if file_checksums([path], path.name, whole=not source.piece_bytes)[0].sha256 != source.sha256:
             raise DataError(
@@ -163,8 +162,3 @@ def require_unchanged(store: Path) -> None:
                 "start the workflow)",
                 path,
             )
-
-
-def _touched(path: Path, since: float) -> bool:
-    times = (file.stat() for file in _files(path))
-    return any(max(facts.st_mtime, facts.st_ctime) > since for facts in times)

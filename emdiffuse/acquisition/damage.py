@@ -95,10 +95,8 @@ def _ground(thumbnail: Image) -> Mask:
     image = smoothed(thumbnail, SIGMA)
     gradient = cv2.blur(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((3, 3))), (5, 5))
     distance = np.abs(image - np.median(image[::2, ::2]))
-    plain, distinct = (
-        gradient < SMOOTH * np.median(gradient[::2, ::2]),
-        distance > np.median(distance[::2, ::2]),
-    )
+    plain = gradient < SMOOTH * np.median(gradient[::2, ::2])
+    distinct = distance > np.median(distance[::2, ::2])
     ground = _outside(plain & distinct)
     return dilate(ground, RESIN_EDGE) if coverage(ground) >= MIN_GROUND else np.zeros_like(ground)
 
@@ -203,8 +201,7 @@ def matching_shift(image: Image, other: Image) -> Shift:
     """Return the shift (y, x) of a neighbouring slice; 0 unless it clearly improves the match."""
     fixed, moving = (normalised(part) for part in (image, other))
     shift = integer_peak(phase_correlation(spectrum_of(fixed, taper=0.5), spectrum_of(moving, taper=0.5)))
-    everywhere = np.ones(image.shape, np.bool_)
-    unmoved, moved = (correlation(fixed, part, everywhere) for part in (moving, shifted(moving, shift)))
+    unmoved, moved = (correlation(fixed, part) for part in (moving, shifted(moving, shift)))
     return shift if moved > unmoved + MIN_IMPROVEMENT else 0 * shift
 
 

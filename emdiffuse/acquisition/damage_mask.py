@@ -7,7 +7,6 @@ damage. Such a mask marks most of the stack, or the same region in one slice aft
 from __future__ import annotations
 
 from math import ceil, prod
-from typing import NamedTuple
 
 import numpy as np
 
@@ -25,14 +24,6 @@ RUN = 2 * REACH + 1
 """Number of consecutive damaged slices whose middle one has no intact pixel within reach."""
 MAX_READ, SIDE = 2**28, 256
 """Number of voxels above which only a sample of a mask is read, and the side of the sample's regions."""
-
-
-class Coverage(NamedTuple):
-    """Fractions of a stack that are marked, and marked through `RUN` slices; `exact` unless sampled."""
-
-    marked: float
-    persistent: float
-    exact: bool
 
 
 def check_damage_mask(source: Source, mask: Source) -> None:
@@ -58,7 +49,8 @@ def marked_share(mask: Source, z: int) -> float:
     return float(stretched(mask, (mask.shape[0], SIDE, SIDE)).read(z, z + 1).mean())
 
 
-def _coverage(mask: Source) -> Coverage:
+def _coverage(mask: Source) -> tuple[float, float, bool]:
+    """Return the fractions that are marked, and marked through `RUN` slices, and whether they are exact."""
     regions, exact = _regions(mask)
     marked = persistent = 0
     for z, y, x in regions:
@@ -70,7 +62,7 @@ def _coverage(mask: Source) -> Coverage:
         if z.stop - z.start >= min(RUN, mask.shape[0]):
             persistent += int(np.count_nonzero(throughout)) * (z.stop - z.start)
     total = sum(prod(shape_of(region)) for region in regions)
-    return Coverage(marked / total, persistent / total, exact)
+    return marked / total, persistent / total, exact
 
 
 def _regions(mask: Source) -> tuple[list[Box], bool]:

@@ -23,10 +23,11 @@ from scipy.signal import lfilter
 from emdiffuse.acquisition.image_pairs import write_fields
 from emdiffuse.acquisition.provenance import degradation_link
 from emdiffuse.acquisition.ranges import SliceStatistics
-from emdiffuse.acquisition.statistics import Statistics, extremes_of
+from emdiffuse.acquisition.statistics import Statistics, extremes_of, measure_image
 from emdiffuse.acquisition.streaming import default_workers, shared_array, stream
 from emdiffuse.config import Degrade
 from emdiffuse.config.datasets import Noise, Range, ends
+from emdiffuse.imaging.resampling import block_means
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import require_own_folder
 from emdiffuse.runtime.journal import PartialStore, Share, partial_store
@@ -35,9 +36,12 @@ from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
 from emdiffuse.stores.intensity import Scaling, cast_to
 from emdiffuse.stores.pairs import finish_pairs
 from emdiffuse.stores.placement import Step
-from emdiffuse.stores.provenance import Link, digest, reuse, sources_as_json
+from emdiffuse.stores.provenance import digest, reuse, sources_as_json
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
+
+Facts = dict[str, Any]
+"""The facts that degraded images and pairs have in common."""
 
 
 def degrade(
@@ -58,7 +62,7 @@ def degrade(
     require_own_folder(out, [volume])
     with partial_store(out, "acquiring", digest(__version__, provenance.hash), share) as store:
         write = _write_images if images else _write_pairs
-        write(origin, slices, settings, store, name, provenance)
+        write(origin, slices, settings, store, name, {**labels, "stage": "acquire", "made": provenance})
         if share is None:
             store.finish()
 
@@ -70,10 +74,7 @@ def degraded(image: NDArray[Any], settings: Degrade, scaling: Scaling, number: i
     random = np.random.default_rng([settings.seed, number])
     if blur := _drawn(settings.blur, random):
         values = gaussian_filter(values, blur)
-    n = settings.bin
-    height, width = (side // n for side in image.shape)
-    values = values[: height * n, : width * n].reshape(height, n, width, n).mean((1, 3))
-    signal = (values - low) / span
+    signal = (block_means(values, settings.bin) - low) / span
     return cast_to((signal + _noise(signal, settings.noise, random)) * span + low, image.dtype)
 
 
@@ -101,7 +102,7 @@ def _drawn(value: Range, random: np.random.Generator) -> float:
 
 
 def _write_images(
-    origin: Volume, slices: list[int], settings: Degrade, store: PartialStore, name: str, provenance: Link
+    origin: Volume, slices: list[int], settings: Degrade, store: PartialStore, name: str, common: Facts
 ) -> None:
     """Write the degraded slices as separate images, in one stack."""
     depth, height, width = len(slices), *(side // settings.bin for side in origin.array.shape[1:])
@@ -124,12 +125,8 @@ def _write_images(
         shape=array.shape, start=(0, centre, centre), scale=(settings.every, settings.bin, settings.bin)
     )
     facts = VolumeFacts(
-        stage="acquire",
+        **common,
         kind="images",
-        dataset=name,
-        made=provenance,
-        derived_from=origin.facts.dataset or origin.path.name,
-        degraded=settings.model_dump(mode="json"),
         sources=tuple(file.model_copy(update={"seen_as": "degraded"}) for file in origin.facts.sources),
         intensity=statistics.intensity(name, images=True, invert=origin.intensity.invert),
         valid=None if origin.facts.valid is None else (0, rows.stop, 0, columns.stop),
@@ -138,12 +135,12 @@ def _write_images(
     z, y, x = origin.voxel_size
     size = (z, y * settings.bin, x * settings.bin)
     first, *corner = origin.translation
-    sides = (start + side * (settings.bin - 1) / 2 for start, side in zip(corner, (y, x), strict=True))
+    sides = (start + side * centre for start, side in zip(corner, (y, x), strict=True))
     write_image(store.path, name, size, facts, (first + z * slices[0], *sides))
 
 
 def _write_pairs(
-    origin: Volume, slices: list[int], settings: Degrade, store: PartialStore, name: str, provenance: Link
+    origin: Volume, slices: list[int], settings: Degrade, store: PartialStore, name: str, common: Facts
 ) -> None:
     """Write each slice as a field of pairs: see `emdiffuse.stores.pairs`."""
     n = settings.bin
@@ -161,7 +158,7 @@ def _write_pairs(
                 write_plane(
                     store.path / fields[number].group / role / "0", image, store.journal.require_current
                 )
-            yield {role: _measure(image) for role, image in pair.items()}
+            yield {role: (astuple(measure_image(image)), *extremes_of(image)) for role, image in pair.items()}
 
     measured = store.journal.map("pairs", write, len(slices), f"degrade {name}", "slice")
     if store.journal.share:
@@ -170,26 +167,10 @@ def _write_pairs(
     for role in sizes:
         rows, lowest, highest = zip(*(pair[role] for pair in measured), strict=True)
         images = [SliceStatistics(*row) for row in rows]
-        statistics[role] = Statistics.of(origin.array.dtype, images, (min(lowest), max(highest)))
+        statistics[role] = Statistics(origin.array.dtype, images, (min(lowest), max(highest)))
     write_fields(store.path, fields, sizes, name, statistics, origin.intensity.invert)
-    facts = PairsFacts(
-        stage="acquire",
-        dataset=name,
-        made=provenance,
-        derived_from=origin.facts.dataset or origin.path.name,
-        degraded=settings.model_dump(mode="json"),
-        scale=n,
-        sources=origin.facts.sources,
-        fields=tuple(fields),
-    )
+    facts = PairsFacts(**common, scale=n, sources=origin.facts.sources, fields=tuple(fields))
     finish_pairs(store.path, facts)
-
-
-def _measure(image: NDArray[Any]) -> tuple[tuple[Any, ...], float, float]:
-    """Return the fields of the statistics of an image (y, x), and its extremes."""
-    statistics = Statistics(image.dtype)
-    statistics.add_image(image)
-    return astuple(statistics.slices[0]), *extremes_of(image)
 
 
 def _whole_slice(volume: Volume, z: int, multiple: int) -> NDArray[Any]:

@@ -31,6 +31,7 @@ from emdiffuse.runtime.files.atomic import replaced
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import write_plane
 from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
 from emdiffuse.stores.pairs import finish_pairs
@@ -174,8 +175,7 @@ def acquire_pairs(
 def _unpaired(folder: str, names: Sequence[str], keep_going: bool) -> dict[str, str]:
     """Refuse images without a partner, or return them with the reason for which they are skipped."""
     if names:
-        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-        message = f"{folder}: there is no partner for {', '.join(names[:MAX_NAMED])}{more}"
+        message = f"{folder}: there is no partner for {first_few(names, MAX_NAMED)}"
         if not keep_going:
             raise DataError(f"{message}; add the missing images, remove these, or set `keep_going: true`")
         logger.warning("%s; skipped", message)

@@ -345,25 +345,16 @@ def _by_pattern(
     sides: tuple[dict[tuple[str, str, str], str], ...] = ({}, {})
     for file in files:
         match = expression.fullmatch(file)
-        if match is None:
-            continue
-        parts = match.groupdict()
-        role = parts["role"].lower()
-        if role in (*roles[0], *roles[1]):
+        if match and (role := match["role"].lower()) in (*roles[0], *roles[1]):
+            parts = match.groupdict()
             key = (parts.get("specimen") or "", parts.get("level") or "", parts["field"])
             sides[role in roles[1]][key] = file
     moving, fixed = sides
-    pairs = [
-        Pair(
-            "/".join(part for part in key if part),
-            key[0],
-            key[1],
-            folder / moving[key],
-            folder / fixed[key],
-            f"{key[0]}/{key[2]}",
-        )
-        for key in sorted(moving.keys() & fixed.keys())
-    ]
+    pairs = []
+    for key in sorted(moving.keys() & fixed.keys()):
+        (specimen, level, field), name = key, "/".join(filter(None, key))
+        paths = folder / moving[key], folder / fixed[key]
+        pairs.append(Pair(name, specimen, level, *paths, f"{specimen}/{field}"))
     alone = [side[key] for side in sides for key in sorted(side) if not (key in moving and key in fixed)]
     return PairListing(tuple(pairs), tuple(alone))
 
@@ -391,14 +382,10 @@ def _by_series(folder: Path, files: list[str], scale: int | None) -> PairListing
     """Pair images of dwell-time series; the highest number at the highest magnification is clean."""
     fields: dict[str, dict[int, dict[int, str]]] = {}  # field: {magnification: {number: file}}
     for file in files:
-        match = SERIES.fullmatch(file.rpartition(".")[0])
-        if match:
-            magnified = MAGNIFIED.fullmatch(match["stem"])
-            field, magnification = (
-                (magnified["field"].rstrip("_"), int(magnified["magnification"]))
-                if magnified
-                else (match["stem"], 0)
-            )
+        if match := SERIES.fullmatch(file.rpartition(".")[0]):
+            field, magnification = match["stem"], 0
+            if magnified := MAGNIFIED.fullmatch(field):
+                field, magnification = magnified["field"].rstrip("_"), int(magnified["magnification"])
             fields.setdefault(field, {}).setdefault(magnification, {})[int(match["number"])] = file
     pairs, alone = [], []
     for field, magnifications in sorted(fields.items()):
@@ -412,17 +399,8 @@ def _by_series(folder: Path, files: list[str], scale: int | None) -> PairListing
             )
         moving = coarse if coarse is not None and scale == 2 else series
         region = field.rpartition("/")[0]
-        pairs += [
-            Pair(
-                folder.joinpath(file).with_suffix("").relative_to(folder).as_posix(),
-                region,
-                f"dwell_time_{number}",
-                folder / file,
-                folder / clean,
-                field,
-                wide=moving is coarse,
-            )
-            for number, file in sorted(moving.items())
-        ]
+        for number, file in sorted(moving.items()):
+            name, paths = Path(file).with_suffix("").as_posix(), (folder / file, folder / clean)
+            pairs.append(Pair(name, region, f"dwell_time_{number}", *paths, field, wide=moving is coarse))
         alone += [] if moving else [clean]
     return PairListing(tuple(pairs), tuple(alone))

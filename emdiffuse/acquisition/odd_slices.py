@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import groupby, pairwise, product
+from itertools import groupby, pairwise, product, starmap
 from typing import Any
 
 import cv2
@@ -64,6 +64,7 @@ WEAK_PEAK, MAX_SEARCHES = 0.6, 8
 """Fraction of the usual peak below which neighbours are searched for a scale, and the most searches."""
 
 Slices = tuple[int, ...]
+Reread = Callable[[int], Features]
 Heights = Mapping[Pair, tuple[float, ...]]
 """Peak heights of pairs of slices: [0] if both are of one kind, [1] if only the later one is odd, [-1] if
 only the earlier one is."""
@@ -85,19 +86,15 @@ class OddSlices:
 
 
 def find_odd_slices(
-    slices: Mapping[int, Comparison], reread: Callable[[int], Features], cuts: Collection[int] = ()
+    slices: Mapping[int, Comparison], reread: Reread, cuts: Collection[int] = ()
 ) -> OddSlices:
     """Classify compared slices; `reread` fetches the few whose polarity or magnification is in doubt.
 
     The stack continues beyond the slices `cuts`, so a run that reaches them may be the majority.
     """
     contrasts = {z: compared.contrast for z, compared in slices.items()}
-    heights: Heights = {
-        pair: peaks for compared in slices.values() for pair, peaks in compared.heights.items()
-    }
-    differences = {
-        pair: value for compared in slices.values() for pair, value in compared.differences.items()
-    }
+    heights: Heights = {pair: peaks for each in slices.values() for pair, peaks in each.heights.items()}
+    differences = {pair: value for each in slices.values() for pair, value in each.differences.items()}
     matching = {z for pair, peaks in heights.items() if max(peaks) > SIGNIFICANCE for z in pair}
     moving = float(np.median([compared.margin_change for compared in slices.values()]))
     unusable = _empty(contrasts, matching, min(PARTLY_EMPTY + MOVING_MARGIN * moving, MAX_PARTLY_EMPTY))
@@ -110,9 +107,9 @@ def find_odd_slices(
         noise = 1.1 * float(np.median([min(peaks) for peaks in heights.values()]))
         heights = {pair: tuple(max(peak, noise) for peak in peaks) for pair, peaks in heights.items()}
         unusable["repeated"] = _repeated({pair: differences[pair] for pair in neighbours}, contrasts)
-        unusable["magnified"] = _enclosed(zs, _magnified(zs, heights, noise, reread), cuts)
+        unusable["magnified"] = _magnified(zs, heights, noise, reread, cuts)
         zs = [z for z in zs if z not in unusable["magnified"]]
-        inverted = _enclosed(zs, _inverted(zs, heights, reread), cuts)
+        inverted = _inverted(zs, heights, reread, cuts)
         faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
         tissue = {z for z, cells in contrasts.items() if np.median(cells) > faint}
         unmatched = tuple(z for z in _unmatched(zs, heights) if z in tissue or {z - 1, z + 1} <= tissue)
@@ -179,7 +176,7 @@ def _weak_links(zs: Sequence[int], heights: Heights) -> list[Pair]:
     return [pair for height, pair in links if height < WEAK_PEAK * typical]
 
 
-def _inverted(zs: Sequence[int], heights: Heights, reread: Callable[[int], Features]) -> Slices:
+def _inverted(zs: Sequence[int], heights: Heights, reread: Reread, cuts: Collection[int]) -> Slices:
     """Return the slices whose polarity differs from that of the majority."""
     flips = [
         pair
@@ -191,29 +188,24 @@ def _inverted(zs: Sequence[int], heights: Heights, reread: Callable[[int], Featu
         spanning = (map(reread, pair) for pair in flips if pair[0] <= a and b <= pair[1])
         return any(coarse_correlation(*slices) < MAX_COARSE_CORRELATION for slices in spanning)
 
-    def confirmed(boundaries: Sequence[Pair]) -> bool:
-        return all(is_flip(*boundary) for boundary in boundaries)
-
-    return _confirmed_runs(zs, _most_likely(zs, heights)[1], confirmed)
+    return _confirmed_runs(zs, _most_likely(zs, heights)[1], cuts, lambda ends: all(starmap(is_flip, ends)))
 
 
-def _confirmed_runs(zs: Sequence[int], odd: Slices, confirmed: Callable[[Sequence[Pair]], bool]) -> Slices:
-    """Keep the runs of odd slices whose one or two boundaries pass a test.
+def _confirmed_runs(
+    zs: Sequence[int], odd: Slices, cuts: Collection[int], confirmed: Callable[[Sequence[Pair]], bool]
+) -> Slices:
+    """Keep the runs of odd slices that include none of the `cuts`, and whose boundaries pass a test.
 
     The likelihood treats pairs as independent, so by itself it overrates weak peaks in small fields.
     """
     kept = []
     for is_odd, group in groupby(zs, set(odd).__contains__):
         run = list(group)
-        if is_odd and confirmed([(a, b) for a, b in pairwise(zs) if b == run[0] or a == run[-1]]):
+        if not is_odd or not set(run).isdisjoint(cuts):
+            continue
+        if confirmed([(a, b) for a, b in pairwise(zs) if b == run[0] or a == run[-1]]):
             kept += run
     return tuple(kept)
-
-
-def _enclosed(zs: Sequence[int], odd: Slices, cuts: Collection[int]) -> Slices:
-    """Keep the runs of odd slices that include none of the `cuts`."""
-    runs = (list(run) for is_odd, run in groupby(zs, set(odd).__contains__) if is_odd)
-    return tuple(z for run in runs if set(run).isdisjoint(cuts) for z in run)
 
 
 def _unmatched(zs: Sequence[int], heights: Heights) -> Slices:
@@ -260,7 +252,7 @@ def _most_likely(zs: Sequence[int], heights: Heights, breaks: Collection[int] = 
 
 
 def _magnified(
-    zs: Sequence[int], heights: Heights, noise: float, reread: Callable[[int], Features]
+    zs: Sequence[int], heights: Heights, noise: float, reread: Reread, cuts: Collection[int]
 ) -> Slices:
     """Return the slices whose magnification differs from that of the majority."""
 
@@ -295,7 +287,7 @@ def _magnified(
         peaks = [if_larger[pair] for pair in boundaries if pair in if_larger]
         return any(max(rescaled) > max(least, MIN_IMPROVEMENT * same) for same, *rescaled in peaks)
 
-    return _confirmed_runs(zs, magnified, confirmed)
+    return _confirmed_runs(zs, magnified, cuts, confirmed)
 
 
 def _shrunk(image: Image, scale: float) -> Image:

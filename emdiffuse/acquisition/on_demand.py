@@ -38,7 +38,7 @@ from emdiffuse.acquisition.repair import (
     nearest_trusted,
     untrusted_slices,
 )
-from emdiffuse.acquisition.statistics import Statistics, measure, parts_of
+from emdiffuse.acquisition.statistics import measure
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.base import EVERYTHING, Source
 from emdiffuse.runtime.threads import Memo, thread_count
@@ -127,12 +127,8 @@ class SourceVolume:
         return [self._measured[z] for z in requested]
 
     def _measure(self, slices: Sequence[int]) -> list[SliceStatistics]:
-        """Measure slices part by part, like `streaming`."""
-        source, statistics = self.source, Statistics(self.source.dtype)
-        for y, x in parts_of(source.shape):
-            values = self.read(range(slices[0], slices[-1] + 1), y, x)[[z - slices[0] for z in slices]]
-            statistics.add(measure(values, (slice(0, len(slices)), y, x), source.shape, source.valid))
-        return statistics.slices
+        zs, chosen = range(slices[0], slices[-1] + 1), [z - slices[0] for z in slices]
+        return measure(lambda y, x: self.read(zs, y, x)[chosen], self.source.shape, self.source.valid)
 
     @cached_property
     def typical(self) -> TypicalSlice | None:
@@ -147,27 +143,27 @@ class SourceVolume:
     def _measured_around(self, first: int, last: int) -> Volume:
         """Return a volume whose facts are valid for slices `first` to `last` and their neighbours."""
         count, margin, typical = self.source.shape[0], MARGIN, self.typical
+        if typical is None:
+            judged = range(first, last + 1)
+            images = with_particles(
+                self.measured(judged), self.source.particles == "restore", self.source.name
+            )
+            return self._volume([], ranges_of(images), judged)
         while True:
             begin, end = max(first - margin, 0), min(last + 1 + margin, count)
-            if typical is None:
-                begin, end = first, last + 1
             slices = self.measured(range(begin, end))
-            missing = [] if typical is None else self._missing(dict(enumerate(slices, begin)), typical)
+            missing = self._missing(dict(enumerate(slices, begin)), typical)
             indices = [z - begin for z in missing]
-            if typical is None:
-                slices = with_particles(slices, self.source.particles == "restore", self.source.name)
-                break
             known = trusted(slices, typical, indices)
             before = begin == 0 or known[COMPARED + 1 : max(first - SUPPORT - begin, 0) + 1].any()
             if before and (end == count or known[last + SUPPORT - begin : -COMPARED].any()):
-                break
+                return self._volume(missing, ranges_of(slices, typical, indices), range(begin, end))
             margin *= 2
-        ranges = np.pad(ranges_of(slices, typical, indices), ((0, 0), (begin, count - end)), mode="edge")
-        return self._volume(missing, ranges, range(begin, end))
 
     def _volume(self, missing: list[int], ranges: NDArray[np.float64], judged: range) -> Volume:
         """Build a volume whose facts are valid for the `judged` slices."""
-        lows, highs = map(tuple, ranges.tolist())
+        others = (judged.start, self.source.shape[0] - judged.stop)
+        lows, highs = map(tuple, np.pad(ranges, ((0, 0), others), mode="edge").tolist())
         header, (rows, columns) = self.header, self.source.valid
         facts = VolumeFacts(
             stage="acquire",

@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.intensity import INPUT_LIMIT
 
 TYPICAL = 16
@@ -45,8 +46,6 @@ WIDEST = 2.5
 """A range that grows by more than this factor marks the beginning of the specimen in its resin."""
 ENDS = "ends"
 """Key of the uniform slices before and after the specimen, which are kept."""
-MAX_NAMED = 20
-"""Maximum number of slices that a warning names."""
 
 
 @dataclass(frozen=True)
@@ -220,8 +219,7 @@ def smoothed(ranges: NDArray[np.float64]) -> NDArray[np.float64]:
         weight = 2 * np.exp(-((reach / WIDTH) ** 2 + distance**2) / 2)
         total[:, inner] += weight * pairs
         weights[inner] += weight
-    averaged: NDArray[np.float64] = total / weights
-    return averaged
+    return np.asarray(total / weights)
 
 
 def with_particles(slices: Sequence[SliceStatistics], restored: bool, where: str) -> list[SliceStatistics]:
@@ -246,13 +244,9 @@ def warn_low_contrast(
     few_levels = dtype.kind in "iu" and used < LEVELS
     faint = np.flatnonzero((widths < FAINT * used) | few_levels)
     if len(faint):
-        names = ", ".join(map(str, faint[:MAX_NAMED].tolist()))
-        more = f" and {len(faint) - MAX_NAMED} more" if len(faint) > MAX_NAMED else ""
         widest = float(np.nan_to_num(widths[faint]).max())
         advice = "unless they are empty, check their contrast, because lost detail cannot be restored"
         if np.any(few_levels):
             advice = "the result is rounded to whole numbers too, unless the input is converted to float32"
-        logger.warning(
-            "%s: slices %s%s (counted from 0) use little of the intensity range: %.3g at most; %s",
-            where, names, more, widest, advice,
-        )  # fmt: skip
+        message = "%s: slices %s (counted from 0) use little of the intensity range: %.3g at most; %s"
+        logger.warning(message, where, first_few(faint.tolist()), widest, advice)

@@ -22,6 +22,7 @@ from emdiffuse.readers.corrected import Corrected
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import kept_copy, read_link
 
@@ -31,7 +32,6 @@ REASONS = {
     "repeated": "slices identical to the previous one",
     "saturated": "slices that are mostly black or white",
 }
-MAX_NAMED = 20
 MAX_SLICES, MAX_VOXELS = 512, 2**28
 """Size up to which a stack is screened as a whole even for a viewer."""
 CORRECTIONS = "corrections"
@@ -58,8 +58,13 @@ def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> l
 
 
 def _describe(source: Source, doubtful: Mapping[str, Sequence[int]]) -> str:
+    def name(z: int) -> str:
+        return (
+            f"{z} ({Path(source.where(z)).name})" if source.separate and z not in source.missing else str(z)
+        )
+
     return "; ".join(
-        f"{REASONS[reason]} (counted from 0): {_names(source, numbers)}"
+        f"{REASONS[reason]} (counted from 0): {first_few([name(z) for z in numbers])}"
         for reason, numbers in doubtful.items()
         if numbers
     )
@@ -98,15 +103,6 @@ def correct_odd_slices(source: Source, journal: Journal = NO_JOURNAL, among: ran
 def is_screened_in_parts(source: Source) -> bool:
     """Return whether a stack is too large to be screened as a whole when only a region is needed."""
     return source.odd_slices == "auto" and (source.shape[0] > MAX_SLICES or prod(source.shape) > MAX_VOXELS)
-
-
-def _names(source: Source, numbers: Sequence[int]) -> str:
-    """Return the numbers of slices, with their file names if known."""
-    names = [
-        f"{z} ({Path(source.where(z)).name})" if source.separate and z not in source.missing else str(z)
-        for z in numbers[:MAX_NAMED]
-    ]
-    return ", ".join(names) + (f" and {len(numbers) - MAX_NAMED} more" if len(numbers) > MAX_NAMED else "")
 
 
 def nearest_trusted(untrusted: Sequence[int], slices: range) -> dict[int, int]:

@@ -110,9 +110,7 @@ def _decide(
 ) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
     remaining = odd if source.damage is None else _not_masked(source, source.damage, region, odd)
-    if not aligning:
-        _warn_unmatched(source, remaining)
-    _warn_damaged(source, remaining)
+    _warn_of_defects(source, remaining, aligning)
     repaired = odd.damaged if source.repair else ()
     missing = tuple(sorted(set(chain(*remaining.unusable.values()))))
     usable = {z: median for z, median in medians.items() if z not in missing}
@@ -149,8 +147,8 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
     return z - first not in chain(*classify(around)[0].unusable.values())
 
 
-def _warn_unmatched(source: Source, odd: OddSlices) -> None:
-    if odd.unmatched:
+def _warn_of_defects(source: Source, odd: OddSlices, aligning: bool) -> None:
+    if odd.unmatched and not aligning:
         warn_once(
             "%s: the tissue does not continue in %s (counted from 0): damaged, rotated, or at another "
             "magnification? Align the stack, or leave them out with `without: %s`",
@@ -158,9 +156,6 @@ def _warn_unmatched(source: Source, odd: OddSlices) -> None:
             in_words(odd.unmatched),
             ",".join(map(str, odd.unmatched)),
         )
-
-
-def _warn_damaged(source: Source, odd: OddSlices) -> None:
     if odd.damaged:
         outcome = (
             "the region is filled in from the neighbouring slices, because of `repair`"
@@ -251,15 +246,11 @@ def _compare(
         compared = comparer.compare(z, features_of(preview.thumbnail))
         recent.append((z, appearance_of(*preview)))
         if z in zs:
-            yield float(np.median(preview.thumbnail)), compared, _defects(recent)
-
-
-def _defects(slices: Sequence[tuple[int, Appearance]]) -> Defects | None:
-    """Examine the middle one of three numbered slices."""
-    if len(slices) < 3:
-        return None
-    numbers, appearances = zip(*slices, strict=True)
-    return numbers[1], damaged_region(appearances) is not None, is_blurred(*appearances)
+            numbers, looks = zip(*recent, strict=True)
+            defects = None
+            if len(recent) == 3:
+                defects = numbers[1], damaged_region(looks) is not None, is_blurred(*looks)
+            yield float(np.median(preview.thumbnail)), compared, defects
 
 
 def _damage_in(source: Source, region: Region, z: int) -> Mask | None:

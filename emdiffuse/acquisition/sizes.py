@@ -76,13 +76,8 @@ def _require_square(source: Source, y: float, x: float) -> None:
 
 def _require_agreement(name: str, stated_size: Size, given: Sequence[float], images: bool) -> None:
     """Refuse a given size that disagrees with that of the source."""
-    for axis, given_side, stated_side in zip("zyx", given, stated_size, strict=True):
-        if (
-            stated_side is None
-            or (images and axis == "z")
-            or abs(given_side - stated_side) <= SIZE_TOLERANCE * stated_side
-        ):
-            continue
+    sides = list(zip(given, stated_size, strict=True))[1 if images else 0 :]
+    if not all(stated is None or abs(side - stated) <= SIZE_TOLERANCE * stated for side, stated in sides):
         in_file = " x ".join("?" if v is None else f"{v:.5g}" for v in stated_size)
         in_settings = " x ".join(f"{v:.5g}" for v in given)
         raise DataError(

@@ -1,6 +1,6 @@
 """Measure the intensities of every slice of a dataset, in one pass.
 
-* A slice is measured in parts (`parts_of`): all of a small slice, evenly spaced windows of a large one. Only
+* A slice is measured in parts (`_parts_of`): all of a small slice, evenly spaced windows of a large one. Only
   the pixels on a regular grid are kept: at most about `SAMPLES`.
 * Pixels without specimen are ignored: values that are not finite, fill (`imaging.fill`), and pixels outside
   the rectangle of the image (a data bar).
@@ -14,10 +14,12 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from math import ceil, prod, sqrt
-from typing import Any
+from operator import xor
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -31,7 +33,6 @@ from emdiffuse.acquisition.ranges import (
     raw_ranges,
     typical_slices,
     warn_low_contrast,
-    with_particles,
 )
 from emdiffuse.imaging.fill import fill
 from emdiffuse.runtime.errors import DataError
@@ -56,42 +57,21 @@ BLOCK, STRUCTURE = 8, 2.5
 """Side of blocks, and how much more their means vary on tissue than they would with white noise alone."""
 
 
-@dataclass
-class Plane:
-    """Samples of a slice, or of part of one.
+class _Sample(NamedTuple):
+    """What is kept of one part of a slice.
 
-    * values, fill: the finite pixels on the sampling grid and their fill masks, one array per part.
-    * structure: how much neighbouring blocks differ, relative to white noise; one array per part.
-    * lowest, highest: the extremes of all finite pixels.
+    * values, fill: the finite pixels on the sampling grid, and which of them are fill.
+    * structure: how much neighbouring blocks differ, relative to white noise.
     * digest: a fingerprint of values and positions; parts are combined by exclusive or.
     """
 
-    values: list[NDArray[Any]]
-    fill: list[NDArray[np.bool_]]
-    structure: list[NDArray[np.float64]]
-    lowest: float
-    highest: float
+    values: NDArray[Any]
+    fill: NDArray[np.bool_]
+    structure: NDArray[np.float64]
     digest: int
 
-    def add(self, other: Plane) -> None:
-        """Add another part of the slice."""
-        self.values += other.values
-        self.fill += other.fill
-        self.structure += other.structure
-        self.lowest = min(self.lowest, other.lowest)
-        self.highest = max(self.highest, other.highest)
-        self.digest ^= other.digest
 
-
-@dataclass(frozen=True)
-class Part:
-    """Samples of a box: its first slice, and its planes."""
-
-    start: int
-    planes: list[Plane]
-
-
-def parts_of(shape: Sequence[int]) -> list[tuple[slice, slice]]:
+def _parts_of(shape: Sequence[int]) -> list[tuple[slice, slice]]:
     """Return the parts (y, x) of every slice that are measured, for a volume of this shape (z, y, x).
 
     Each is a shard of a small slice, or the first corner of one of the evenly spaced shards of a large one.
@@ -107,17 +87,19 @@ def parts_of(shape: Sequence[int]) -> list[tuple[slice, slice]]:
 
 
 def measure(
-    values: NDArray[Any], box: Box, shape: tuple[int, ...], valid: tuple[slice, slice] | None = None
-) -> Part:
-    """Sample the values (z, y, x) of a `box` in a stack of `shape`, within the `valid` rows and columns."""
-    most = (PARTS * side for side in SHARD[1:])
-    step = ceil(sqrt(prod(map(min, shape[1:], most)) / SAMPLES))
-    corner = (box[1].start, box[2].start)
-    inside = tuple(
-        slice(0, max((side.stop or start + length) - start, 0))  # the data bar follows the image
-        for side, start, length in zip(valid or box[1:], corner, values.shape[1:], strict=True)
-    )
-    return Part(box[0].start, [_measure_plane(plane, corner, step, inside) for plane in values])
+    read: Callable[[slice, slice], NDArray[Any]], shape: Sequence[int], valid: Box
+) -> list[SliceStatistics]:
+    """Measure the `valid` part of some slices of a stack; `read` returns their given rows and columns."""
+    parts = [
+        [_sample(plane, (y.start, x.start), shape[1:], valid) for plane in read(y, x)]
+        for y, x in _parts_of(shape)
+    ]
+    return [_measured(samples) for samples in zip(*parts, strict=True)]
+
+
+def measure_image(image: NDArray[Any]) -> SliceStatistics:
+    """Measure an image (y, x) in one part."""
+    return _measured([_sample(image, (0, 0), image.shape, tuple(map(slice, image.shape)))])
 
 
 def extremes_of(plane: NDArray[Any]) -> tuple[float, float]:
@@ -126,19 +108,19 @@ def extremes_of(plane: NDArray[Any]) -> tuple[float, float]:
     return (float(finite.min()), float(finite.max())) if finite.size else (np.inf, -np.inf)
 
 
-def _measure_plane(
-    plane: NDArray[Any], corner: tuple[int, int], step: int, inside: tuple[slice, ...]
-) -> Plane:
+def _sample(plane: NDArray[Any], corner: tuple[int, int], size: Sequence[int], valid: Box) -> _Sample:
+    """Sample the part of a slice of a `size` (y, x) that begins at a `corner`."""
+    step = ceil(sqrt(prod(map(min, size, (PARTS * side for side in SHARD[1:]))) / SAMPLES))
     digest = hashlib.sha1(repr(list(corner)).encode(), usedforsecurity=False)
     digest.update(np.ascontiguousarray(plane).data)
-    plane = plane[inside]
+    rows, columns = (max(side.stop - start, 0) for side, start in zip(valid, corner, strict=True))
+    plane = plane[:rows, :columns]  # the data bar follows the image
     grid = tuple(slice(-start % step, None, step) for start in corner)
     values, filled = plane[grid].ravel(), fill(plane)[grid].ravel()
     if plane.dtype.kind == "f":
         known = np.isfinite(values)
         values, filled = values[known], filled[known]
-    fingerprint = int.from_bytes(digest.digest(), "big")
-    return Plane([values], [filled], [_structure(plane, step)], *extremes_of(plane), fingerprint)
+    return _Sample(values, filled, _structure(plane, step), int.from_bytes(digest.digest(), "big"))
 
 
 def _structure(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
@@ -152,15 +134,16 @@ def _structure(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
     return np.asarray(ratios[np.isfinite(ratios)])
 
 
-def measured(plane: Plane) -> SliceStatistics:
-    """Measure a complete slice."""
-    values, fill = np.concatenate(plane.values), np.concatenate(plane.fill)
+def _measured(samples: Sequence[_Sample]) -> SliceStatistics:
+    """Measure a slice from the samples of all its parts."""
+    *arrays, digests = zip(*samples, strict=True)
+    values, fill, structure = map(np.concatenate, arrays)
     tissue = extent = low, high = np.nan, np.nan
     clipped, ends = 1.0, (0.0, 0.0)
     specimen = values[~fill]
     if len(specimen) > MIN_SPECIMEN * len(values) or _is_small_specimen(specimen):
         low, high = np.percentile(specimen, [LOW, HIGH], method="inverted_cdf").astype(float)
-        extent, structure = _extent(specimen, low, high), np.concatenate(plane.structure)
+        extent = _extent(specimen, low, high)
         if not structure.size or np.median(structure) > STRUCTURE:
             tissue = _without_particles(specimen, low, high)
         else:
@@ -169,7 +152,7 @@ def measured(plane: Plane) -> SliceStatistics:
         ends = (float(values.min()), float(values.max()))
         clipped = max(float(np.mean(values == end)) for end in ends)
     median = float(np.median(specimen)) if len(specimen) >= STEADY_SAMPLES else np.nan
-    return SliceStatistics(low, high, *ends, clipped, plane.digest, tissue, extent, median)
+    return SliceStatistics(low, high, *ends, clipped, reduce(xor, digests), tissue, extent, median)
 
 
 def _is_small_specimen(values: NDArray[Any]) -> bool:
@@ -199,56 +182,22 @@ def _without_particles(specimen: NDArray[Any], low: float, high: float) -> tuple
 
 @dataclass
 class Statistics:
-    """Statistics of a volume or a stack of images; parts are added in the order of slices."""
+    """The measured `slices` of a volume or a stack of images, and their lowest and highest finite values."""
 
     dtype: np.dtype[Any]
-    _open: dict[int, Plane] = field(default_factory=dict)
-    _measured: dict[int, SliceStatistics] = field(default_factory=dict)
-    _ends: tuple[float, float] = (np.inf, -np.inf)
-
-    @classmethod
-    def of(
-        cls, dtype: np.dtype[Any], slices: Sequence[SliceStatistics], ends: tuple[float, float]
-    ) -> Statistics:
-        """Return the statistics of measured slices, whose lowest and highest finite values are `ends`."""
-        return cls(dtype, {}, dict(enumerate(slices)), ends)
-
-    def add(self, part: Part) -> None:
-        """Add the next part."""
-        self._close(part.start)
-        for z, plane in enumerate(part.planes, part.start):
-            if z in self._open:
-                self._open[z].add(plane)
-            else:
-                self._open[z] = plane
+    slices: list[SliceStatistics] = field(default_factory=list)
+    ends: tuple[float, float] = (np.inf, -np.inf)
 
     def add_image(self, image: NDArray[Any]) -> None:
         """Add an image (y, x) as the next slice."""
-        z = len(self._measured) + len(self._open)
-        self.add(measure(image[None], (slice(z, z + 1), slice(0, None), slice(0, None)), (1, *image.shape)))
-
-    def _close(self, before: int | None = None) -> None:
-        """Measure the complete slices: those before a slice, or all."""
-        for z in sorted(z for z in self._open if before is None or z < before):
-            plane = self._open.pop(z)
-            self._ends = (min(self._ends[0], plane.lowest), max(self._ends[1], plane.highest))
-            self._measured[z] = measured(plane)
-
-    @property
-    def slices(self) -> list[SliceStatistics]:
-        """Measurements of each slice."""
-        self._close()
-        return [self._measured[z] for z in sorted(self._measured)]
+        self.slices.append(measure_image(image))
+        lowest, highest = extremes_of(image)
+        self.ends = min(self.ends[0], lowest), max(self.ends[1], highest)
 
     @property
     def typical(self) -> TypicalSlice:
         """The reference statistics of the volume."""
-        slices = self.slices
-        return TypicalSlice.of({z: slices[z] for z in typical_slices(len(slices))})
-
-    def treat_particles(self, restored: bool, where: str) -> None:
-        """Include the particles of images in their ranges, or warn about them; see `with_particles`."""
-        self._measured = dict(enumerate(with_particles(self.slices, restored, where)))
+        return TypicalSlice.of({z: self.slices[z] for z in typical_slices(len(self.slices))})
 
     def doubtful(self, missing: Collection[int] = ()) -> dict[str, list[int]]:
         """Return the numbers of blank, repeated and saturated slices, by reason; see the function."""
@@ -260,8 +209,7 @@ class Statistics:
 
     def extremes(self, where: str) -> tuple[float, float]:
         """Return the lowest and highest finite value; refuse data that are constant or have none."""
-        self._close()
-        lowest, highest = self._ends
+        lowest, highest = self.ends
         if lowest > highest:
             raise DataError(f"{where}: no voxel is a finite number; there is no image")
         if lowest == highest:
@@ -272,12 +220,11 @@ class Statistics:
         self, where: str, *, images: bool = False, missing: Collection[int] = (), invert: bool = False
     ) -> Intensity:
         """Return the intensity facts of all slices."""
-        slices = self.slices
         lowest, highest = self.extremes(where)
-        raw = raw_ranges(slices, images)
+        raw = raw_ranges(self.slices, images)
         if not images:
             raw[:, sorted(missing)] = np.nan
-        ranges = ranges_of(slices, None if images else self.typical, missing)
+        ranges = ranges_of(self.slices, None if images else self.typical, missing)
         warn_low_contrast(where, raw, ranges, self.dtype)
         uniform = bool((ranges == ranges[:, :1]).all())
         low, high = (ranges[:, 0] if uniform else np.median(ranges, axis=1)).tolist()

@@ -15,7 +15,6 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple
-from itertools import product
 from math import ceil, prod
 from pathlib import Path
 from typing import Any
@@ -24,8 +23,8 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.acquisition.ranges import SliceStatistics
-from emdiffuse.acquisition.statistics import Statistics, extremes_of, measure, parts_of
-from emdiffuse.core.boxes import relative_to, shape_of
+from emdiffuse.acquisition.statistics import Statistics, extremes_of, measure
+from emdiffuse.core.boxes import cells_in, relative_to, shape_of
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
@@ -64,7 +63,8 @@ def stream(
     block = [min(side, length) for side, length in zip(block, array.shape, strict=True)]
     depth, height, width = array.chunk
     slab_shape = (depth, ceil(block[1] / height) * height, ceil(block[2] / width) * width)
-    slabs = _cut(tuple(slice(0, length) for length in array.shape), slab_shape)
+    whole = tuple(slice(0, length) for length in array.shape)
+    slabs = [slab for _, slab in cells_in(whole, slab_shape, array.shape)]
     direct = slab_shape == array.chunk
 
     def write(shard: Box, values: NDArray[Any]) -> tuple[float, float]:
@@ -80,23 +80,14 @@ def stream(
                 yield np.array([ends[:, 0].min(), ends[:, 1].max()])
 
     def is_intact(number: int, _: object) -> bool:
-        return all(map(array.is_complete, _cut(slabs[number], array.chunk)))
+        return all(array.is_complete(shard) for _, shard in cells_in(slabs[number], array.chunk, array.shape))
 
     ends = journal.map(
         "copy", copy, len(slabs), label, "block", threads=threads if direct else 1, is_intact=is_intact
     )
     lowest, highest = np.transpose(ends)
     slices = measure_slices(array, valid, f"{label}: intensities", journal, threads)
-    return Statistics.of(array.dtype, slices, (float(lowest.min()), float(highest.max())))
-
-
-def _cut(box: Box, shape: Sequence[int]) -> list[Box]:
-    """Cut a box into parts of a shape; those at the far edges are smaller."""
-    sides = (
-        [slice(start, min(start + step, side.stop)) for start in range(side.start, side.stop, step)]
-        for side, step in zip(box, shape, strict=True)
-    )
-    return list(product(*sides))
+    return Statistics(array.dtype, slices, (float(lowest.min()), float(highest.max())))
 
 
 def _copy_slab(
@@ -108,11 +99,12 @@ def _copy_slab(
     threads: int,
 ) -> list[tuple[float, float]]:
     """Read a slab layer by layer into a buffer, and return the results of writing it shard by shard."""
-    shards, itemsize = _cut(slab, array.chunk), array.dtype.itemsize
+    shards, itemsize = [box for _, box in cells_in(slab, array.chunk, array.shape)], array.dtype.itemsize
     shapes = list(map(shape_of, shards))
     offsets = np.cumsum([0, *(prod(shape) * itemsize for shape in shapes)]).tolist()
-    layer_shape = (block[0], *shape_of(slab[1:]))
-    decoders = min(max(DECODING_MEMORY // (prod(layer_shape) * itemsize), 1), threads)
+    starts = range(slab[0].start, slab[0].stop, block[0])
+    layers = [(slice(z, min(z + block[0], slab[0].stop)), *slab[1:]) for z in starts]
+    decoders = min(max(DECODING_MEMORY // (block[0] * prod(shape_of(slab[1:])) * itemsize), 1), threads)
     turn = threading.Lock()
 
     def collect(layer: Box) -> None:
@@ -133,7 +125,7 @@ def _copy_slab(
     small = offsets[-1] <= SLAB_MEMORY
     with io.BytesIO(bytes(offsets[-1])) if small else tempfile.TemporaryFile(dir=array.path) as buffer:
         with ThreadPoolExecutor(decoders) as pool:
-            list(in_order(pool, collect, _cut(slab, layer_shape), decoders))
+            list(in_order(pool, collect, layers, decoders))
         with ThreadPoolExecutor(threads) as pool:
             return list(in_order(pool, emit, range(len(shards)), threads))
 
@@ -144,11 +136,7 @@ def measure_slices(
     """Measure every slice of an array, one row of shards at a time."""
 
     def measure_row(zs: range) -> Iterator[tuple[Any, ...]]:
-        statistics = Statistics(array.dtype)
-        for y, x in parts_of(array.shape):
-            box = (slice(zs.start, zs.stop), y, x)
-            statistics.add(measure(array[box], box, array.shape, valid))
-        return map(astuple, statistics.slices)
+        return map(astuple, measure(lambda y, x: array[slice(zs.start, zs.stop), y, x], array.shape, valid))
 
     rows = journal.map(
         "intensities", measure_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box
+from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.threads import Memo
@@ -23,14 +23,12 @@ from emdiffuse.runtime.threads import Memo
 CACHED_SLICES = 80
 """Size of the LRU cache: the 64 slices of a shard, which is restored in one go, and their neighbours."""
 Mask = NDArray[np.bool_]
-Part = tuple[slice, slice]
 
 
 class Patch(NamedTuple):
-    """Connected annotated pixels of a slice: first row and column, mask, and the tissue shown instead."""
+    """Connected annotated pixels of a slice: their box (y, x), mask, and the tissue shown instead."""
 
-    top: int
-    left: int
+    box: Box
     mask: Mask
     tissue: NDArray[Any]
 
@@ -91,7 +89,7 @@ class Annotations:
         first = max(bar_top - rows, 0)
         tissue = self.array[slice(z, z + 1), slice(first, bar_top), slice(0, width)][0][::-1]
         below = np.pad(tissue, ((0, rows - len(tissue)), (0, 0)), mode="edge")
-        return [Patch(bar_top, 0, np.ones(below.shape, np.bool_), below)]
+        return [Patch((slice(bar_top, height), slice(0, width)), np.ones(below.shape, np.bool_), below)]
 
     def hide(self, values: NDArray[Any], box: Box) -> NDArray[Any]:
         """Return a box (z, y, x) of the image with tissue in place of annotations."""
@@ -100,7 +98,7 @@ class Annotations:
             if z not in self._patches:
                 self.patches(z)
         for number, z in enumerate(range(box[0].start, box[0].stop)):
-            for patch, in_patch, in_box in self._overlapping(z, box):
+            for patch, in_patch, in_box in self._overlapping(z, box[1:]):
                 hidden = values.copy() if hidden is values else hidden
                 np.copyto(hidden[number][in_box], patch.tissue[in_patch], where=patch.mask[in_patch])
         return hidden
@@ -108,20 +106,16 @@ class Annotations:
     def mask(self, z: int, y: slice, x: slice) -> Mask:
         """Return the mask of annotated pixels in a part (y, x) of a slice."""
         mask = np.zeros((y.stop - y.start, x.stop - x.start), np.bool_)
-        for patch, in_patch, in_box in self._overlapping(z, (slice(z, z + 1), y, x)):
+        for patch, in_patch, in_box in self._overlapping(z, (y, x)):
             mask[in_box] |= patch.mask[in_patch]
         return mask
 
-    def _overlapping(self, z: int, box: Box) -> Iterator[tuple[Patch, Part, Part]]:
-        """Yield the patches that overlap a box, with the common part in the patch and in the box."""
+    def _overlapping(self, z: int, box: Box) -> Iterator[tuple[Patch, Box, Box]]:
+        """Yield the patches that overlap a box (y, x), with the common part in the patch and in the box."""
         for patch in self.patches(z):
-            in_patch, in_box = [], []
-            for side, first, length in zip(box[1:], patch[:2], patch.mask.shape, strict=True):
-                start, stop = max(side.start, first), min(side.stop, first + length)
-                in_patch.append(slice(start - first, stop - first))
-                in_box.append(slice(start - side.start, stop - side.start))
-            if all(part.start < part.stop for part in in_patch):
-                yield patch, (in_patch[0], in_patch[1]), (in_box[0], in_box[1])
+            if overlaps(patch.box, box):
+                common = intersect(patch.box, box)
+                yield patch, relative_to(common, patch.box), relative_to(common, box)
 
 
 @lru_cache(1)
@@ -140,10 +134,10 @@ def _patches(plane: NDArray[Any], annotated: Mask, mirror: bool) -> Iterator[Pat
     for box in boxes if mirror else ():
         _mirror(filled, hidden, box)
     for number, box in enumerate(boxes, 1):
-        yield Patch(box[0].start, box[1].start, labels[box] == number, filled[box].copy())
+        yield Patch(box, labels[box] == number, filled[box].copy())
 
 
-def _mirror(filled: NDArray[Any], hidden: Mask, box: Part) -> None:
+def _mirror(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
     """Replace the hidden pixels of a box by their mirror images beyond the nearest visible one, in place."""
     from scipy.ndimage import distance_transform_edt
 
@@ -162,7 +156,5 @@ def _mirror(filled: NDArray[Any], hidden: Mask, box: Part) -> None:
         if not visible.any():  # less tissue is left than is hidden
             mirrored = [near + first for near, first in zip(nearest, corner, strict=True)]
             visible[:] = True
-        filled[padded][*(index[visible] for index in indices)] = filled[
-            *(index[visible] for index in mirrored)
-        ]
-        remaining[*(index[visible] for index in indices)] = False
+        targets, origins = (tuple(index[visible] for index in each) for each in (indices, mirrored))
+        filled[padded][targets], remaining[targets] = filled[origins], False

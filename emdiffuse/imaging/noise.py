@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.resampling import block_means
 
 PART = 64
 """Side of the parts of an image whose noise is compared with their contrast, in pixels."""
@@ -155,6 +156,4 @@ def two_scale_haar_noise(plane: NDArray[Any]) -> float:
 
     Registration or the microscope may have smoothed the finest.
     """
-    rows, columns = (n // 2 for n in plane.shape)
-    binned = plane[: 2 * rows, : 2 * columns].reshape(rows, 2, columns, 2).mean((1, 3))
-    return max(float(haar_noise(plane)), 2 * float(haar_noise(binned)), 1e-6)
+    return max(float(haar_noise(plane)), 2 * float(haar_noise(block_means(plane, 2))), 1e-6)

@@ -16,6 +16,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.imaging.resampling import block_means
 from emdiffuse.imaging.warping import Image, Map, identity, inside, smoothed, warp
 
 SIGMA = 0.8
@@ -60,11 +61,8 @@ def _step(gradient: Sequence[Image], difference: Image, weight: Image, window: f
 
 def _windowed(values: NDArray[np.floating], sigma: float) -> Image:
     """Return Gaussian means at every `GRID`-th pixel."""
-    shape = tuple(-(-n // GRID) for n in values.shape)
-    missing = [(0, s * GRID - n) for s, n in zip(shape, values.shape, strict=True)]
-    padded = np.pad(values.astype(np.float32), missing, mode="edge")
-    means = padded.reshape(shape[0], GRID, shape[1], GRID).mean((1, 3))
-    return smoothed(means, sigma / GRID)
+    padded = np.pad(values.astype(np.float32), [(0, -n % GRID) for n in values.shape], mode="edge")
+    return smoothed(block_means(padded, GRID), sigma / GRID)
 
 
 def _enlarged(values: Image, shape: tuple[int, ...]) -> Image:

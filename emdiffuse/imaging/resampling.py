@@ -1,8 +1,6 @@
-"""Cubic interpolation, and the enlargement of images to a finer pixel grid.
+"""Cubic interpolation, and the change of images to a finer or coarser pixel grid.
 
-Conventions
------------
-* Pixels are areas: pixel i of an image enlarged n times covers the n-th part of pixel i // n.
+Pixels are areas: pixel i of an image enlarged n times covers the n-th part of pixel i // n.
 """
 
 from __future__ import annotations
@@ -14,6 +12,12 @@ from numpy.typing import NDArray
 
 TAPS = np.arange(-1, 3)
 """Offsets of the four pixels on which a cubic interpolation depends."""
+
+
+def block_means(image: NDArray[Any], side: int) -> NDArray[Any]:
+    """Average an image (y, x) in blocks of `side` pixels; a remainder at the end is dropped."""
+    rows, columns = (n // side for n in image.shape)
+    return np.asarray(image[: rows * side, : columns * side].reshape(rows, side, columns, side).mean((1, 3)))
 
 
 def enlarge(images: NDArray[Any], scale: int) -> NDArray[np.float32]:
@@ -56,10 +60,8 @@ def keys_weights(fraction: NDArray[np.float64]) -> NDArray[np.float64]:
     This is the kernel of Keys with a = -1/2, which reproduces ramps exactly.
     """
     distance = np.abs(fraction[..., None] - TAPS)
-    inner, outer = (
-        ((1.5 * distance - 2.5) * distance) * distance + 1,
-        ((-0.5 * distance + 2.5) * distance - 4) * distance + 2,
-    )
+    inner = ((1.5 * distance - 2.5) * distance) * distance + 1
+    outer = ((-0.5 * distance + 2.5) * distance - 4) * distance + 2
     return np.where(distance <= 1, inner, outer)
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from functools import cached_property
 
 import cv2
 import numpy as np
 from numpy.typing import NDArray
+
+from emdiffuse.imaging.warping import identity, warp
 
 
 class FlowInterpolator:
@@ -18,22 +20,20 @@ class FlowInterpolator:
 
     def __init__(self, first: NDArray[np.float32], second: NDArray[np.float32]) -> None:
         self.first, self.second = first, second
-        self.forward: NDArray[np.float32] | None = None
-        self.backward: NDArray[np.float32] | None = None
+
+    @cached_property
+    def _flows(self) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
+        return slice_flow(self.first, self.second), slice_flow(self.second, self.first)
 
     def at(self, t: float) -> NDArray[np.float32]:
         """Return the slice at t, from 0 (the first) to 1 (the second)."""
         if t in (0, 1):
             return self.second if t else self.first
-        if self.forward is None or self.backward is None:
-            self.forward, self.backward = (
-                slice_flow(self.first, self.second),
-                slice_flow(self.second, self.first),
-            )
-        to_first = t * (t * self.backward - (1 - t) * self.forward)
-        to_second = (1 - t) * ((1 - t) * self.forward - t * self.backward)
-        blend: NDArray[Any] = (1 - t) * _warp(self.first, to_first) + t * _warp(self.second, to_second)
-        return blend.astype(np.float32)
+        forward, backward = (flow.transpose(2, 0, 1)[::-1] for flow in self._flows)
+        positions = identity(self.first.shape)
+        first = warp(self.first, positions + t * (t * backward - (1 - t) * forward))
+        second = warp(self.second, positions + (1 - t) * ((1 - t) * forward - t * backward))
+        return np.asarray((1 - t) * first + t * second, np.float32)
 
 
 def slice_flow(first: NDArray[np.float32], second: NDArray[np.float32]) -> NDArray[np.float32]:
@@ -49,12 +49,3 @@ def slice_flow(first: NDArray[np.float32], second: NDArray[np.float32]) -> NDArr
     gray = [np.rint((plane - low) * scale).astype(np.uint8) for plane in (first, second)]
     method = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
     return np.asarray(method.calc(gray[0], gray[1], np.zeros((*first.shape, 2), np.float32)), np.float32)
-
-
-def _warp(plane: NDArray[np.float32], flow: NDArray[Any]) -> NDArray[np.float32]:
-    """Return a plane sampled where the flow points to, with cubic interpolation."""
-    y, x = np.mgrid[: plane.shape[0], : plane.shape[1]].astype(np.float32)
-    warped = cv2.remap(
-        plane, x + flow[..., 0], y + flow[..., 1], cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE
-    )
-    return np.asarray(warped, np.float32)

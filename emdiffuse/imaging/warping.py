@@ -8,10 +8,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import cv2
 import numpy as np
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
+from emdiffuse.core.boxes import cells_in
 from emdiffuse.runtime.errors import DataError
 
 Image = NDArray[np.float32]
@@ -59,6 +62,12 @@ def translation(shift: NDArray[np.floating]) -> Matrix:
     return np.array([[1, 0, shift[1]], [0, 1, shift[0]], [0, 0, 1]], np.float64)
 
 
+def about_centre(size: Sequence[int], linear: Matrix, shift: ArrayLike = 0.0) -> Matrix:
+    """Return the homography of a linear map about the centre of an image (y, x), then a shift (x, y)."""
+    centre = (np.array(size[::-1]) - 1) / 2
+    return np.vstack([np.column_stack([linear, centre - linear @ centre + np.asarray(shift)]), [0, 0, 1]])
+
+
 def warp(image: NDArray[np.floating], positions: Map, cubic: bool = True) -> Image:
     """Return a float32 image sampled at `positions` (2, y, x), by cubic (Keys 1981) or linear interpolation.
 
@@ -66,34 +75,23 @@ def warp(image: NDArray[np.floating], positions: Map, cubic: bool = True) -> Ima
     """
     shape = positions.shape[1:]
     if max(*image.shape, *shape) <= MAX_REMAP_SIDE:
-        values, x, y = (
-            np.ascontiguousarray(part, np.float32) for part in (image, positions[1], positions[0])
-        )
-        kernel = cv2.INTER_CUBIC if cubic else cv2.INTER_LINEAR
-        return np.asarray(cv2.remap(values, x, y, kernel, borderMode=cv2.BORDER_REPLICATE), np.float32)
-    warped = np.empty(shape, np.float32)
-    for top in range(0, shape[0], TILE):
-        for left in range(0, shape[1], TILE):
-            box = np.s_[top : top + TILE, left : left + TILE]
-            ends = np.array(image.shape, np.float32)[:, None, None]
-            clipped = np.clip(positions[:, *box], -TAPS, ends + TAPS)  # beyond that, the edge is repeated
-            first = np.clip(np.floor(clipped.min((1, 2))) - TAPS, 0, ends[:, 0, 0] - 1).astype(int)
-            last = np.clip(np.ceil(clipped.max((1, 2))) + TAPS, first + 1, ends[:, 0, 0]).astype(int)
-            if max(last - first) > MAX_REMAP_SIDE:
-                raise DataError(
-                    "the displacements of neighbouring pixels differ too much for such a large image"
-                )
-            needed = image[first[0] : last[0], first[1] : last[1]]
-            warped[box] = warp(needed, clipped - first[:, None, None].astype(np.float32), cubic)
+        return resample(image, positions, cv2.INTER_CUBIC if cubic else cv2.INTER_LINEAR)
+    warped, ends = np.empty(shape, np.float32), np.array(image.shape, np.float32)
+    for _, box in cells_in(tuple(slice(0, n) for n in shape), (TILE, TILE), shape):
+        clipped = np.clip(positions[:, *box], -TAPS, ends[:, None, None] + TAPS)  # the edge is repeated there
+        first = np.clip(np.floor(clipped.min((1, 2))) - TAPS, 0, ends - 1).astype(int)
+        last = np.clip(np.ceil(clipped.max((1, 2))) + TAPS, first + 1, ends).astype(int)
+        if max(last - first) > MAX_REMAP_SIDE:
+            raise DataError("the displacements of neighbouring pixels differ too much for such a large image")
+        needed = image[first[0] : last[0], first[1] : last[1]]
+        warped[box] = warp(needed, clipped - first[:, None, None].astype(np.float32), cubic)
     return warped
 
 
-def resample(image: NDArray[np.generic], positions: Map) -> Image:
-    """Sample an image at `positions` (2, y, x) with a Lanczos kernel, which keeps most of its noise."""
+def resample(image: NDArray[np.generic], positions: Map, kernel: int = cv2.INTER_LANCZOS4) -> Image:
+    """Sample an image at `positions` (2, y, x); the Lanczos kernel keeps most of its noise."""
     values, y, x = (np.ascontiguousarray(part, np.float32) for part in (image, *positions))
-    return np.asarray(
-        cv2.remap(values, x, y, cv2.INTER_LANCZOS4, borderMode=cv2.BORDER_REPLICATE), np.float32
-    )
+    return np.asarray(cv2.remap(values, x, y, kernel, borderMode=cv2.BORDER_REPLICATE), np.float32)
 
 
 def inside(positions: Map, shape: tuple[int, ...]) -> NDArray[np.bool_]:
@@ -113,9 +111,13 @@ def smoothed(image: NDArray[np.floating], sigma: float) -> Image:
     return np.asarray(cv2.GaussianBlur(values, (0, 0), sigma, borderType=cv2.BORDER_REFLECT), np.float32)
 
 
-def correlation(first: NDArray[np.floating], second: NDArray[np.floating], valid: NDArray[np.bool_]) -> float:
-    """Return the normalised cross-correlation of two images on the valid pixels; 0 if one is flat."""
-    a, b = (image[valid].astype(np.float64) for image in (first, second))
+def correlation(
+    first: NDArray[np.floating], second: NDArray[np.floating], valid: NDArray[np.bool_] | None = None
+) -> float:
+    """Return the normalised cross-correlation of two images on the `valid` pixels; 0 if one is flat."""
+    a, b = (
+        (image.ravel() if valid is None else image[valid]).astype(np.float64) for image in (first, second)
+    )
     if a.size < 2:
         return 0.0
     a, b = a - a.mean(), b - b.mean()

@@ -6,7 +6,6 @@ are written beside the output. An output named ``OUT.json`` receives only the tr
 
 from __future__ import annotations
 
-import json
 import logging
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -21,15 +20,15 @@ from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.alignment_check import describe_unrelated
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
+from emdiffuse.registration.stacks.external_transforms import read_transforms
 from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
-from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.provenance import digest
-from emdiffuse.stores.transforms import Transforms, from_entries
+from emdiffuse.stores.transforms import Transforms
 from emdiffuse.writers import outcome, require_writable, write
 from emdiffuse.writers.from_source import image_of_source
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
@@ -63,11 +62,8 @@ def align_stack(
     stem = out.with_name(out.name.removesuffix(out.suffix).removesuffix(".ome"))
     transforms_file = out if transforms_only else stem.with_name(f"{stem.name}.transforms.json")
     figure = stem.with_name(f"{stem.name}.png")
-    inputs = [
-        Path(parse_source(path).path),
-        *source.files,
-        *([options.transforms] if options.transforms else []),
-    ]
+    inputs = [Path(parse_source(path).path), *source.files]
+    inputs += [options.transforms] if options.transforms else []
     if not transforms_only:
         require_writable(out, inputs, overwrite)
     for written in (transforms_file, figure):
@@ -145,12 +141,12 @@ def aligned(
         # slices that look unrelated may only be displaced by more than the check can see
         if verdict.conclusive and not (verdict.needs_alignment or verdict.unrelated):
             still = Transforms.still(source.shape[0], source.shape[1:])
-            return Aligned(source, still), StackAlignment(still, [], [])
+            return Aligned(source, still), StackAlignment(still)
     source = screened(source, aligning=transforms is None)
     key = digest(str((source.shape, source.altered, float(spacing), method, float(tolerance))))
     alignment = StackAlignment.load(saved, key) if saved else None
     if transforms:
-        alignment = read_transforms(transforms, source)
+        alignment = StackAlignment(read_transforms(transforms, source.shape))
     elif alignment is None:
         alignment = estimate(source, spacing, method, tolerance, journal)
         if saved:
@@ -158,18 +154,3 @@ def aligned(
     if alignment.unrelated:
         logger.warning("%s: %s", source.name, describe_unrelated(alignment.unrelated))
     return Aligned(source, alignment.transforms), alignment
-
-
-def read_transforms(path: Path, source: Source) -> StackAlignment:
-    """Read the transforms of a stack, written by emdiffuse, TrakEM2 (``.xml``) or SOFIMA (``.npy``)."""
-    if path.suffix.lower() in (".xml", ".npy"):
-        from emdiffuse.registration.stacks.external_transforms import read_external
-
-        return StackAlignment(read_external(path, source.shape), [], [])
-    try:
-        content = json.loads(path.read_text(encoding="utf-8"))
-    except FileNotFoundError:
-        raise DataError(f"{path}: there is no such file of transforms") from None
-    except (ValueError, RecursionError):
-        raise DataError(f"{path}: not readable as JSON; write the transforms again") from None
-    return StackAlignment(from_entries(path, content, source.shape), [], [])

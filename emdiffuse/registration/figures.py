@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.figures import draw_panel, save_figure
-from emdiffuse.imaging.warping import Image, Map
+from emdiffuse.imaging.warping import Image, Map, identity
 
 MAX_SIDE = 640
 """Maximum height and width of the central part that is shown, in pixels."""
@@ -57,23 +57,21 @@ def draw_field(title: str, before: Colors, after: Colors, displacement: Map, pat
     for axis, (name, picture) in zip(panels, pictures.items(), strict=True):
         draw_panel(axis, _crop(picture), name)
     legend = panels[-1].inset_axes((0.01, 0.01, 0.16, 0.16))
-    grid = np.stack(np.meshgrid(*(np.linspace(-1, 1, 65, dtype=np.float32),) * 2, indexing="ij"))
+    grid = identity((65, 65)) / np.float32(32) - 1
     legend.imshow(np.where(np.hypot(*grid)[..., None] <= 1, flow_colours(grid, 1), 1))
     legend.set_axis_off()
     figure.suptitle(title, fontsize="medium")
     save_figure(figure, path)
 
 
-def draw_gallery(pictures: list[tuple[str, Colors]], path: Path, columns: int = 2) -> None:
-    """Draw images (y, x, 3) with their titles, in rows."""
+def draw_gallery(pictures: list[tuple[str, Colors]], path: Path) -> None:
+    """Draw images (y, x, 3) with their titles, two in a row."""
     from matplotlib.figure import Figure
 
-    rows = -(-len(pictures) // columns)
+    rows = -(-len(pictures) // 2)
     height, width = _crop(pictures[0][1]).shape[:2]
-    figure = Figure(
-        figsize=(4.4 * columns, rows * (0.4 + 4.4 * height / width)), dpi=110, layout="constrained"
-    )
-    for axis in (panels := figure.subplots(rows, columns, squeeze=False)).flat:
+    figure = Figure(figsize=(8.8, rows * (0.4 + 4.4 * height / width)), dpi=110, layout="constrained")
+    for axis in (panels := figure.subplots(rows, 2, squeeze=False)).flat:
         axis.set_axis_off()
     for axis, (name, picture) in zip(panels.flat, pictures, strict=False):
         draw_panel(axis, _crop(picture), name)

@@ -8,11 +8,7 @@ from emdiffuse.config import Alignment
 from emdiffuse.registration.pairs.flow_weights import link_of_weights
 from emdiffuse.stores.facts import require_made
 from emdiffuse.stores.pairs import open_pairs
-from emdiffuse.stores.provenance import (
-    Link,
-    made_by,
-    raw_file,
-)
+from emdiffuse.stores.provenance import Link, made_by, raw_file
 from emdiffuse.stores.volume import open_volume
 
 MAX_FLOW_SPACING = 2.0

@@ -16,13 +16,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import (
-    Link,
-    kept_copy,
-    read_link,
-    restore_from_copy,
-    write_and_keep,
-)
+from emdiffuse.stores.provenance import Link, kept_copy, read_link, restore_from_copy, write_and_keep
 from emdiffuse.stores.volume import kind_of
 
 

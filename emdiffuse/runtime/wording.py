@@ -1,11 +1,18 @@
 """Phrases that messages share."""
 
+from collections.abc import Sequence
 from decimal import Decimal
 
 
 def plural(count: int, noun: str) -> str:
     """Return a count with its noun, such as "1 image" or "3 images"."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def first_few(names: Sequence[object], most: int = 20) -> str:
+    """Return a list of at most so many names, such as "a, b and 3 more"."""
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(map(str, names[:most])) + more
 
 
 def significant(value: float) -> str:

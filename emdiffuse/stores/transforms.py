@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 from scipy.sparse import csr_array
 
 from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.imaging.warping import Map, Matrix, mapped, warp
+from emdiffuse.imaging.warping import Map, Matrix, about_centre, mapped, warp
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
@@ -192,12 +192,9 @@ def _basis(nodes: int, length: int, positions: tuple[float, ...]) -> csr_array:
 
 def matrix_of(size: tuple[int, int], shift: Any = (0, 0), degrees: float = 0.0) -> Matrix:
     """Return the matrix of a rotation about the centre in degrees, then a shift (x, y) in pixels."""
-    angle, (height, width) = np.deg2rad(degrees), size
-    centre = np.array([(width - 1) / 2, (height - 1) / 2])
-    matrix = np.eye(3)
-    matrix[:2, :2] = [[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]]
-    matrix[:2, 2] = centre - matrix[:2, :2] @ centre + np.asarray(shift, np.float64)
-    return matrix
+    angle = np.deg2rad(degrees)
+    rotation = np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
+    return about_centre(size, rotation, np.asarray(shift, np.float64))
 
 
 def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Transforms:

@@ -67,13 +67,9 @@ def _bands(image: Image) -> list[Image]:
     return [fine - coarse for fine, coarse in pairwise([image, *(_blur(image, sigma) for sigma in SCALES)])]
 
 
-def _correlation(first: Image, second: Image) -> float:
-    return correlation(first, second, np.ones(first.shape, bool))
-
-
 def shows_structure(patches: Sequence[Image]) -> bool:
     """Return whether a detector recorded more than noise."""
-    return bool(np.mean([_correlation(patch, surroundings(patch)) for patch in map(detail, patches)]) > 0.03)
+    return bool(np.mean([correlation(patch, surroundings(patch)) for patch in map(detail, patches)]) > 0.03)
 
 
 def match_detector(primary: Sequence[Image], secondary: Sequence[Image], align: bool = True) -> Match | None:
@@ -84,7 +80,7 @@ def match_detector(primary: Sequence[Image], secondary: Sequence[Image], align: 
         return None
     inner = (slice(margin, -margin or None),) * 2
     pairs = [(a[inner], _shifted(b, offset)[inner]) for a, b in zip(primary, secondary, strict=True)]
-    agreement = np.array([_correlation(_bands(first)[-1], _bands(second)[-1]) for first, second in pairs])
+    agreement = np.array([correlation(_bands(first)[-1], _bands(second)[-1]) for first, second in pairs])
     agreement *= np.sign(agreement.sum())
     best = np.quantile(agreement, 0.75)
     if best < LEAST_AGREEMENT:

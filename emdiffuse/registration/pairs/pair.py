@@ -16,8 +16,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -221,8 +221,8 @@ def coarse_homography(fixed: Image, moving: Image) -> Homography:
     positions = identity(fixed.shape)
     shift = translation(shift_of(fixed, moving))
     candidates = [Homography(np.eye(3), 0), Homography(shift, 0)]
-    near = homography_of(fixed, moving, shift, REACH)
-    candidates += [candidate for candidate in (near or homography_of(fixed, moving),) if candidate]
+    if fitted := homography_of(fixed, moving, shift, REACH) or homography_of(fixed, moving):
+        candidates.append(fitted)
     scores = [_correlation(fixed, moving, mapped(candidate.matrix, positions)) for candidate in candidates]
     return candidates[int(np.argmax(scores))]
 
@@ -238,10 +238,11 @@ def _by_tiles(
         return positions, np.ones(fixed.shape, np.bool_), quality
     moved, total, disagreement = (np.zeros(shape) for shape in (positions.shape, fixed.shape, fixed.shape))
     dropped: Counter[str] = Counter()
-    boxes = list(_tiles(fixed.shape))
+    boxes = list(product(*map(_tile_ranges, fixed.shape)))
     for box in boxes:
+        corner = np.array([side.start for side in box], np.float64)
         try:
-            tile_map, mismatch = _tile(fixed[box], moving, coarse.matrix @ translation(_corner(box)), flow)
+            tile_map, mismatch = _tile(fixed[box], moving, coarse.matrix @ translation(corner), flow)
         except NotRegistered as error:
             dropped[str(error)] += 1
             continue
@@ -260,19 +261,11 @@ def _by_tiles(
     return final, covered & (disagreement <= DISAGREEMENT), quality
 
 
-def _corner(box: tuple[slice, slice]) -> NDArray[np.float64]:
-    return np.array([part.start for part in box], np.float64)
-
-
-def _tiles(shape: tuple[int, ...]) -> Iterator[tuple[slice, slice]]:
-    """Yield evenly spaced boxes that cover an image."""
-    starts = []
-    for n in shape:
-        count = max(-(-(n - OVERLAP) // (TILE - OVERLAP)), 1)
-        starts.append(np.linspace(0, max(n - TILE, 0), count).round().astype(int).tolist())
-    for y in starts[0]:
-        for x in starts[1]:
-            yield slice(y, min(y + TILE, shape[0])), slice(x, min(x + TILE, shape[1]))
+def _tile_ranges(length: int) -> list[slice]:
+    """Return evenly spaced ranges that cover an axis."""
+    count = max(-(-(length - OVERLAP) // (TILE - OVERLAP)), 1)
+    starts = np.linspace(0, max(length - TILE, 0), count).round().astype(int).tolist()
+    return [slice(start, min(start + TILE, length)) for start in starts]
 
 
 def _weight(shape: tuple[int, ...]) -> NDArray[np.float64]:

@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Alignment
-from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.resampling import block_means, enlarge
 from emdiffuse.imaging.warping import Map, identity, warp
 from emdiffuse.registration.figures import Colors, draw_field, draw_gallery, overlay
 from emdiffuse.registration.pairs.flow_weights import link_of_weights
@@ -55,8 +55,9 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
     """
     pairs = open_pairs(store)
     register, provenance = registration_method(alignment), _provenance(pairs, alignment)
-    for field in pairs.fields:
-        require_free(figure.with_suffix("") / f"{field.group}.png", overwrite=None)
+    figures = {field.group: figure.with_suffix("") / f"{field.group}.png" for field in pairs.fields}
+    for path in figures.values():
+        require_free(path, overwrite=None)
     fields: list[PairField] = []
     previews: list[tuple[float, list[tuple[str, Colors]]]] = []
     with replaced(out, [store]) as partial:
@@ -75,9 +76,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
                 logger.warning("%s: %s: %s; excluded from training", store, field.name, error)
             _write(partial / field.group, pairs, entry, result)
             fields.append(entry)
-            pictures = _draw(
-                pairs, entry, target, scan, result, figure.with_suffix("") / f"{field.group}.png"
-            )
+            pictures = _draw(pairs, entry, target, scan, result, figures[field.group])
             previews.append((result.quality["displacement"]["percentile_95"] if result else np.inf, pictures))
         previews.sort(key=lambda item: -item[0])
         draw_gallery([picture for _, both in previews[:PREVIEWS] for picture in both], figure)
@@ -130,11 +129,7 @@ def _provenance(pairs: PairStore, alignment: Alignment) -> Link:
 
 def averaged(image: NDArray[Any], scale: int) -> NDArray[Any]:
     """Bin an image (y, x) to pixels `scale` times as large; a remainder at the end is dropped."""
-    if scale == 1:
-        return image
-    height, width = (n // scale for n in image.shape)
-    cut = image[: height * scale, : width * scale].astype(np.float32)
-    return cut.reshape(height, scale, width, scale).mean((1, 3))
+    return image if scale == 1 else block_means(image.astype(np.float32), scale)
 
 
 def _write(group: Path, pairs: PairStore, field: PairField, result: Registered | None) -> None:
@@ -173,8 +168,7 @@ def _draw(
     """Draw a field, and return its overlays with titles."""
     ranges = {role: pairs.image(field, role).intensity.at(0) for role in ("moving", "fixed")}
     source = to_unit(scan, ranges["moving"])
-    size = [min(a, b) for a, b in zip(clean.shape, scan.shape, strict=True)]
-    box = tuple(slice(0, n) for n in size)
+    box = tuple(slice(0, min(a, b)) for a, b in zip(clean.shape, scan.shape, strict=True))
     before = overlay(source[box], to_unit(clean[box], ranges["fixed"]))
     if result is None:
         return [(f"{field.name}: excluded", before)] * 2

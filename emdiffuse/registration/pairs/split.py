@@ -1,7 +1,5 @@
 """Split held-out image pairs into a stack of inputs to restore and a stack of ground truths.
 
-Conventions
------------
 * The clean image is registered onto the other one, the reverse of training, so that the input keeps its
   pixels and its noise.
 * A stack has one size, so larger images are cut to the size of the smallest.

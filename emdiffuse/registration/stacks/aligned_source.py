@@ -13,7 +13,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.warping import Image, Map, binned, resample, warp
+from emdiffuse.core.boxes import cells_in, intersect, relative_to
+from emdiffuse.imaging.warping import TAPS, Image, Map, binned, resample, warp
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import EDGE_MARGIN
 from emdiffuse.readers.corrected import SourceView
@@ -24,8 +25,6 @@ from emdiffuse.stores.transforms import Transforms
 
 TILE = 2048
 """Maximum side of a tile that is interpolated at once, in pixels."""
-TAPS = 4
-"""Radius of the Lanczos kernel, in pixels."""
 
 
 class Aligned(SourceView):
@@ -53,18 +52,14 @@ class Aligned(SourceView):
         if not any(moved):
             return self._source.read(z0, z1, y, x)
         out = np.empty((z1 - z0, y.stop - y.start, x.stop - x.start), self.dtype)
+        cells = cells_in((y, x), (TILE, TILE), self.transforms.size)
+        tiles = [intersect(cell, (y, x)) for _, cell in cells if out.size]
         for z, plane, moves in zip(range(z0, z1), out, moved, strict=True):
-            if not moves:
+            if moves:
+                for tile in tiles:
+                    plane[relative_to(tile, (y, x))] = self._tile(z, *tile)
+            else:
                 plane[:] = self._source.read(z, z + 1, y, x)[0]
-                continue
-            for top in range(y.start, y.stop, TILE):
-                for left in range(x.start, x.stop, TILE):
-                    rows, columns = slice(top, min(top + TILE, y.stop)), slice(left, min(left + TILE, x.stop))
-                    part = (
-                        slice(top - y.start, rows.stop - y.start),
-                        slice(left - x.start, columns.stop - x.start),
-                    )
-                    plane[part] = self._tile(z, rows, columns)
         return out
 
     def preview(self, z: int, rows: NDArray[np.int64], columns: NDArray[np.int64], binning: int) -> Image:

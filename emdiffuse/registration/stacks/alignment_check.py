@@ -20,9 +20,7 @@
   if it matches the next slice. Slices with too few such patches are not judged.
 * Two slices are *unrelated* if both show tissue, but no common shift makes their patches match better than by
   chance. Sections were lost or are in a wrong order, or one is displaced too far to be found.
-* Correlations are phase correlations (Kuglin & Hines 1975) of Hann-windowed patches, band-passed and
-  whitened only by the square root of the power, which is robust to the noise of EM; peaks are refined by
-  parabolas.
+* See `imaging.phase_correlation` for how patches are correlated.
 """
 
 from __future__ import annotations
@@ -48,6 +46,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import link
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_image
@@ -299,9 +298,8 @@ def _describe_excess(exceeding: dict[int, float], drift: float, limits: dict[str
     """Return a phrase for each exceeded limit; `exceeding` maps slices to their jitter, the largest first."""
     reasons = []
     if exceeding:
-        worst = ", ".join(f"slice {z} by {size:.1f} pixels" for z, size in list(exceeding.items())[:5])
-        more = f" and {len(exceeding) - 5} more" if len(exceeding) > 5 else ""
-        reasons.append(f"{worst}{more}, relative to the neighbouring slices (limit {limits['jitter']:.2f})")
+        worst = first_few([f"slice {z} by {size:.1f} pixels" for z, size in exceeding.items()], 5)
+        reasons.append(f"{worst}, relative to the neighbouring slices (limit {limits['jitter']:.2f})")
     if drift > limits["drift"]:
         reasons.append(f"a steady drift of {drift:.1f} pixels per slice (limit {limits['drift']:.2f})")
     return reasons

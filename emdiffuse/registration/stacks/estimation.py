@@ -28,7 +28,7 @@ from scipy.ndimage import label, median_filter
 from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.phase_correlation import BAND
 from emdiffuse.imaging.sampling import is_padded, tissue_region
-from emdiffuse.imaging.warping import binning_for, smoothed
+from emdiffuse.imaging.warping import about_centre, binning_for, smoothed
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.registration.stacks.aligned_source import Aligned
@@ -37,7 +37,7 @@ from emdiffuse.registration.stacks.motion_modes import MODE_COUNTS, matrix_of_mo
 from emdiffuse.registration.stacks.patch_motion import SEARCH_RADIUS, PatchGrid, SliceMotions, measure_motions
 from emdiffuse.registration.stacks.poses import coarse_matrices
 from emdiffuse.registration.stacks.quick_check import measure_source
-from emdiffuse.registration.stacks.trajectory import TissueLimits, solve_displacements
+from emdiffuse.registration.stacks.trajectory import TissueLimits, offsets_of, solve_displacements, steps_of
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.transforms import Transforms
@@ -76,8 +76,8 @@ class StackAlignment:
     """
 
     transforms: Transforms
-    freedom: list[str]
-    notes: list[str]
+    freedom: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
     unrelated: list[int] = field(default_factory=list)
 
     def save(self, path: Path, key: str) -> None:
@@ -118,10 +118,7 @@ class StackAlignment:
         )
         summary += f", and {len(bent)} of them bent" if bent else "; none was bent"
         more = f"; and {len(self.notes) - 8} more" if len(self.notes) > 8 else ""
-        return (
-            ". ".join([summary, *(["; ".join(self.notes[:8]).capitalize() + more] if self.notes else [])])
-            + "."
-        )
+        return f"{summary}. {'; '.join(self.notes[:8]).capitalize()}{more}." if self.notes else f"{summary}."
 
 
 def estimate(
@@ -145,8 +142,7 @@ def _estimate(
     source: Source, spacing: float, method: str, tolerance: float, journal: Journal
 ) -> StackAlignment:
     """Estimate the alignment of a stack from the whole area of its slices."""
-    depth, *sides = source.shape
-    size = (sides[0], sides[1])
+    depth, size = source.shape[0], source.shape[1:]
     still = Transforms.still(depth, size)
     base = coarse_matrices(Aligned(source, still), journal)
     frames, shifts = _split(base, size)
@@ -161,8 +157,7 @@ def _estimate(
         binnings.append(max(1, binnings[-1] // BINNING_RATIO))
     coefficients = np.zeros((depth, 6))
     coefficients[:, :2] = _large_steps(shifts, SEARCH_RADIUS * binnings[0] / 2)
-    stage_of_slice, order = np.zeros(depth, int), np.arange(depth)
-    padded = is_padded(source.voxels)
+    order, padded = np.arange(depth), is_padded(source.voxels)
     for number, binning in enumerate([*binnings, 1]):
         patches = PatchGrid(size, binning, padded)
         last = number == len(binnings)
@@ -218,11 +213,8 @@ def _solve(measured: SliceMotions, before: NDArray[np.float64], tissue: TissueLi
     applied[:, : before.shape[1]] = before[:, :count]
     displacements = np.zeros_like(applied)
     for mode, path in enumerate(applied.T):
-        offsets, steps = measured.offsets[..., mode].copy(), measured.steps[..., mode].copy()
-        for k in range(1, len(offsets) + 1):
-            steps[k - 1, :-k] += path[k:] - path[:-k]
-            if len(path) > 2 * k:
-                offsets[k - 1, k:-k] += path[k:-k] - (path[: -2 * k] + path[2 * k :]) / 2
+        offsets = measured.offsets[..., mode] + offsets_of(path)
+        steps = measured.steps[..., mode] + steps_of(path)
         errors = measured.offset_errors[..., mode], measured.step_errors[..., mode]
         displacements[:, mode] = solve_displacements(offsets, errors[0], steps, errors[1], tissue)
     return displacements
@@ -247,14 +239,9 @@ def _split(
     base: NDArray[np.float64], size: tuple[int, int]
 ) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
     """Split coarse matrices into rotations about the centre (z, 3, 3) and preceding shifts (y, x)."""
-    frames = base.copy()
-    centre = np.array([(size[1] - 1) / 2, (size[0] - 1) / 2])
-    shifts = np.zeros((len(base), 2))
-    for z, matrix in enumerate(base):
-        linear = matrix[:2, :2]
-        frames[z, :2, 2] = centre - linear @ centre
-        shifts[z] = np.linalg.solve(linear, matrix[:2, 2] - frames[z, :2, 2])[::-1]
-    return frames, shifts
+    frames = np.stack([about_centre(size, matrix[:2, :2]) for matrix in base])
+    shifts = np.linalg.solve(base[:, :2, :2], (base - frames)[:, :2, 2:])
+    return frames, np.asarray(shifts[:, ::-1, 0], np.float64)
 
 
 def _large_steps(shifts: NDArray[np.float64], reach: float) -> NDArray[np.float64]:

@@ -1,4 +1,4 @@
-"""Read transforms from TrakEM2 projects and SOFIMA coordinate maps.
+"""Read transforms from our own files, from TrakEM2 projects and from SOFIMA coordinate maps.
 
 * A TrakEM2 project must have one patch per layer and only affine transforms. Its matrices map the slice to
   the aligned stack, with the origin at the upper left corner of a pixel.
@@ -7,25 +7,32 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
 import numpy as np
 
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.transforms import Transforms, on_common_grid
+from emdiffuse.stores.transforms import Transforms, from_entries, on_common_grid
 
 MAX_BYTES = 2**28
-"""Size limit for a transforms file."""
+"""Size limit for the file of another program."""
 _LAYER = re.compile(r"<t2_layer\b(.*?)</t2_layer>", re.S)
 _PATCH = re.compile(r"<t2_patch\b([^>]*)>", re.S)
 _MATRIX = re.compile(r'transform="matrix\(([^)"]*)\)"')
 
 
-def read_external(path: Path, shape: tuple[int, int, int]) -> Transforms:
-    """Read transforms of TrakEM2 (``.xml``) or SOFIMA (``.npy``) for a stack of a shape."""
+def read_transforms(path: Path, shape: tuple[int, int, int]) -> Transforms:
+    """Read transforms of emdiffuse, TrakEM2 (``.xml``) or SOFIMA (``.npy``) for a stack of a shape."""
     if not path.is_file():
         raise DataError(f"{path}: there is no such file of transforms")
+    if path.suffix.lower() not in (".xml", ".npy"):
+        try:
+            content = json.loads(path.read_text(encoding="utf-8"))
+        except (ValueError, RecursionError):
+            raise DataError(f"{path}: not readable as JSON; write the transforms again") from None
+        return from_entries(path, content, shape)
     if path.stat().st_size > MAX_BYTES:
         raise DataError(f"{path}: too large for a file of transforms")
     return _trakem2(path, shape) if path.suffix.lower() == ".xml" else _sofima(path, shape)

@@ -30,6 +30,7 @@ from emdiffuse.acquisition.streaming import shared_array
 from emdiffuse.config import Alignment
 from emdiffuse.core.boxes import expand
 from emdiffuse.imaging.refinement import refined
+from emdiffuse.imaging.resampling import block_means
 from emdiffuse.imaging.warping import Image, Map, binning_for, identity, smoothed, warp
 from emdiffuse.registration.pairs.flow_weights import link_of_weights
 from emdiffuse.registration.pairs.homography import shift_of
@@ -130,8 +131,7 @@ def corrections(volume: Volume, flow: Flow, journal: Journal = NO_JOURNAL) -> ND
 
     def read_warped(z: int) -> Image:
         box = slice(z, z + 1), slice(0, shape[0] * binning), slice(0, shape[1] * binning)
-        image = volume.array[box][0].astype(np.float32)
-        image = image.reshape(shape[0], binning, shape[1], binning).mean((1, 3))
+        image = block_means(volume.array[box][0].astype(np.float32), binning)
         return warp(image, identity(shape) + _upsample(moves[z], shape) / np.float32(binning))
 
     def steps(zs: range) -> Iterator[Map]:

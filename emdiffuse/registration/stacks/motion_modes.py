@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from scipy.linalg import expm
 from scipy.special import eval_legendre
 
-from emdiffuse.imaging.warping import Matrix
+from emdiffuse.imaging.warping import Matrix, about_centre
 
 MODE_COUNTS = {"shift": 2, "rigid": 3, "affine": 6}
 """Number of modes of each linear method; `elastic` uses all modes."""
@@ -78,8 +78,4 @@ def matrix_of_modes(coefficients: Values, size: tuple[int, int]) -> Matrix:
     half = max(size) / 2
     rotation, scale, stretch, shear = np.concatenate([coefficients[2:6], np.zeros(4)])[:4] / half
     linear = expm(np.array([[scale - stretch, shear - rotation], [shear + rotation, scale + stretch]]))
-    centre = np.array([(size[1] - 1) / 2, (size[0] - 1) / 2])
-    matrix = np.eye(3)
-    matrix[:2, :2] = linear
-    matrix[:2, 2] = centre - linear @ centre + coefficients[1::-1]
-    return matrix
+    return about_centre(size, linear, coefficients[1::-1])

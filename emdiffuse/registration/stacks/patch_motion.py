@@ -185,10 +185,8 @@ def measure_motions(
     offsets, steps = (np.zeros((MAX_LAG, depth, count)) for _ in range(2))
     offset_errors, step_errors = (np.full_like(offsets, np.inf) for _ in range(2))
     gains, similarity = np.zeros((depth, len(stages))), np.zeros((MAX_LAG, depth))
-    fit, label = (
-        partial(_fit_slices, stack, patches, basis, stages),
-        f"measuring shifts{f' ({patches.binning}-fold binned)' if patches.binning > 1 else ''}",
-    )
+    fit = partial(_fit_slices, stack, patches, basis, stages)
+    label = f"measuring shifts{f' ({patches.binning}-fold binned)' if patches.binning > 1 else ''}"
     for z, row in enumerate(journal.map(step, fit, depth, label, "slice", size=slices_per_task(stack.shape))):
         fits = _Fits(*row)
         for k, fitted in fits.steps.items():

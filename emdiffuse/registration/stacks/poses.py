@@ -19,7 +19,7 @@ import scipy.fft
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, spectrum_of
-from emdiffuse.imaging.warping import Image, Matrix, binning_for, smoothed
+from emdiffuse.imaging.warping import Image, Matrix, about_centre, binning_for, smoothed
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.patch_motion import read_ahead, thumbnails
 from emdiffuse.registration.stacks.trajectory import MAX_LAG
@@ -45,7 +45,7 @@ class Pose:
 
     angle: float = 0.0
     mirrored: bool = False
-    shift: NDArray[np.float64] = (0.0, 0.0)  # type: ignore[assignment]
+    shift: NDArray[np.float64] | tuple[float, float] = (0.0, 0.0)
     significance: float = 0.0
 
     @property
@@ -72,11 +72,8 @@ def relative_pose(fixed: Image, moving: Image, try_rotations: bool = True) -> Po
     ]
     ranked = sorted(candidates, key=lambda pose: -_shift_between(small[0], _rotated(small[1], pose))[1])
     for pose in ranked[:3]:
-        for angle in (
-            pose.angle + offset
-            for offset in (0, -ANGLE_STEP / 2, ANGLE_STEP / 2, -ANGLE_STEP / 4, ANGLE_STEP / 4)
-        ):
-            candidate = Pose(angle % 360, pose.mirrored)
+        for offset in (0, -ANGLE_STEP / 2, ANGLE_STEP / 2, -ANGLE_STEP / 4, ANGLE_STEP / 4):
+            candidate = Pose((pose.angle + offset) % 360, pose.mirrored)
             shift, significance = _shift_between(fixed, _rotated(moving, candidate))
             if significance > max(best.significance, ROTATION_SIGNIFICANCE):
                 best = Pose(candidate.angle, candidate.mirrored, candidate.linear @ shift, significance)
@@ -85,8 +82,7 @@ def relative_pose(fixed: Image, moving: Image, try_rotations: bool = True) -> Po
 
 def _rotated(image: Image, pose: Pose) -> Image:
     """Resample an image by the mirroring and rotation of a pose."""
-    centre = (np.array(image.shape[::-1]) - 1) / 2
-    matrix = np.column_stack([pose.linear, centre - pose.linear @ centre])
+    matrix = about_centre(image.shape, pose.linear)[:2]
     mean = float(image.mean())
     flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
     rotated = cv2.warpAffine(image, matrix, image.shape[::-1], flags=flags, borderValue=(mean,) * 4)
@@ -132,9 +128,8 @@ def _relative_matrices(stack: Aligned, zs: range) -> Iterator[Matrix]:
 
 def _chain_poses(stack: Aligned, zs: range) -> Iterator[Matrix]:
     """Yield the matrices of slices, relative to the first one."""
-    _, height, width = stack.shape
-    binning = binning_for((height, width), SIDE, shortest=8)
-    centre = (np.array([width, height]) - 1) / 2
+    size = stack.shape[1:]
+    binning = binning_for(size, SIDE, shortest=8)
     recent: list[tuple[Image, Matrix]] = []
     failed_searches, matrix = 0, np.eye(3)
     for image in read_ahead(stack, partial(thumbnails, stack, binning=binning), zs):
@@ -143,15 +138,12 @@ def _chain_poses(stack: Aligned, zs: range) -> Iterator[Matrix]:
             continue
         for number, (reference, reference_matrix) in enumerate(reversed(recent)):
             pose = relative_pose(reference, image, try_rotations=number < 2 and failed_searches < PATIENCE)
-            failed_searches = (
-                0
-                if pose.angle or pose.mirrored
-                else failed_searches + (number < 2 and pose.significance < SHIFT_SIGNIFICANCE)
-            )
+            if pose.angle or pose.mirrored:
+                failed_searches = 0
+            elif number < 2 and pose.significance < SHIFT_SIGNIFICANCE:
+                failed_searches += 1
             if pose.significance >= SHIFT_SIGNIFICANCE and _confirmed(pose, image, reference_matrix, recent):
-                matrix = (
-                    _about_centre(centre, pose.linear, np.asarray(pose.shift) * binning) @ reference_matrix
-                )
+                matrix = about_centre(size, pose.linear, np.asarray(pose.shift) * binning) @ reference_matrix
                 break
         else:
             matrix = _majority([matrix for _, matrix in recent]).copy()
@@ -174,16 +166,6 @@ def _confirmed(pose: Pose, image: Image, matrix: Matrix, recent: list[tuple[Imag
         and np.allclose(other.linear @ other_matrix[:2, :2], orientation, atol=MATRIX_TOLERANCE)
         for other, other_matrix in others
     )
-
-
-def _about_centre(
-    centre: NDArray[np.float64], linear: NDArray[np.float64], shift: NDArray[np.float64]
-) -> Matrix:
-    """Return the matrix of a linear map about a centre, then a shift, for (x, y, 1)."""
-    matrix = np.eye(3)
-    matrix[:2, :2] = linear
-    matrix[:2, 2] = centre - linear @ centre + shift
-    return matrix
 
 
 def _majority(matrices: list[Matrix]) -> Matrix:

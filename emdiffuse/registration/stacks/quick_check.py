@@ -8,12 +8,7 @@ from typing import Any, NamedTuple
 
 from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.readers.base import Source
-from emdiffuse.registration.stacks.alignment_check import (
-    PAIRS,
-    MeasuredAlignment,
-    judge,
-    measure,
-)
+from emdiffuse.registration.stacks.alignment_check import PAIRS, MeasuredAlignment, judge, measure
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.volume import Volume

@@ -47,9 +47,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     """Finish a job and write the volume, its quality file and a figure; an aligned one is hard-linked."""
     alignment = job.alignment()
     stack = Aligned(job.source, alignment.transforms)
-    result = job.volume
-    if job.path.exists():
-        result = job.finished(alignment)
+    result = job.finished(alignment) if job.path.exists() else job.volume
     report = report_of(result, measure(result), job.tolerance)
     report["conclusion"] += f" {alignment.sentence}"
     write_json(quality, report)
@@ -124,14 +122,10 @@ class AlignmentJob:
         journal = NO_JOURNAL if self.transforms_file else self._journal(share)
         return aligned(self.source, z / x, self.method, self.tolerance, self.transforms_file, journal)[1]
 
-    def alignment(self, search: bool = True) -> StackAlignment:
-        """Return the saved alignment; if there is none, estimate and save it if `search` allows."""
+    def alignment(self) -> StackAlignment:
+        """Return the saved alignment; if there is none, estimate and save it."""
         if saved := self._saved():
             return saved
-        if not search:
-            raise StoreError(
-                f"{self.work_folder}: the transforms have not been estimated; first run this without --worker"
-            )
         alignment = self.measure()
         join_work_folder(self.work_folder)
         self._cache.unlink(missing_ok=True)  # it must never describe an array of other settings
@@ -144,7 +138,11 @@ class AlignmentJob:
 
     def write(self, share: Share | None = None) -> list[SliceStatistics]:
         """Write the missing shards and measure the slices, together with any other process that does so."""
-        stack = Aligned(self.source, self.alignment(search=False).transforms)
+        if (saved := self._saved()) is None:
+            raise StoreError(
+                f"{self.work_folder}: the transforms have not been estimated; first run this without --worker"
+            )
+        stack = Aligned(self.source, saved.transforms)
         if not self.path.exists():
             return []
         array, journal = Array(self.path), self._journal(share)
@@ -157,7 +155,7 @@ class AlignmentJob:
         """Complete the volume as `acquire` would from aligned slices, and open it."""
         slices, missing = self.write(), Aligned(self.source, alignment.transforms).missing
         ends = min(each.lowest for each in slices), max(each.highest for each in slices)
-        statistics, name = Statistics.of(self.source.dtype, slices, ends), str(self.volume.path)
+        statistics, name = Statistics(self.source.dtype, slices, ends), str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
         fill_untrusted(Array(self.path), missing, self._journal(None))
         depth = range(len(alignment.transforms.order))

@@ -12,29 +12,27 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.figures import draw_panel
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.imaging.warping import normalised
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.figures import overlay
 from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.runtime.files.atomic import scratch
-from emdiffuse.runtime.files.moving import move
+from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.stores.transforms import Transforms
 
 SIDE = 360
 """Side of the part of a slice that is shown, in pixels."""
 OVERLAYS = 3
-FRAME_SECONDS = 0.8
+FRAME_MS = 800
 
 
 def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
     """Draw how the slices of a stack were moved."""
     from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure
-    from PIL import Image
+    from PIL import Image, PngImagePlugin
 
     moved = np.stack([after.transforms.displacement(z) for z in range(before.shape[0])])
     worst = _most_moved(moved, set(before.missing))
@@ -45,31 +43,19 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
         top, bottom = halves
         _plot_transforms(top, after.transforms, worst)
         for axis, z in zip(np.atleast_1d(bottom.subplots(1, max(len(worst), 1))), worst, strict=False):
-            image, neighbour = (normalised(_read(stack, at, field)) for at in (z, z - 1 if z else 1))
+            pair = (stack.read(at, at + 1, *field)[0].astype(np.float32) for at in (z, z - 1 if z else 1))
+            image, neighbour = (normalised(np.nan_to_num(plane)) for plane in pair)
             draw_panel(axis, overlay(image, neighbour), f"slice {z} on its neighbour: {name}")
         figure.suptitle(title, fontsize="medium", wrap=True)
         canvas = FigureCanvasAgg(figure)
         canvas.draw()
         frames.append(Image.fromarray(np.asarray(canvas.buffer_rgba())).convert("RGB"))
-    with scratch(path) as folder:
+    info = PngImagePlugin.PngInfo()
+    info.add_text("Software", PROGRAM)  # marks the file as ours
+    with replaced_file(path) as partial:
         frames[0].save(
-            folder / "blink.png",
-            save_all=True,
-            append_images=frames[1:],
-            duration=int(FRAME_SECONDS * 1000),
-            loop=0,
-            pnginfo=_software(),
+            partial, "PNG", save_all=True, append_images=frames[1:], duration=FRAME_MS, loop=0, pnginfo=info
         )
-        move(folder / "blink.png", path)
-
-
-def _software() -> Any:
-    """Return the PNG metadata that marks a file as written by emdiffuse."""
-    from PIL.PngImagePlugin import PngInfo
-
-    info = PngInfo()
-    info.add_text("Software", PROGRAM)
-    return info
 
 
 def _most_moved(moved: NDArray[np.float64], missing: set[int]) -> list[int]:
@@ -80,11 +66,6 @@ def _most_moved(moved: NDArray[np.float64], missing: set[int]) -> list[int]:
     offsets = np.minimum(np.append(steps, np.inf), np.insert(steps, 0, np.inf))
     ranked = [int(z) for z in np.argsort(-offsets) if int(z) not in missing]
     return sorted(ranked[:OVERLAYS])
-
-
-def _read(stack: Source, z: int, field: Box) -> NDArray[np.float32]:
-    """Return a field (y, x) of a slice."""
-    return np.nan_to_num(stack.read(z, z + 1, *field)[0].astype(np.float32))
 
 
 def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> None:

@@ -63,38 +63,29 @@ def solve_displacements(
     """
     offset_errors = np.hypot(offset_errors, tissue.bend * np.arange(1, MAX_LAG + 1)[:, None])
     baseline = _baseline(_integrate(steps, step_errors), step_errors, tissue)
-    stencils = [np.array([-0.5, 1.0, -0.5])] * MAX_LAG
     scatter = _scatter(offsets[0], offset_errors[0])
-    displacements = baseline
     weights = np.ones_like(offsets)
     prior_weights = np.ones_like(baseline)
     farthest = max(float(np.abs(offsets[np.isfinite(offset_errors)]).max(initial=0)), scatter)
     # anneal the prior from wide to narrow, so that a lone outlier in an aligned stack can move
     for width in (*np.geomspace(farthest, scatter, ITERATIONS), *[scatter] * ITERATIONS):
-        normal, rhs = _normal_equations(offsets, weights / offset_errors**2, stencils)
+        normal, rhs = _normal_equations(offsets, weights / offset_errors**2, (-0.5, 1.0, -0.5))
         normal[-1] += prior_weights / width**2
         rhs += baseline * prior_weights / width**2
-        displacements = solveh_banded(normal, rhs)
-        weights = 1 / (
-            1 + ((_offsets_from_neighbours(displacements) - offsets) / offset_errors) ** 2 / CAUCHY
-        )
+        displacements: Values = solveh_banded(normal, rhs)
+        weights = 1 / (1 + ((offsets_of(displacements) - offsets) / offset_errors) ** 2 / CAUCHY)
         prior_weights = 1 / (1 + ((displacements - baseline) / width) ** 2 / CAUCHY)
     return displacements
 
 
 def _integrate(steps: Values, errors: Values) -> Values:
     """Return the zero-mean path (z,) that best fits the measured steps."""
-    depth = steps.shape[1]
-    weights, path = np.ones_like(steps), np.zeros(depth)
-    stencils = [np.array([-1.0, 1.0])] * MAX_LAG
+    weights = np.ones_like(steps)
     for _ in range(ITERATIONS):
-        normal, rhs = _normal_equations(steps, weights / errors**2, stencils)
+        normal, rhs = _normal_equations(steps, weights / errors**2, (-1.0, 1.0))
         normal[-1] += 1e-9
-        path = solveh_banded(normal, rhs)
-        predicted = np.zeros_like(steps)
-        for k in range(1, MAX_LAG + 1):
-            predicted[k - 1, :-k] = path[k:] - path[:-k]
-        weights = 1 / (1 + ((predicted - steps) / errors) ** 2 / CAUCHY)
+        path: Values = solveh_banded(normal, rhs)
+        weights = 1 / (1 + ((steps_of(path) - steps) / errors) ** 2 / CAUCHY)
     return path - path.mean()
 
 
@@ -175,23 +166,30 @@ def _scatter(offsets: Values, errors: Values) -> float:
     return float(np.sqrt(max(typical / 1.5, MIN_SCATTER**2 * error)))
 
 
-def _offsets_from_neighbours(path: Values) -> Values:
+def steps_of(path: Values) -> Values:
+    """Return the motion (MAX_LAG, z) from each slice z to z + k."""
+    steps = np.zeros((MAX_LAG, len(path)))
+    for k in range(1, MAX_LAG + 1):
+        steps[k - 1, :-k] = path[k:] - path[:-k]
+    return steps
+
+
+def offsets_of(path: Values) -> Values:
     """Return each slice's offset (MAX_LAG, z) from the lines between its neighbours."""
     offsets = np.zeros((MAX_LAG, len(path)))
     for k in range(1, MAX_LAG + 1):
-        if len(path) > 2 * k:
-            offsets[k - 1, k:-k] = path[k:-k] - (path[: -2 * k] + path[2 * k :]) / 2
+        offsets[k - 1, k:-k] = path[k:-k] - (path[: -2 * k] + path[2 * k :]) / 2
     return offsets
 
 
-def _normal_equations(values: Values, weights: Values, stencils: list[Values]) -> tuple[Values, Values]:
+def _normal_equations(values: Values, weights: Values, stencil: tuple[float, ...]) -> tuple[Values, Values]:
     """Return the banded normal equations for measurements that combine slices k apart.
 
     A stencil of three coefficients applies to slices z - k, z and z + k; one of two, to z and z + k.
     """
     depth = values.shape[1]
     normal, rhs = np.zeros((2 * MAX_LAG + 1, depth)), np.zeros(depth)
-    for k, stencil in enumerate(stencils, 1):
+    for k in range(1, MAX_LAG + 1):
         first = k if len(stencil) == 3 else 0
         zs = np.arange(first, depth - k)
         weight, value = weights[k - 1, zs], values[k - 1, zs]

@@ -17,7 +17,7 @@ from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.degradation import degrade
 from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.acquisition.ranges import smoothed
-from emdiffuse.acquisition.statistics import Statistics, measure
+from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.config import Degrade, Model
 from emdiffuse.config.reading import Reading
 from emdiffuse.imaging.fill import RUN, fill
@@ -34,8 +34,8 @@ SIZE = (10.0, 10.0, 10.0)
 def measured(values, **options):
     """Return the intensity facts of a volume, or of images."""
     statistics = Statistics(values.dtype)
-    everything = (slice(0, len(values)), slice(0, values.shape[1]), slice(0, values.shape[2]))
-    statistics.add(measure(values, everything, values.shape))
+    for image in values:
+        statistics.add_image(image)
     return statistics.intensity("a", **options)
 
 
@@ -334,18 +334,6 @@ def test_dropped_slices_do_not_influence_the_ranges(specimen, tmp_path):
     keep_every(tmp_path / "all.ome.zarr", 6, tmp_path / "thin.ome.zarr", "thin")
     result = [open_volume(tmp_path / f"{name}.ome.zarr").intensity for name in ("kept", "thin")]
     assert result[0] == result[1]
-
-
-def test_many_slices_are_measured_in_little_memory():
-    """Part of every slice at a time, in order of shards."""
-    statistics = Statistics(np.dtype(np.uint8))
-    values = np.random.default_rng(0).integers(0, 255, (2, 64, 64), np.uint8)
-    for z in range(0, 400, 2):
-        for x in (0, 32):
-            box = (slice(z, z + 2), slice(0, 64), slice(x, x + 32))
-            statistics.add(measure(values[:, :, x : x + 32], box, (400, 64, 64)))
-        assert len(statistics._open) <= 2
-    assert len(statistics.slices) == 400
 
 
 def bordered(specimen, depth, value, dtype):
