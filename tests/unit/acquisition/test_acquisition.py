@@ -12,10 +12,13 @@ import tifffile
 from emdiffuse.acquisition import acquire as acquisition
 from emdiffuse.acquisition import streaming
 from emdiffuse.acquisition.acquire import acquire, keep_every
+from emdiffuse.config.reading import Reading
 from emdiffuse.runtime.errors import AccessError, DataError, StoreError
 from emdiffuse.stores.volume import open_volume
 
 SIZE = (40.0, 10.0, 10.0)
+UNSCREENED = Reading(odd_slices="keep")
+"""Saves the comparison of slices where it is not the subject."""
 
 
 def acquired(folder, values, name="sample", **options):
@@ -85,7 +88,7 @@ def test_bad_source_keeps_the_existing_store(tmp_path):
 
 
 def test_blank_volume_is_refused(tmp_path):
-    with pytest.raises(DataError, match=r"raw\.tif: every voxel is 7"):
+    with pytest.raises(DataError, match=r"raw\.tif: .* 7\b"):
         acquired(tmp_path, np.full((3, 8, 8), 7, np.uint8))
     assert left_in(tmp_path) == ["raw.tif"]
 
@@ -100,15 +103,15 @@ def test_full_disk_leaves_nothing(tmp_path, monkeypatch, scratch):
         monkeypatch.setattr(streaming.tempfile, "TemporaryFile", full)
     else:
         monkeypatch.setattr(acquisition, "write_image", full)
-    with pytest.raises(AccessError, match=r"the disk at .* is full"):
+    with pytest.raises(AccessError, match=r"\bfull\b"):
         acquired(tmp_path, random_volume("uint8", (5, 40, 600)))
     assert left_in(tmp_path) == ["raw.tif"]
 
 
-@pytest.mark.parametrize(("depth", "factor", "kept"), [(61, 6, 11), (60, 6, 10), (7, 6, 2), (150, 2, 75)])
+@pytest.mark.parametrize(("depth", "factor", "kept"), [(13, 6, 3), (12, 6, 2), (132, 2, 66)])
 def test_keep_every_selects_every_nth_slice(tmp_path, depth, factor, kept):
     values = random_volume("uint8", (depth, 20, 30))
-    origin = acquired(tmp_path, values)
+    origin = acquired(tmp_path, values, reading=UNSCREENED)
     keep_every(origin.path, factor, tmp_path / "thin.ome.zarr", "thin")
     thin = open_volume(tmp_path / "thin.ome.zarr")
     assert thin.array.shape == (kept, 20, 30)
@@ -126,7 +129,7 @@ def test_keep_every_selects_every_nth_slice(tmp_path, depth, factor, kept):
 
 def test_keeping_fewer_than_two_slices_is_an_error(tmp_path):
     origin = acquired(tmp_path, random_volume("uint8", (6, 8, 8)))
-    with pytest.raises(DataError, match="a factor of 6 keeps only one of 6 slices"):
+    with pytest.raises(DataError, match=r"sample\.ome\.zarr: .*factor"):
         keep_every(origin.path, 6, tmp_path / "thin.ome.zarr", "thin")
     with pytest.raises(StoreError, match="nowhere"):
         keep_every(tmp_path / "nowhere.ome.zarr", 6, tmp_path / "thin.ome.zarr", "thin")

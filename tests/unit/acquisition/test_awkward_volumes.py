@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 from awkward import KINDS, awkward, sections
+from exhaustive import marked
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.brightness import Evened
@@ -38,7 +39,7 @@ def test_intensity_range_covers_the_tissue(kind):
         assert intensity.highs[z] - intensity.lows[z] < 2 * (high - low)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", marked(KINDS, 3))  # the next two tests also check their intact slices
 def test_intact_slices_are_neither_odd_nor_damaged(kind):
     assert classify(ArraySource(awkward(kind, canvas=CANVAS).values))[0] == OddSlices()
 

@@ -51,8 +51,15 @@ def test_frame_weights_follow_noise_regardless_of_contrast():
     assert error(result.image) < 11
 
 
-@pytest.mark.parametrize("position", [0, 2])
-@pytest.mark.parametrize("reason", ["blank", "no match with the others", "blurred"])
+@pytest.mark.parametrize(
+    ("reason", "position"),
+    [
+        ("blank", 2),
+        ("no match with the others", 0),
+        ("blurred", 0),
+        pytest.param("blurred", 2, marks=pytest.mark.exhaustive),
+    ],
+)
 def test_outlier_frame_is_excluded(reason, position):
     outliers = {"blank": 0 * TISSUE, "blurred": noisy(ndimage.gaussian_filter(TISSUE, 2), 9)}
     frames = [scan(number) for number in range(3)]
@@ -140,7 +147,7 @@ def test_frames_of_a_crystal_follow_its_drift(period):
 
 
 def test_electron_counts_are_not_rounded():
-    dose = (TISSUE / TISSUE.mean()) ** 3
+    dose = (TISSUE[:128, :128] / TISSUE.mean()) ** 3
     counts = np.random.default_rng(0).poisson(dose, (9, *dose.shape)).astype(np.uint8)
     assert error(combine(counts, Reading(frames=True)), truth=dose) < 1.05 * error(counts.mean(0), truth=dose)
 
@@ -148,15 +155,15 @@ def test_electron_counts_are_not_rounded():
 @pytest.mark.parametrize(
     ("data", "settings", "message"),
     [
-        (TISSUE, {"frames": True}, "two or more"),
+        (TISSUE, {"frames": True}, "`frames` needs"),
         ([], {"frames": True}, "empty"),
-        ([TISSUE, OTHER_TISSUE], {"frames": True}, "same field"),
-        ([TISSUE, TISSUE], {"frames": True}, "separate scans"),
-        ([TISSUE, TISSUE[:100]], {"frames": True}, "same size"),
-        ([TISSUE, VOLUME], {"frames": True}, "stack of 61"),
-        (VOLUME[:, :9, :9], {"frames": True}, "too small"),
-        (VOLUME[:3], {"frames": True, "without": "3"}, "last one is 2"),
-        (TISSUE, {"channel": "all"}, "only one channel"),
+        ([TISSUE, OTHER_TISSUE], {"frames": True}, "without `frames`"),
+        ([TISSUE, TISSUE], {"frames": True}, "without `frames`"),
+        ([TISSUE, TISSUE[:100]], {"frames": True}, "100 x 184"),
+        ([TISSUE, VOLUME], {"frames": True}, "61 images"),
+        (VOLUME[:, :9, :9], {"frames": True}, "32 x 32"),
+        (VOLUME[:3], {"frames": True, "without": "3"}, "`without`.* 3"),
+        (TISSUE, {"channel": "all"}, "`channel`"),
     ],
 )
 def test_unusable_input_is_refused(data, settings, message):

@@ -33,12 +33,13 @@ def check(training, test, model="first"):
     require_held_out(validate({"datasets": values, "models": models, "restorations": restorations}))
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("model", ["first", "tuned"])
 @pytest.mark.parametrize("folder", ["pairs", "./pairs/", "copies"])
 def test_pairs_are_refused_unless_they_are_held_out(folder, model):
     check({"folder": "pairs", "without": ["3"]}, {"folder": folder, "only": ["3"]}, model)
     for training in ({}, {"without": ["2"]}, {"only": ["[13]"]}):
-        with pytest.raises(ConfigError, match=r"is trained on .*3.tif of 'test'"):
+        with pytest.raises(ConfigError, match=r"3\.tif.*'test'"):
             check({"folder": "pairs", **training}, {"folder": folder, "only": ["3"]}, model)
 
 
@@ -49,5 +50,5 @@ def test_volume_is_recognised_under_another_spelling():
         "models": {"m": {"task": "vemdiffuse-i", "datasets": ["a"], "factor": 2}},
         "restorations": [{"dataset": "thin", "model": "m"}],
     }
-    with pytest.raises(ConfigError, match="was trained on 'b'"):
+    with pytest.raises(ConfigError, match=r"trained.*'b'"):
         validate(values)

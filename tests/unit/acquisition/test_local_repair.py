@@ -96,7 +96,7 @@ def test_changed_damage_mask_changes_the_store(intact, tmp_path):
 
 
 def test_unusable_damage_mask_is_refused(intact, tmp_path):
-    with pytest.raises(EmdiffuseError, match=r"small\.tif: .* no voxel size"):
+    with pytest.raises(EmdiffuseError, match=r"small\.tif: .*voxel size"):
         corrected(intact, damage_mask=saved(tmp_path / "small.tif", intact[:, :9]))
     with pytest.raises(EmdiffuseError, match="damage_mask"):
         emdiffuse.restore(intact[0], damage_mask=saved(tmp_path / "mask.tif", intact[0]))
@@ -114,14 +114,14 @@ def test_implausible_damage_mask_is_refused(folded, tmp_path, kind):
     specimen = np.zeros_like(fold)
     specimen[:, 40:100, 40:100] = True
     mask = {"classes from 1": fold + np.uint8(1), "intact pixels": ~fold, "intact specimen": specimen & ~fold}
-    with pytest.raises(EmdiffuseError, match=r"mask\.tif: this mask marks [\d.]+ % of"):
+    with pytest.raises(EmdiffuseError, match=r"mask\.tif: .*\d %"):
         corrected(folded, damage_mask=saved(tmp_path / "mask.tif", mask[kind]))
 
 
 def test_large_damage_mask_is_judged_by_a_sample(tmp_path, monkeypatch):
     monkeypatch.setattr(damage_mask, "MAX_READ", 2**10)
     stack = np.ones((40, 300, 20), np.uint8)
-    with pytest.raises(EmdiffuseError, match="marks about 100 %"):
+    with pytest.raises(EmdiffuseError, match="about 100 %"):
         corrected(stack, damage_mask=saved(tmp_path / "mask.tif", stack))
 
 
@@ -137,13 +137,13 @@ def test_only_damage_outside_the_mask_is_reported(folded, tmp_path, caplog, row)
 
 @pytest.mark.parametrize("marked", [slice(0, 70), slice(120, 130)], ids=["the tear", "another region"])
 def test_torn_slice_is_kept_if_the_mask_covers_the_tear(specimen, caplog, marked):
-    stack = specimen[:36:3].copy()
-    stack[7, :70] = 0
+    stack = specimen[6:33:3].copy()
+    stack[5, :70] = 0
     mask = np.zeros(stack.shape, bool)
-    mask[7, marked] = True
+    mask[5, marked] = True
     source = screened(open_combined(stack, Reading(damage_mask=as_setting(mask))))
     left_out = marked.start > 0
-    assert source.missing == (7,) * left_out and ("partly empty" in caplog.text) == left_out
+    assert source.missing == (5,) * left_out and ("partly empty" in caplog.text) == left_out
 
 
 def test_empty_damage_mask_is_not_said_to_fill_anything(intact, tmp_path, caplog):

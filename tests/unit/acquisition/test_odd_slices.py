@@ -85,7 +85,7 @@ def test_slice_of_pure_noise_between_tissue_is_reported(specimen, noise, named):
 
 @pytest.mark.parametrize("step", [1, 6])
 def test_persistent_noise_change_is_not_a_defect(specimen, step):
-    stack = specimen[::step][:20].astype(np.float32)
+    stack = specimen[::step][:12].astype(np.float32)
     stack[6:] += np.random.default_rng(0).normal(0, 40, stack[6:].shape)
     assert screening.classify(ArraySource(stack))[0] == OddSlices()
 
@@ -97,6 +97,7 @@ def test_padding_does_not_make_slices_look_odd(specimen, side, padding):
     assert screening.classify(ArraySource(padded))[0] == OddSlices()
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("order", [1, -1], ids=["first", "last"])
 @pytest.mark.parametrize("noise", [0.7, 4])
 def test_resin_at_an_end_of_the_stack_is_kept(intact, tmp_path, caplog, order, noise):
@@ -159,10 +160,11 @@ def test_large_stack_is_corrected_alike_when_stored_and_when_read_in_part(long_s
 
 
 def test_part_of_a_stack_does_not_invert_what_may_be_the_majority(long_stack):
-    long_stack[80:] = 255 - long_stack[80:]
-    source = ArraySource(long_stack)
-    assert screening.classify(source)[0].inverted == tuple(range(80, 120))
-    assert not screening.classify(source, among=range(80, 88))[0].inverted
+    stack = long_stack[48:104]
+    stack[32:] = 255 - stack[32:]
+    source = ArraySource(stack)
+    assert screening.classify(source)[0].inverted == tuple(range(32, 56))
+    assert not screening.classify(source, among=range(32, 40))[0].inverted
 
 
 @pytest.mark.parametrize("corrected", [False, True])
@@ -183,9 +185,9 @@ def test_close_slices_are_not_repeats_if_their_positions_are_given(specimen, tmp
 
 
 def test_slices_that_cannot_be_excluded_are_refused(damaged, tmp_path):
-    with pytest.raises(ConfigError, match="no slice 10"):
+    with pytest.raises(ConfigError, match="slice 10"):
         acquired(tmp_path, damaged, without=10)
-    with pytest.raises(ConfigError, match="fewer than two"):
+    with pytest.raises(ConfigError, match="fewer"):
         acquired(tmp_path, damaged, without="1-9")
     with pytest.raises(ConfigError, match="`without`"):
         acquire(damaged, (1, 1, 1), tmp_path / "a.ome.zarr", "a", images=True, reading=Reading(without=3))

@@ -147,7 +147,9 @@ def test_init_takes_the_roles_of_the_folders_that_have_them(tmp_path):
     assert proposal.training[0].roles == ("b", "a") and proposal.restored
 
 
-@pytest.mark.parametrize(("ratio", "scale"), [(1, 1), (1.5, 2), (2.6, 3), (3, 3), (4, 4)])
+@pytest.mark.parametrize(
+    ("ratio", "scale"), [(1, 1), (1.5, 2), (2.6, 3), pytest.param(3, 3, marks=pytest.mark.exhaustive), (4, 4)]
+)
 def test_trimmed_target_of_another_type_and_zoom_is_fitted(tmp_path, ratio, scale):
     tissue = resized(field(0), ratio)
     save(tmp_path / "raw/x/1.tif", noisy(field(0), 3))

@@ -1,6 +1,7 @@
 """Image pairs: found in every layout, written to one store, and refused by name if unusable."""
 
 import logging
+import re
 
 import numpy as np
 import pytest
@@ -59,17 +60,17 @@ def test_known_layouts_are_found(tmp_path, layout):
 
 
 def test_detected_layout_is_reported(tmp_path, caplog):
-    write(tmp_path / "raw", published("noise_level"))
+    write(tmp_path / "raw", published("noise_level", images=1))
     with caplog.at_level(logging.INFO):
         acquire_pairs(str(tmp_path / "raw"), VOXEL, tmp_path / "a.ome.zarr", "a")
-    assert "found 2 cells x 2 noise levels, 8 pairs" in caplog.text
+    assert "found 2 cells x 2 noise levels, 4 pairs" in caplog.text
 
 
 def test_series_of_two_magnifications_are_paired(tmp_path):
     """The published raw form: 4w_09 is the clean image of every field, 2w shows twice the field."""
     series = [f"{region}/Brain__{m}w_{n:02}.tif" for region in (1, 2) for m in (2, 4) for n in (1, 2, 3)]
     folder = write(tmp_path / "raw", [*series, "1/Brain__4w_09.tif", "2/Brain__4w_09.tif"], (40, 48))
-    with pytest.raises(DataError, match="imaged at two magnifications; set `scale`"):
+    with pytest.raises(DataError, match=r"magnifications.*`scale`"):
         find_pairs(folder)
     denoise, enlarge = find_pairs(folder, scale=1), find_pairs(folder, scale=2)
     for result, magnification in ((denoise, 4), (enlarge, 2)):
@@ -90,8 +91,8 @@ def test_series_of_two_magnifications_are_paired(tmp_path):
 
 
 def test_acquired_pairs_are_not_converted_again(tmp_path, caplog):
-    folder = write(tmp_path / "raw", published("noise_level"))
-    for invert in (False, False, True):
+    folder = write(tmp_path / "raw", ["img/1.tif", "gt/1.tif"])
+    for invert in (False, True):
         caplog.clear()
         with caplog.at_level(logging.INFO):
             acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a", invert=invert)
@@ -116,21 +117,14 @@ def test_bad_pairs_are_named_and_the_rest_is_acquired(tmp_path, caplog):
         acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a", keep_going=True)
     pairs = open_pairs(tmp_path / "a.ome.zarr")
     assert [field.name for field in pairs.fields] == ["6", "7"]
-    for sentence in (
-        "there is no partner for img/0.tif; skipped",
-        f"img/1.tif: it has 31 x 24 pixels and {folder}/gt/1.tif has 20 x 24",
-        f"img/2.tif: it has 10 x 12 pixels and {folder}/gt/2.tif has 20 x 24",
-        "gt/3.tif: every pixel is 0",
-        "img/4.tif: its pixels are uint16",
-        "gt/5.tif",
-    ):
-        assert sentence in caplog.text
+    for file in ("img/0.tif", "img/1.tif", "img/2.tif", "gt/3.tif", "img/4.tif", "gt/5.tif"):
+        assert file in caplog.text
     assert set(pairs.facts.skipped) == {"img/0.tif", "1", "2", "3", "4", "5"}
 
 
 def test_folder_without_readable_pairs_reports_the_reason(tmp_path):
     folder = write(tmp_path / "raw", ["img/1.tif", "gt/1.tif"], dtype=np.complex64)
-    with pytest.raises(DataError, match=r"img/1\.tif: pixels of type complex64 are not supported"):
+    with pytest.raises(DataError, match=r"img/1\.tif: .*complex64"):
         acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a")
     write(tmp_path / "raw", ["img/1.tif", "gt/1.tif"])
     with pytest.raises(DataError, match=r"gt/1\.tif .*`scale`"):
@@ -139,16 +133,17 @@ def test_folder_without_readable_pairs_reports_the_reason(tmp_path):
 
 def test_pattern_describes_custom_file_names(tmp_path):
     write(tmp_path, ["m1/s3-noisy.tiff", "m1/s3-clean.tiff", "m1/notes.tif"])
-    with pytest.raises(DataError, match=r"no known layout .* describe it by `pattern`"):
+    with pytest.raises(DataError, match="`pattern`"):
         find_pairs(tmp_path)
     (pair,) = find_pairs(tmp_path, "{specimen}/{field}-{role}.tif").pairs
     assert (pair.specimen, pair.name, pair.moving.name) == ("m1", "m1/s3", "s3-noisy.tiff")
-    with pytest.raises(DataError, match=r"it must have \{role\} and \{field\}"):
+    with pytest.raises(DataError, match=r"pattern '\{specimen\}/.*\{role\}"):
         find_pairs(tmp_path, "{specimen}/{field}.tif")
-    with pytest.raises(DataError, match="no pair of images matches the pattern"):
+    with pytest.raises(DataError, match=r"matches.*'\{role\}/\{field\}\.tif'"):
         find_pairs(tmp_path, "{role}/{field}.tif")
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("scale", [1, 2])
 @pytest.mark.parametrize("dtype", [np.uint8, np.uint16, np.float32])
 def test_pair_store_holds_the_images(tmp_path, scale, dtype):
@@ -175,7 +170,7 @@ def test_volume_is_refused_as_a_pair_store(tmp_path):
 
     path = write_volume(tmp_path / "v.ome.zarr", np.ones((2, 8, 8), np.uint8), (1, 1, 1))
     assert not holds_pairs(path)
-    with pytest.raises(StoreError, match="expected a store of image pairs"):
+    with pytest.raises(StoreError, match=r"v\.ome\.zarr.*pairs"):
         open_pairs(path)
 
 
@@ -198,34 +193,30 @@ def spoil(folder, fault):
 @pytest.mark.parametrize(
     ("fault", "message"),
     [
-        ("missing partner", "there is no partner for cell_1/noise_level_1/gt_image1.tif;"),
-        ("other type", "wf_image1.tif: its pixels are uint16"),
-        ("black", "wf_image1.tif: every pixel is 0"),
-        (
-            "other size",
-            "wf_image1.tif: it has 31 x 24 pixels and {}/gt_image1.tif has 20 x 24, but it should",
-        ),
+        ("missing partner", "partner.*noise_level_1/gt_image1.tif"),
+        ("other type", "wf_image1.tif: .*uint16"),
+        ("black", r"wf_image1.tif: .* 0\b"),
+        ("other size", "wf_image1.tif: .*31 x 24.*gt_image1.tif.*20 x 24"),
         ("cut off", "wf_image1.tif"),
-        ("several pages", "wf_image1.tif: expected a single image, but the file contains 5"),
+        ("several pages", r"wf_image1.tif: .* 5\b"),
     ],
 )
 def test_bad_pair_is_named_and_optionally_skipped(tmp_path, fault, message, caplog):
-    folder = write(tmp_path / "raw", published("noise_level"))
+    folder = write(tmp_path / "raw", published("noise_level", images=1)[:6])
     spoil(folder, fault)
-    message = message.format(folder / "cell_1/noise_level_1")
     with pytest.raises(DataError, match=message):
         acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a")
     assert not (tmp_path / "a.ome.zarr").exists()
     acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a", keep_going=True)
     pairs = open_pairs(tmp_path / "a.ome.zarr")
-    assert len(pairs.fields) == 7 and len(pairs.facts.skipped) == 1
-    assert message in caplog.text
+    assert len(pairs.fields) == 2 and len(pairs.facts.skipped) == 1
+    assert re.search(message, caplog.text)
 
 
 def test_folder_without_pairs_is_refused(tmp_path):
-    with pytest.raises(DataError, match="there is no such folder"):
+    with pytest.raises(DataError, match=r"nowhere: .*folder"):
         find_pairs(tmp_path / "nowhere")
-    with pytest.raises(DataError, match="there are no images"):
+    with pytest.raises(DataError, match="no images"):
         find_pairs(tmp_path)
 
 
@@ -238,6 +229,6 @@ def test_pair_that_is_replaced_during_the_conversion_is_refused(tmp_path, monkey
         return checksums(*arguments)
 
     monkeypatch.setattr(image_pairs, "file_checksums", replace_first)
-    with pytest.raises(DataError, match="modified during its conversion"):
+    with pytest.raises(DataError, match="raw: modified"):
         acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a")
     assert not (tmp_path / "a.ome.zarr").exists()

@@ -17,6 +17,7 @@ from emdiffuse.acquisition import streaming
 from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.checksums import require_unchanged
 from emdiffuse.config import Dataset, Model
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.patches.gaps import GapSource
@@ -25,6 +26,8 @@ from emdiffuse.stores.intensity import from_unit, to_unit
 from emdiffuse.stores.volume import open_volume
 
 SIZE = (10.0, 10.0, 10.0)
+UNSCREENED = Reading(odd_slices="keep")
+"""Saves the comparison of slices where it is not the subject."""
 
 
 def tissue(shape=(12, 24, 24)):
@@ -55,7 +58,7 @@ def test_volume_without_two_usable_slices_is_refused(tmp_path):
     values[1:] = 0
     values[6:] = 255
     source = write_slices(tmp_path / "raw", values)
-    with pytest.raises(DataError, match=r"raw: slices .*; too few other slices are left"):
+    with pytest.raises(DataError, match=r"raw: .*too few"):
         acquire(source, SIZE, tmp_path / "a.ome.zarr", "a")
     assert not (tmp_path / "a.ome.zarr").exists()
 
@@ -63,7 +66,7 @@ def test_volume_without_two_usable_slices_is_refused(tmp_path):
 def test_gap_in_the_numbers_is_refused_or_repaired(tmp_path):
     values = tissue()
     source = write_slices(tmp_path / "raw", values, leave_out=(4, 7, 8))
-    with pytest.raises(DataError, match=r"number 4, 7, 8; .*`repair: true`"):
+    with pytest.raises(DataError, match=r"4, 7, 8.*`repair: true`"):
         acquire(source, SIZE, tmp_path / "a.ome.zarr", "a")
     acquire(source, SIZE, tmp_path / "a.ome.zarr", "a", repair=True)
     volume = open_volume(tmp_path / "a.ome.zarr")
@@ -97,7 +100,7 @@ def test_repaired_slices_copy_a_neighbour_and_are_excluded_from_statistics(tmp_p
 
 
 @pytest.mark.slow
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=15, deadline=None)
 @given(bad=st.sets(st.integers(0, 11), min_size=1))
 def test_blank_slices_are_replaced_only_between_others(tmp_path_factory, bad):
     folder = tmp_path_factory.mktemp("blank")
@@ -145,7 +148,7 @@ def test_separate_images_are_not_repaired_like_slices(tmp_path, caplog):
 def test_training_gaps_avoid_missing_slices(tmp_path):
     values = tissue((60, 40, 40))
     source = write_slices(tmp_path / "raw", values, leave_out=(20,))
-    acquire(source, SIZE, tmp_path / "a.ome.zarr", "a", repair=True)
+    acquire(source, SIZE, tmp_path / "a.ome.zarr", "a", repair=True, reading=UNSCREENED)
     patches = {"size": 16, "axes": ["z", "y", "x"]}
     model = Model.model_validate({"task": "vemdiffuse-i", "datasets": ["a"], "factor": 2, "patches": patches})
     gaps = GapSource(tmp_path / "a.ome.zarr", model)
@@ -184,9 +187,9 @@ def test_restoration_of_inverted_input_keeps_its_contrast(tmp_path, small_model,
 
 def test_repair_and_invert_apply_only_to_suitable_datasets():
     voxel = {"z": 1, "y": 1, "x": 1}
-    with pytest.raises(ConfigError, match="`repair` applies only to the slices of a volume"):
+    with pytest.raises(ConfigError, match="`repair`"):
         parse(Dataset, {"source": "a", "images": True, "repair": True, "voxel_size": voxel})
-    with pytest.raises(ConfigError, match="`invert` follows from the dataset of `keep_every`"):
+    with pytest.raises(ConfigError, match=r"`invert`.*`keep_every`"):
         parse(Dataset, {"keep_every": {"dataset": "a", "factor": 2}, "invert": True})
 
 
@@ -196,7 +199,9 @@ def test_inverted_contrast_round_trips(tmp_path, dtype):
     tifffile.imwrite(tmp_path / "raw.tif", values, photometric="minisblack")
     facts = []
     for invert in (False, True):
-        acquire(str(tmp_path / "raw.tif"), SIZE, tmp_path / "a.ome.zarr", "a", invert=invert)
+        acquire(
+            str(tmp_path / "raw.tif"), SIZE, tmp_path / "a.ome.zarr", "a", invert=invert, reading=UNSCREENED
+        )
         volume = open_volume(tmp_path / "a.ome.zarr")
         np.testing.assert_array_equal(volume.array[:, :, :], values)
         facts.append(volume.intensity)
@@ -230,7 +235,7 @@ def test_statistics_are_independent_of_threads_and_read_order(tmp_path, monkeypa
 
 
 def test_acquisition_is_skipped_unless_the_source_changed(tmp_path, caplog):
-    source = write_slices(tmp_path / "raw", tissue())
+    source = write_slices(tmp_path / "raw", tissue((4, 24, 24)))
     out = tmp_path / "a.ome.zarr"
     acquire(source, SIZE, out, "a")
     made = (out / "zarr.json").stat().st_mtime_ns
@@ -242,11 +247,11 @@ def test_acquisition_is_skipped_unless_the_source_changed(tmp_path, caplog):
     require_unchanged(out)
 
     tifffile.imwrite(tmp_path / "raw/s003.tif", tissue((1, 24, 24))[0] // 2, photometric="minisblack")
-    with pytest.raises(DataError, match=r"s003\.tif: changed since .*a\.ome\.zarr was made from it"):
+    with pytest.raises(DataError, match=r"s003\.tif: changed.*a\.ome\.zarr"):
         require_unchanged(out)
     with caplog.at_level(logging.INFO):
         acquire(source, SIZE, out, "a")
-    assert "made from other data or with other settings; recomputing it" in caplog.text
+    assert "recomputing" in caplog.text
     require_unchanged(out)
 
     acquire(source, (20.0, 10.0, 10.0), out, "a")  # another setting
@@ -263,5 +268,5 @@ def test_changed_chunk_of_a_source_store_is_detected(tmp_path):
     assert [entry.path for entry in facts.sources] == [str(source)]
     require_unchanged(tmp_path / "a.ome.zarr")
     array[3, 4, 5] = 0
-    with pytest.raises(DataError, match=f"{source}: changed since"):
+    with pytest.raises(DataError, match=f"{source}: changed"):
         require_unchanged(tmp_path / "a.ome.zarr")

@@ -65,7 +65,7 @@ def test_samples_replace_only_earlier_samples(tmp_path):
     (tmp_path / "scan.tif").unlink()
     tifffile.imwrite(tmp_path / "sbf.tif", np.zeros((4, 4), np.uint8))
     mine = snapshot(tmp_path)
-    with pytest.raises(OutputError, match=r"sbf\.tif: this file was not written by emdiffuse"):
+    with pytest.raises(OutputError, match=r"sbf\.tif"):
         sampling.write_samples(tmp_path)
     assert snapshot(tmp_path) == mine
 

@@ -20,6 +20,8 @@ from emdiffuse.stores.volume import open_volume
 
 SIZE = (10.0, 10.0, 10.0)
 SHARDS = 3
+UNSCREENED = Reading(odd_slices="keep")
+"""Saves the comparison of slices where it is not the subject."""
 
 
 @pytest.fixture
@@ -51,7 +53,7 @@ def interrupt_after_copying(monkeypatch, raw, out):
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(journal, "GRACE_SECONDS", 0)
         patch.setattr(streaming, "measure", interrupt)
-        acquire(raw, SIZE, out, "a")
+        acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     assert not out.exists()
 
 
@@ -59,7 +61,7 @@ def interrupt_after_copying(monkeypatch, raw, out):
 @pytest.mark.parametrize("stage", ["acquire", "keep_every", "degraded images", "degraded pairs"])
 def test_workers_write_each_shard_once_and_the_same_store(tmp_path, raw, written, stage):
     origin = tmp_path / "origin.ome.zarr"
-    acquire(raw, SIZE, origin, "origin")
+    acquire(raw, SIZE, origin, "origin", reading=UNSCREENED)
     noise = Degrade(dataset="origin", every=1 if stage == "degraded images" else 40, noise={"gaussian": 0.1})
 
     def run(out, share=None):
@@ -84,14 +86,14 @@ def test_workers_write_each_shard_once_and_the_same_store(tmp_path, raw, written
 
 @pytest.mark.slow
 def test_interrupted_conversion_rewrites_only_lost_shards(tmp_path, raw, written, monkeypatch):
-    acquire(raw, SIZE, tmp_path / "whole/a.ome.zarr", "a")
+    acquire(raw, SIZE, tmp_path / "whole/a.ome.zarr", "a", reading=UNSCREENED)
     filled = len(written) - SHARDS
     out = tmp_path / "resumed/a.ome.zarr"
     interrupt_after_copying(monkeypatch, raw, out)
     (shard,) = out.parent.rglob("c/0/0/0")
     shard.write_bytes(shard.read_bytes()[:-9])
     written.clear()
-    acquire(raw, SIZE, out, "a")
+    acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     assert len(written) == 1 + filled
     assert contents(out.parent) == contents(tmp_path / "whole")
 
@@ -102,19 +104,19 @@ def test_conversion_of_changed_files_does_not_resume(tmp_path, raw, monkeypatch)
     interrupt_after_copying(monkeypatch, raw, out)
     values = tifffile.imread(raw)[:, ::-1]
     tifffile.imwrite(raw, values, photometric="minisblack")
-    acquire(raw, SIZE, out, "a")
+    acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     np.testing.assert_array_equal(open_volume(out).array[:64, :, :], values[:64])
     assert list(out.parent.iterdir()) == [out]
 
 
 def test_error_while_finishing_keeps_the_work_of_workers(tmp_path, raw, written, monkeypatch):
     out = tmp_path / "a.ome.zarr"
-    acquire(raw, SIZE, out, "a", share=(1, 1))
+    acquire(raw, SIZE, out, "a", reading=UNSCREENED, share=(1, 1))
     written.clear()
     with monkeypatch.context() as patch, pytest.raises(TypeError):
         patch.setattr("emdiffuse.acquisition.acquire.write_image", None)
-        acquire(raw, SIZE, out, "a")
-    acquire(raw, SIZE, out, "a")
+        acquire(raw, SIZE, out, "a", reading=UNSCREENED)
+    acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     assert not written and open_volume(out).array.shape == (130, 24, 24)
 
 
@@ -137,23 +139,23 @@ def test_huge_file_is_hashed_in_pieces_unless_its_store_is_older(tmp_path, raw, 
         tmp_path / "new.ome.zarr",
         (tmp_path / "raw.tif").read_bytes(),
     )
-    acquire(raw, SIZE, old, "a")
+    acquire(raw, SIZE, old, "a", reading=UNSCREENED)
     monkeypatch.setattr(checksums, "MAX_WHOLE", 50_000)
     monkeypatch.setattr(checksums, "PIECE", 30_000)
-    acquire(raw, SIZE, new, "a")
+    acquire(raw, SIZE, new, "a", reading=UNSCREENED)
     pieces = "".join(
         hashlib.sha256(content[n : n + 30_000]).hexdigest() for n in range(0, len(content), 30_000)
     )
     assert open_volume(new).facts.sources[0].sha256 == hashlib.sha256(pieces.encode()).hexdigest()
     written.clear()
     for store in (old, new):
-        acquire(raw, SIZE, store, "a")
+        acquire(raw, SIZE, store, "a", reading=UNSCREENED)
         (tmp_path / "raw.tif").write_bytes(content)
         checksums.require_unchanged(store)
     assert not written
     assert open_volume(old).facts.sources[0].sha256 == hashlib.sha256(content).hexdigest()
     (tmp_path / "raw.tif").write_bytes(content[:-1] + b"?")
-    with pytest.raises(DataError, match="changed since"):
+    with pytest.raises(DataError, match=r"raw\.tif: changed"):
         checksums.require_unchanged(new)
 
 
@@ -166,9 +168,9 @@ def test_stack_that_is_modified_during_its_conversion_is_not_recorded(tmp_path, 
         stack[3] = values[4]
         stack.flush()
 
-    with monkeypatch.context() as patch, pytest.raises(DataError, match=r"raw\.tif: modified during"):
+    with monkeypatch.context() as patch, pytest.raises(DataError, match=r"raw\.tif: modified"):
         patch.setattr(Array, "__setitem__", write_and_rescan)
-        acquire(raw, SIZE, out, "a")
+        acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     assert not out.exists()
     acquire(raw, SIZE, out, "a", reading=Reading(auto_correct=False))
     np.testing.assert_array_equal(open_volume(out).array[3:4, :, :][0], values[4])

@@ -95,7 +95,7 @@ def test_destriping_keeps_padding_and_nan(clean):
 
 @pytest.mark.filterwarnings("error::RuntimeWarning")
 def test_spikes_hide_no_stripes_and_spread_to_no_neighbours(clean, tmp_path):
-    spoilt = striped(clean["slices"], 0).astype(np.float32)
+    spoilt = striped(clean["slices"][:3], 0).astype(np.float32)
     spikes = spoilt.copy()
     spikes[:, 50, 50], spikes[0, 9, 9:11] = np.finfo(np.float32).max, -1e38
     detected, mended = [], []
@@ -115,7 +115,7 @@ def test_spikes_hide_no_stripes_and_spread_to_no_neighbours(clean, tmp_path):
 
 def test_acquisition_reports_stripes_and_repairs_on_request(clean, tmp_path, caplog, monkeypatch):
     monkeypatch.setattr("emdiffuse.runtime.progress.logger.propagate", True)
-    spoilt = striped(clean["slices"], 0)
+    spoilt = striped(clean["slices"][:3], 0)
     tifffile.imwrite(tmp_path / "a.tif", spoilt, photometric="minisblack")
     volumes = []
     for stripes in (False, True):
@@ -174,7 +174,7 @@ def test_repair_setting_names_what_is_repaired(repair, slices, stripes):
 def test_stripes_of_images_are_repaired_too_but_not_of_derived_data():
     images = {"source": "a.tif", "images": True, "voxel_size": {"z": 5, "y": 5, "x": 5}}
     assert parse(Dataset, {**images, "repair": "stripes"}).repairs_stripes
-    with pytest.raises(ConfigError, match="`repair` applies only to the slices of a volume"):
+    with pytest.raises(ConfigError, match=r"`repair`.*volume"):
         parse(Dataset, {**images, "repair": True})
-    with pytest.raises(ConfigError, match="`repair: stripes` applies only to a `source`"):
+    with pytest.raises(ConfigError, match=r"`repair: stripes`.*`source`"):
         parse(Dataset, {"keep_every": {"dataset": "a", "factor": 2}, "repair": "stripes"})

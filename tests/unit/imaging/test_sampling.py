@@ -11,6 +11,7 @@ from emdiffuse.imaging.voxels import LazyVoxels
 
 
 @pytest.mark.slow
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(("noise", "grain"), [(8, 0), (6, 0.7)])
 @pytest.mark.parametrize("kind", KINDS)
 def test_windows_lie_in_the_tissue(kind, noise, grain):

@@ -1,5 +1,7 @@
 """The simulated specimen is repeatable and isotropic, and its labels describe its image."""
 
+import re
+
 import numpy as np
 import pytest
 
@@ -26,7 +28,7 @@ def test_specimen_has_any_shape(shape):
 
 @pytest.mark.parametrize("shape", [(0, 4, 4), (4, 4)])
 def test_impossible_shape_is_refused(shape):
-    with pytest.raises(ValueError, match="three positive numbers"):
+    with pytest.raises(ValueError, match=re.escape(str(shape))):
         simulate_specimen(shape)
 
 

@@ -15,6 +15,7 @@ from emdiffuse.config import Alignment, Model
 from emdiffuse.evaluation.report.tables import field_rows
 from emdiffuse.imaging.warping import composed, correlation, identity, mapped, translation, warp
 from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.registration.pairs import register_pairs
 from emdiffuse.registration.pairs.align_pair import align
 from emdiffuse.registration.pairs.homography import shift_of
 from emdiffuse.registration.pairs.pair import NotRegistered, match_intensity, register_pair
@@ -147,12 +148,12 @@ def test_sixteen_bit_image_of_other_contrast_registers_to_eight_bit(scans, flow)
 
 def test_unregistrable_pair_is_refused_with_its_reason(scans, specimen, flow):
     clean, noisy = (image[:256, :256] for image in scans)
-    with pytest.raises(NotRegistered, match="one of the images is blank"):
+    with pytest.raises(NotRegistered, match="blank"):
         register_pair(clean, np.zeros_like(noisy), flow)
-    with pytest.raises(NotRegistered, match=r"not show the same field|no part can be registered .1 tile"):
+    with pytest.raises(NotRegistered, match=r"same field|1 tile"):
         register_pair(clean[:184, :184], specimen[0], flow)
     wide = cv2.resize(noisy, None, fx=1.5, fy=1.5, interpolation=cv2.INTER_CUBIC)
-    with pytest.raises(NotRegistered, match=r"differ in magnification by a factor of 1\.(4[5-9]|5)"):
+    with pytest.raises(NotRegistered, match=r"magnification.* 1\.(4[5-9]|5)"):
         register_pair(clean, wide, flow)
 
 
@@ -170,7 +171,7 @@ def test_bad_pairs_are_named_and_the_rest_is_registered(scans, specimen, tmp_pat
     rows = field_rows(report["fields"])
     assert [row[-1].split()[0] for row in rows] == ["warped", "its", "no"] or "field" in rows[2][-1]
     assert float(rows[0][1]) < float(rows[0][3]) and rows[1][1] == ""
-    assert "cell_1/noise_level_1/image1: one of the images is blank" in report["conclusion"]
+    assert f"cell_1/noise_level_1/image1: {black.excluded}" in report["conclusion"]
     store = open_pairs(tmp_path / "out")
     image, mask = (store.image(good, name).array[:, :, :][0] for name in ("fixed", "mask"))
     np.testing.assert_array_equal(
@@ -201,7 +202,8 @@ def test_fine_image_is_warped_onto_the_coarse_one(scans, tmp_path):
 
 
 @pytest.mark.parametrize("scale", [1, 2])
-def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path, scale):
+def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path, scale, monkeypatch):
+    monkeypatch.setattr(register_pairs, "draw_field", lambda *_: None)  # which takes most of the time
     field, other = specimen[0, :128, :128], specimen[60, 40:168, 40:168]
     shifted = specimen[0, 3 * scale : 128 + 3 * scale, :128]
     noise = np.random.default_rng(0).normal(0, 15, field.shape)
@@ -215,8 +217,8 @@ def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path
     assert report["conclusion"].startswith("1 of 3 pairs are aligned")
     good, moved, foreign = open_pairs(tmp_path / "out").fields
     assert good.excluded is None and good.quality["displacement"]["median"] < 0.2
-    assert "pixels, more than `alignment.tolerance`" in moved.excluded
-    assert "do not show the same field" in foreign.excluded
+    assert "`alignment.tolerance`" in moved.excluded
+    assert "same field" in foreign.excluded
     moving = open_pairs(tmp_path / "out").image(good, "moving")
     np.testing.assert_array_equal(moving.array[:, :, :][0], noisy[0])
 
@@ -224,7 +226,7 @@ def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path
 def test_dataset_without_an_aligned_pair_is_refused(specimen, tmp_path):
     image = specimen[0, :128, :128]
     store = write_pairs(tmp_path / "a.ome.zarr", [(np.roll(image, 5, 1), image)])
-    with pytest.raises(DataError, match=r"no pair can be registered: .*shifted by [45]\.\d pixels"):
+    with pytest.raises(DataError, match=r"a\.ome\.zarr: .* [45]\.\d pixels"):
         run(store, tmp_path, method="check")
     assert not (tmp_path / "out").exists() and (tmp_path / "q.png").exists()
     run(store, tmp_path, method="check", tolerance=6.0)
@@ -246,9 +248,9 @@ def test_one_pair_is_aligned_without_a_workflow(scans, tmp_path):
     assert quality["ncc"]["after"] > 0.97 > quality["ncc"]["before"]
     assert imagecodecs.png_decode((tmp_path / "out.png").read_bytes()).std() > 10
     tifffile.imwrite(tmp_path / "black.tif", np.zeros_like(clean))
-    with pytest.raises(DataError, match=r"black\.tif: cannot be aligned to .*clean\.tif: .*blank"):
+    with pytest.raises(DataError, match=r"black\.tif: .*clean\.tif: .*blank"):
         align(tmp_path / "black.tif", tmp_path / "clean.tif", tmp_path / "no.tif")
-    with pytest.raises(ConfigError, match=r"choose a name that ends in \.tif"):
+    with pytest.raises(ConfigError, match=r"no\.png: .*\.tif"):
         align(tmp_path / "noisy.tif", tmp_path / "clean.tif", tmp_path / "no.png")
     assert not list(tmp_path.glob("*no.*"))
 
@@ -262,7 +264,7 @@ def test_separate_images_have_no_slices_to_align(specimen, tmp_path):
 
 def test_single_image_is_not_treated_as_a_volume(specimen, tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", specimen[0])
-    with pytest.raises(DataError, match="only one slice, but a volume needs two or more"):
+    with pytest.raises(DataError, match=r"a\.tif: .*`images: true`"):
         acquire(str(tmp_path / "a.tif"), (1, 1, 1), tmp_path / "a.ome.zarr", "a")
     acquire(str(tmp_path / "a.tif"), (1, 1, 1), tmp_path / "a.ome.zarr", "a", images=True)
     assert "1 separate image" in run(tmp_path / "a.ome.zarr", tmp_path)["conclusion"]

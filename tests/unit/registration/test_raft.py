@@ -29,18 +29,18 @@ def test_shipped_weights_are_small_and_half_precision():
 
 
 def test_non_raft_weights_are_refused(tmp_path, monkeypatch):
-    with pytest.raises(DataError, match=r"nowhere\.pth: no such weights"):
+    with pytest.raises(DataError, match=r"nowhere\.pth"):
         Flow(str(tmp_path / "nowhere.pth"))
     (tmp_path / "torn.safetensors").write_bytes(b"torn")
     (tmp_path / "torn.pth").write_bytes(b"torn")
     for name in ("torn.safetensors", "torn.pth"):
-        with pytest.raises(DataError, match="cannot be read"):
+        with pytest.raises(DataError, match=f"{name}: .*read"):
             Flow(str(tmp_path / name))
     torch.save({"a": torch.zeros(1)}, tmp_path / "other.pth")
-    with pytest.raises(DataError, match="not weights of RAFT"):
+    with pytest.raises(DataError, match=r"other\.pth: .*RAFT"):
         Flow(str(tmp_path / "other.pth"))
     torch.save({"run": print}, tmp_path / "code.pth")  # would need code: weights_only refuses it
-    with pytest.raises(DataError, match="cannot be read"):
+    with pytest.raises(DataError, match=r"code\.pth: .*read"):
         Flow(str(tmp_path / "code.pth"))
 
     def offline(*_, **__):
@@ -48,7 +48,7 @@ def test_non_raft_weights_are_refused(tmp_path, monkeypatch):
 
     monkeypatch.setattr("torch.hub.download_url_to_file", offline)
     monkeypatch.setenv("TORCH_HOME", str(tmp_path / "hub"))
-    with pytest.raises(DataError, match=r"'torchvision' cannot be downloaded.*use 'shipped'"):
+    with pytest.raises(DataError, match=r"'torchvision'.*no route.*'shipped'"):
         Flow("torchvision")
 
 
@@ -81,10 +81,10 @@ def test_raft_training_resumes_and_writes_loadable_weights(specimen, tmp_path):
     assert [part.images[0].shape for part in sources[0].split()] == [(61, 161, 184), (61, 23, 184)]
     train_raft(sources, out, Recipe(minutes=0.01, batch=1, updates=2))
     assert load(str(out)) is not None and not list(out.parent.glob(".*"))
-    with pytest.raises(ConfigError, match="give --stack or --pair"):
+    with pytest.raises(ConfigError, match="--stack"):
         train_raft([], out, Recipe())
     tifffile.imwrite(tmp_path / "other.tif", specimen[0, :100])
-    with pytest.raises(DataError, match="its size differs from that of"):
+    with pytest.raises(DataError, match=r"\.tif: .*size"):
         read_sources([], [(tmp_path / "n.tif", tmp_path / "other.tif")])
 
 

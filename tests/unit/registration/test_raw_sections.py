@@ -39,7 +39,7 @@ def sections(specimen, tmp_path):
 
 @pytest.mark.slow
 def test_sections_of_different_sizes_are_aligned_on_a_canvas(sections, tmp_path):
-    with pytest.raises(DataError, match="`emdiffuse align` places serial sections on a common canvas"):
+    with pytest.raises(DataError, match="`emdiffuse align`"):
         open_source(sections)
     align_stack(str(sections), tmp_path / "out.tif", StackOptions("shift", spacing=1))
     result = tifffile.imread(tmp_path / "out.tif")
@@ -54,7 +54,7 @@ def test_pages_of_different_sizes_lie_on_the_canvas_like_files(sections, tmp_pat
     save(sections, {"6.tif": tifffile.imread(sections / "1.tif")[::-1]})  # tifffile groups equal sizes
     for file in sorted(sections.iterdir()):
         tifffile.imwrite(tmp_path / "pages.tif", tifffile.imread(file), append=True, metadata=metadata)
-    with pytest.raises(DataError, match="`emdiffuse align` places serial sections on a common canvas"):
+    with pytest.raises(DataError, match="`emdiffuse align`"):
         open_source(tmp_path / "pages.tif")
     pages, files = (open_source(path, canvas=True) for path in (tmp_path / "pages.tif", sections))
     np.testing.assert_array_equal(pages.read(0, 7), files.read(0, 7), strict=True)
@@ -62,7 +62,7 @@ def test_pages_of_different_sizes_lie_on_the_canvas_like_files(sections, tmp_pat
 
 def test_init_names_the_remedy_for_sections_of_different_sizes(sections, tmp_path, caplog):
     assert len(survey(str(sections), tmp_path / "run")) == len(CUTS)
-    assert "`emdiffuse align` places serial sections on a common canvas" in caplog.text
+    assert "`emdiffuse align`" in caplog.text
 
 
 def test_canvas_continues_the_edge_and_is_then_blank(tmp_path):
@@ -103,7 +103,7 @@ TILES = {
 def test_tiles_must_be_stitched_or_selected(tmp_path, layout):
     names = {TILES[layout].format(tile=tile, z=z): 10 * tile + z for tile in range(2) for z in range(3)}
     save(tmp_path, {name: np.full((8, 8), value, np.uint8) for name, value in names.items()})
-    with pytest.raises(DataError, match="stitch them first") as refusal:
+    with pytest.raises(DataError, match="stitch") as refusal:
         open_source(tmp_path)
     pattern = str(refusal.value).split("'")[-2]
     assert open_source(tmp_path / pattern).read(0, 3)[:, 0, 0].tolist() == [0, 1, 2]

@@ -177,14 +177,26 @@ def test_transforms_can_be_given_by_hand_and_by_other_programs(tmp_path, specime
     stack, _ = aligned(source, 1, transforms=tmp_path / "map.npy")
     np.testing.assert_array_equal(stack.read(1, 2)[0, :, :-2], values[1, :, 2:])
     for content, reason in (
-        ("[1, 2]", "no list `slices`"),
-        ('{"slices": [{}]}', "are for 1 slice of"),
-        ('{"slices": [{}, {"turn": "x"}, {}]}', "slice 1 cannot be used"),
-        ("{", "not readable as JSON"),
+        ("[1, 2]", "`slices`"),
+        ('{"slices": [{}]}', "1 slice"),
+        ('{"slices": [{}, {"turn": "x"}, {}]}', "slice 1"),
+        ("{", "JSON"),
     ):
         hand.write_text(content)
-        with pytest.raises(DataError, match=reason):
+        with pytest.raises(DataError, match=f"moves.json: .*{reason}"):
             aligned(source, 1, transforms=hand)
+
+
+@pytest.mark.parametrize("dtype", [np.uint8, np.uint16])
+def test_any_region_of_a_bent_slice_equals_the_whole(specimen, monkeypatch, dtype):
+    bends = np.random.default_rng(0).normal(0, 2, (1, 2, 5, 4)).astype(np.float32)
+    moves = Transforms((184, 184), matrix_of((184, 184), (25.3, -1.6), 3)[None], bends, (0,))
+    stack = Aligned(ArraySource(specimen[:1].astype(dtype) * (np.iinfo(dtype).max // 255)), moves)
+    whole = stack.read(0, 1)
+    assert whole[0, 20:160, :140].all() and not whole[0, :80, -3:].any()
+    monkeypatch.setattr("emdiffuse.registration.stacks.aligned_source.TILE", 50)
+    for y, x in (np.s_[:, :], np.s_[40:77, 99:100], np.s_[9:60, 170:], np.s_[7:7, :]):
+        np.testing.assert_array_equal(stack.read(0, 1, y, x), whole[:, y, x], strict=True)
 
 
 def test_area_outside_a_moved_slice_is_empty(tmp_path, specimen):
@@ -206,7 +218,7 @@ def run(volume, folder, **alignment):
 def test_workflow_aligns_volumes(jumping, tmp_path):
     values, truth = jumping
     volume = write_volume(tmp_path / "v.ome.zarr", values[:6], (20, 10, 10))
-    with pytest.raises(DataError, match=r"set `alignment: {method: elastic}`"):
+    with pytest.raises(DataError, match=r"`alignment: {method: elastic}`"):
         run(volume, tmp_path, method="check")
     report, result = run(volume, tmp_path, method="rigid")
     assert report["aligned"] and "lice 3 was mirrored" in report["conclusion"]
@@ -225,7 +237,7 @@ def test_parallel_alignment_equals_one_job_and_resumes(specimen, tmp_path):
     (tmp_path / "own").mkdir()
     alone = run(volume, tmp_path, **dict(settings))[1].array[:, :, :]
     out = tmp_path / "own/out.ome.zarr"
-    with pytest.raises(StoreError, match="run this without --worker"):
+    with pytest.raises(StoreError, match="--worker"):
         move_slices(volume, settings, out, (1, 2))
     for share in (None, (1, 2), (2, 2)):
         move_slices(volume, settings, out, share)

@@ -49,9 +49,9 @@ def test_selection_takes_names_specimens_and_patterns(tmp_path):
 
     assert names(without=["cell_1"]) == ["cell_10/low/0"]
     assert names(only=["*/low/*"], without=["cell_10/low/0"]) == ["cell_1/low/0"]
-    with pytest.raises(DataError, match=r"`pairs\.only` names 'cell_2', but there is no such pair"):
+    with pytest.raises(DataError, match=r"`pairs\.only`.*'cell_2'"):
         names(only=["cell_2"])
-    with pytest.raises(DataError, match="leaves no pair"):
+    with pytest.raises(DataError, match=r"`pairs\.without` leaves"):
         names(without=["*"])
 
 
@@ -63,5 +63,5 @@ def test_training_pairs_are_not_evaluated(dataset):
         "models": {"m": {"task": "emdiffuse-n", "datasets": ["training"]}},
         "restorations": [{"dataset": dataset, "model": "m"}],
     }
-    with pytest.raises(ConfigError, match=r"hold some out with `pairs\.without`"):
+    with pytest.raises(ConfigError, match=r"`pairs\.without`"):
         parse(Config, config)

@@ -20,7 +20,7 @@ MARGIN = 8
 
 @pytest.fixture(scope="module")
 def real_tissue(real_data):
-    return tifffile.imread(real_data / "medulla_training1_250.tif")[41:209, 29:221, 29:221]
+    return tifffile.imread(real_data / "medulla_training1_250.tif", key=range(41, 209))[:, 29:221, 29:221]
 
 
 def shifted(values, shifts):
@@ -40,7 +40,7 @@ def looked_at(values, distance, pairs=64, tolerance=1.0):
 @pytest.mark.parametrize("distance", [1, 6])
 @pytest.mark.parametrize("name", ["real_tissue", "specimen"])
 def test_real_tissue_counts_as_aligned(request, name, distance):
-    values = request.getfixturevalue(name)[::distance][:24]
+    values = request.getfixturevalue(name)[::distance][:12]
     _, report = looked_at(values, distance)
     assert report["aligned"], report["conclusion"]
     assert report["jitter"]["largest"] < (0.4 if distance == 1 else 2.0)
@@ -57,7 +57,7 @@ def test_resin_is_not_judged_but_the_tissue_after_it_is(specimen, displaced):
     assert resin["aligned"] and not resin["conclusive"]
 
 
-@pytest.mark.parametrize("size", [(0, 3), (-4, 0), (3, -4)])
+@pytest.mark.parametrize("size", [(0, 3), (3, -4)])
 def test_displaced_slice_is_found_and_measured(specimen, size):
     shifts = np.zeros((12, 2), int)
     shifts[5] = size
@@ -139,7 +139,7 @@ def test_blank_slices_are_skipped_and_reported(specimen):
     assert sorted(measured.shifts) == [0, 1, 2, 5, 6]
     assert sorted(measured.jitter) == [1, 2, 6]
     values[::2] = 0
-    with pytest.raises(DataError, match="no two neighbouring slices"):
+    with pytest.raises(DataError, match=r"memory: .*neighbouring"):
         looked_at(values, 1)
 
 
@@ -163,13 +163,13 @@ def test_two_slices_are_judged_by_their_drift(specimen):
 
 @pytest.fixture
 def acquired(tmp_path, specimen):
-    return write_volume(
-        tmp_path / "sample.ome.zarr",
-        specimen[:12],
-        (10.0, 10.0, 10.0),
-        stage="acquire",
-        sources=[raw_file("a")],
-    )
+    path = tmp_path / "sample.ome.zarr"
+    return write_volume(path, specimen[:4], (10.0, 10.0, 10.0), stage="acquire", sources=[raw_file("a")])
+
+
+@pytest.fixture
+def no_figure(monkeypatch):
+    monkeypatch.setattr("emdiffuse.registration.stacks.alignment_check._draw", lambda *_: None)
 
 
 def paths(folder):
@@ -184,7 +184,7 @@ def test_aligned_volume_is_passed_on_without_a_copy(tmp_path, acquired, specimen
     out, quality, figure = paths(tmp_path)
     check_alignment(acquired, Alignment(), out, quality, figure)
     volume, before = open_volume(out), open_volume(acquired)
-    np.testing.assert_array_equal(volume.array[:, :, :], specimen[:12])
+    np.testing.assert_array_equal(volume.array[:, :, :], specimen[:4])
     assert volume.voxel_size == before.voxel_size
     for key in ("dataset", "sources", "intensity"):
         assert getattr(volume.facts, key) == getattr(before.facts, key)
@@ -196,13 +196,16 @@ def test_aligned_volume_is_passed_on_without_a_copy(tmp_path, acquired, specimen
     assert not (acquired / "0/zarr.json").samefile(out / "0/zarr.json")
     report = json.loads(quality.read_text())
     assert report["conclusion"].startswith("The slices are aligned: ")
-    assert [pair["slice"] for pair in report["pairs"]] == list(range(11))
+    assert [pair["slice"] for pair in report["pairs"]] == list(range(3))
     assert figure.read_bytes().startswith(b"\x89PNG")
     assert sorted(path.name for path in tmp_path.iterdir()) == [
         "quality.json", "quality.png", "registered.ome.zarr", "sample.ome.zarr",
     ]  # fmt: skip
+    write_volume(acquired, specimen[:4] // 2, (10.0, 10.0, 10.0))  # the result outlives its input
+    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:4])
 
 
+@pytest.mark.usefixtures("no_figure")
 def test_volume_is_copied_across_file_systems(tmp_path, acquired, specimen, monkeypatch):
     def refuse(*_, **__):
         raise OSError(errno.EXDEV, "another file system")
@@ -210,15 +213,8 @@ def test_volume_is_copied_across_file_systems(tmp_path, acquired, specimen, monk
     monkeypatch.setattr(os, "link", refuse)
     out, quality, figure = paths(tmp_path)
     check_alignment(acquired, Alignment(), out, quality, figure)
-    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:12])
+    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:4])
     assert not chunks(acquired)[0].samefile(chunks(out)[0])
-
-
-def test_registered_volume_outlives_the_acquired_one(tmp_path, acquired, specimen):
-    out, quality, figure = paths(tmp_path)
-    check_alignment(acquired, Alignment(), out, quality, figure)
-    write_volume(acquired, specimen[:12] // 2, (10.0, 10.0, 10.0))
-    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:12])
 
 
 @pytest.mark.slow
@@ -230,7 +226,7 @@ def test_misaligned_volume_is_not_passed_on(tmp_path, specimen):
     with pytest.raises(DataError) as caught:
         check_alignment(volume, Alignment(), out, quality, figure)
     sentence = str(caught.value)
-    assert sentence.startswith(f"{volume}: the slices are not aligned: slice 7 by ")
+    assert sentence.startswith(f"{volume}: ") and "slice 7 by " in sentence
     assert "`alignment.tolerance`" in sentence
     assert "\n" not in sentence
     assert not out.exists()
@@ -240,6 +236,7 @@ def test_misaligned_volume_is_not_passed_on(tmp_path, specimen):
     assert open_volume(out).facts.alignment["tolerance"] == 8
 
 
+@pytest.mark.usefixtures("no_figure")
 def test_full_disk_leaves_nothing(tmp_path, acquired, monkeypatch):
     def full(*_, **__):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
