@@ -15,6 +15,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import takewhile
 
 import numpy as np
 from numpy.typing import NDArray
@@ -49,10 +50,7 @@ def noise_correlation(images: Iterable[NDArray[np.float32]]) -> NoiseCorrelation
 
 def reach(correlation: tuple[float, ...]) -> int:
     """Return the distance in pixels up to which the correlation stays at least `MIN_CORRELATION`."""
-    count = 0
-    while count < len(correlation) and correlation[count] >= MIN_CORRELATION:
-        count += 1
-    return count
+    return len(list(takewhile(lambda value: value >= MIN_CORRELATION, correlation)))
 
 
 def noise_like(image: NDArray[np.float32], correlation: NoiseCorrelation, seed: int) -> NDArray[np.float32]:

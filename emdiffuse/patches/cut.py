@@ -48,8 +48,6 @@ from emdiffuse.stores.pairs import holds_pairs
 from emdiffuse.stores.provenance import SourceFile, reuse, sources_as_json
 from emdiffuse.stores.volume import read_facts, write_group
 
-__all__ = ["ORIGIN_COLUMNS", "TRAINING", "VALIDATION", "PatchStore", "cut_patches"]
-
 PATCHES_PER_SHARD = 64
 CORRELATION_IMAGES = 16
 """Images per dataset in which the noise correlation is measured."""
@@ -110,7 +108,7 @@ def cut_patches(
             sources=training_files,
             residual_scale=_residual_scale(sources, chosen),
             noisy=noisy,
-            measured=not noisy or any(isinstance(s, PairSource) and s.validation_only for s in sources),
+            measured=not noisy or any(source.validation_only for source in sources),
             noise=_correlation(sources) if noisy == "hidden pixels" else None,
             pixels=_pixel_range(sources, model),
             lateral=lateral,
@@ -137,10 +135,10 @@ def _write_patches(store: Path, sources: list[PatchSource], chosen: list[Origin]
     for start in progress(starts, len(starts), "patches", "shard"):
         part = chosen[start : start + PATCHES_PER_SHARD]
         cut = [sources[o.dataset].cut(o) for o in part]
-        box = (slice(start, start + len(part)), *(slice(None) for _ in range(3)))
-        arrays["condition"][box] = np.stack([c.condition for c in cut]).astype(np.float16)
-        arrays["target"][box] = np.stack([c.target for c in cut]).astype(np.float16)
-        positions[start : start + len(part)] = [c.positions for c in cut]
+        rows = slice(start, start + len(part))
+        arrays["condition"][rows, :, :, :] = np.stack([c.condition for c in cut]).astype(np.float16)
+        arrays["target"][rows, :, :, :] = np.stack([c.target for c in cut]).astype(np.float16)
+        positions[rows] = [c.positions for c in cut]
     table: NDArray[Any]
     for name, table in (("origin", np.array(chosen, np.int64)), ("positions", positions)):
         create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
@@ -203,8 +201,7 @@ def _zoom(sources: list[PatchSource]) -> int | None:
 
 def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[SourceFile, ...]:
     """Return the files that the model learns from, with noisy ones marked."""
-    trained_on = [s for s in sources if not (isinstance(s, PairSource) and s.validation_only)]
-    files = [file for source in trained_on for file in source.facts.sources]
+    files = [file for source in sources if not source.validation_only for file in source.facts.sources]
     if noisy:
         files = [file.model_copy(update={"seen_as": file.seen_as or "noisy"}) for file in files]
     return tuple(files)
@@ -244,9 +241,9 @@ def _correlation(sources: list[PatchSource]) -> NoiseCorrelation:
 
 def _draw(sources: list[PatchSource], model: Model) -> tuple[list[Origin], int]:
     """Discard blank patches, and draw at most `limit` of the rest; see the module."""
-    settings = model.patches
     origins = [o for number, source in enumerate(sources) for o in source.origins(number)]
-    _require_factors(sources, origins, model)
+    paths = ", ".join(str(source.path) for source in sources)
+    _require_factors(paths, origins, model)
     order = _balanced_order(origins, np.random.default_rng(0))
     accepted: list[int] = []
     discarded = 0
@@ -255,14 +252,13 @@ def _draw(sources: list[PatchSource], model: Model) -> tuple[list[Origin], int]:
             discarded += 1
             continue
         accepted.append(int(i))
-        if len(accepted) == settings.limit:
+        if len(accepted) == model.patches.limit:
             break
     if discarded:
         logger.info("discarding %d blank or invalid patches", discarded)
     chosen = [origins[i] for i in sorted(accepted)]
     for split, name in ((TRAINING, "training"), (VALIDATION, "validation")):
         if not any(o.split == split for o in chosen):
-            paths = ", ".join(str(source.path) for source in sources)
             raise DataError(
                 f"{paths}: no patch is left for {name}: all are blank, padded or beyond the tissue mask, or "
                 "the data are too small; lower `patches.size`"
@@ -270,15 +266,12 @@ def _draw(sources: list[PatchSource], model: Model) -> tuple[list[Origin], int]:
     return chosen, len(origins)
 
 
-def _require_factors(sources: list[PatchSource], origins: list[Origin], model: Model) -> None:
+def _require_factors(paths: str, origins: list[Origin], model: Model) -> None:
     """Require that every factor has a patch in some dataset."""
     if missing := set(model.factors) - {o.factor for o in origins if o.split == TRAINING}:
-        paths = ", ".join(str(source.path) for source in sources)
-        side = model.patches.size
-        subject = (
-            f"gaps of factor {max(missing)}" if max(missing) > 1 else f"patches of {side} x {side} pixels"
-        )
-        keys = "`patches.size` or `factor`" if max(missing) > 1 else "`patches.size`"
+        subject, keys = f"patches of {model.patches.size} x {model.patches.size} pixels", "`patches.size`"
+        if max(missing) > 1:
+            subject, keys = f"gaps of factor {max(missing)}", "`patches.size` or `factor`"
         raise DataError(f"{paths}: too small for {subject}; use larger data, or a smaller {keys}")
 
 
@@ -339,7 +332,6 @@ class PatchStore:
 
     def read(self, rows: NDArray[np.int64]) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Return the condition and target of rows, (N, C, H, W) and (N, D, H, W), float32."""
-        full = (slice(None),) * 3
-        parts = [[array[(slice(i, i + 1), *full)] for i in rows] for array in (self.condition, self.target)]
+        parts = [[array[i : i + 1, :, :, :] for i in rows] for array in (self.condition, self.target)]
         condition, target = (np.concatenate(part).astype(np.float32) for part in parts)
         return condition, target

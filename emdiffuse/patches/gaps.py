@@ -35,7 +35,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
-from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.imaging.slabs import slab_weights, window
 from emdiffuse.patches.images import unmasked_bounds
 from emdiffuse.patches.origins import (
@@ -45,19 +45,14 @@ from emdiffuse.patches.origins import (
     VALIDATION,
     Cut,
     Origin,
+    VolumeSource,
     is_imaged,
     padding,
     tissue_range,
     training_length,
     validation_length,
 )
-from emdiffuse.readers.tissue import masked
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.intensity import network_input
-from emdiffuse.stores.provenance import Link
-from emdiffuse.stores.tissue import masked_link
-from emdiffuse.stores.volume import open_volume
 
 ISOTROPIC = 1.05
 """Largest ratio of the sides of a voxel that counts as isotropic."""
@@ -69,14 +64,11 @@ BLOCK_SCALES = (0.55, 3.2)
 """Range of the voxel sizes to which blocks are resampled, relative to their own."""
 
 
-class GapSource:
-    """A volume from which gaps are cut; see the module, and `origins.PatchSource`."""
+class GapSource(VolumeSource):
+    """A volume from which gaps are cut; see the module."""
 
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
-        self.path = path
-        self.validated = validated
-        self.volume = masked(open_volume(path), tissue_mask)
-        self.model = model
+        super().__init__(path, model, validated, tissue_mask)
         depth = self.volume.array.shape[0]
         missing = np.isin(np.arange(depth), self.facts.missing)
         # number of missing slices before each slice
@@ -94,21 +86,6 @@ class GapSource:
         thin = window(self.stretch, self.facts.thickness) == 1
         doubled = left_out_factor(self.stretch)
         self.left_out = doubled if model.patches.left_out_slices and thin and depth >= 3 else None
-
-    @property
-    def pixel(self) -> float:
-        """Size of a pixel of the target, in nanometers."""
-        return self.volume.voxel_size[2]
-
-    @property
-    def facts(self) -> VolumeFacts:
-        """The facts of the volume."""
-        return self.volume.facts
-
-    @property
-    def made(self) -> Link:
-        """Provenance of the volume, with that of its tissue mask."""
-        return masked_link(self.volume.made, self.volume.tissue_link)
 
     def extent(self, origin: Origin) -> tuple[int, int, int]:
         """Return the extent (z, y, x) of a patch in voxels; a left-out slice includes its two neighbours."""
@@ -192,11 +169,6 @@ class GapSource:
         """Return the boxes within which the patches of a split lie."""
         return [tuple(slice(*ends) for ends in self._region(split))]
 
-    def _read(self, box: tuple[slice, ...]) -> NDArray[np.float32]:
-        return network_input(
-            self.volume.array[box], self.volume.intensity.at(range(box[0].start, box[0].stop))
-        )
-
     def _leaves_out(self, origin: Origin) -> bool:
         """Return whether the target of a patch is a left-out real slice."""
         return self.stretch > 1 and origin.axis == 0
@@ -250,11 +222,7 @@ class GapSource:
         """
         if self._leaves_out(origin):
             return self._neighbourhood(origin)
-        start = (origin.z, origin.y, origin.x)
-        shape = self.volume.array.shape
-        ends = [min(s + e, n) for s, e, n in zip(start, self.extent(origin), shape, strict=True)]
-        box = tuple(slice(s, e) for s, e in zip(start, ends, strict=True))
-        values = self._read(box)
+        values = self._read(expand(self.box(origin), 0, self.volume.array.shape))
         if self.stretch > 1:
             missing = self.extent(origin)[0] - len(values)
             values = np.pad(values, [(0, missing), (0, 0), (0, 0)], mode="symmetric")
@@ -262,20 +230,18 @@ class GapSource:
         return np.moveaxis(values, origin.axis, 0)
 
     def _neighbourhood(self, origin: Origin) -> NDArray[np.float32]:
-        size, middle = self.model.patches.size, origin.z + 1
+        middle = origin.z + 1
         first, last = max(middle - 3, 0), min(middle + 4, self.volume.array.shape[0])
         if self._overlaps_missing(first, origin.z):
             first = origin.z
         if self._overlaps_missing(middle + 2, last):
             last = middle + 2
-        sides = (slice(origin.y, origin.y + size), slice(origin.x, origin.x + size))
-        values = self.volume.array[(slice(first, last), *sides)]
-        unit_values = network_input(values, self.volume.intensity.at(range(first, last)))
+        values = self._read((slice(first, last), *self.box(origin)[1:]))
         indices = np.arange(middle - 3, middle + 4)
         # an absent outer neighbour is replaced by the inner one, as at the ends of a volume
         indices[0] = indices[0] if indices[0] >= first else middle - 1
         indices[-1] = indices[-1] if indices[-1] < last else middle + 1
-        return unit_values[np.clip(indices - first, 0, last - first - 1)]
+        return values[np.clip(indices - first, 0, last - first - 1)]
 
     def usable(self, origin: Origin) -> bool:
         """Return whether a gap lies in the tissue and has contrast."""

@@ -20,7 +20,7 @@ Conventions
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Iterator
 from functools import lru_cache
 from pathlib import Path
@@ -41,19 +41,18 @@ from emdiffuse.patches.origins import (
     VALIDATION,
     Cut,
     Origin,
+    PatchSource,
+    VolumeSource,
     is_imaged,
     tissue_range,
     training_length,
 )
-from emdiffuse.readers.tissue import masked
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.context import context_slices, require_neighbours
-from emdiffuse.stores.facts import PairsFacts, VolumeFacts, require_made
+from emdiffuse.stores.facts import PairsFacts, require_made
 from emdiffuse.stores.intensity import network_input
-from emdiffuse.stores.pairs import holds_pairs, open_pairs
-from emdiffuse.stores.provenance import Link
-from emdiffuse.stores.tissue import masked_link
-from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.stores.pairs import open_pairs
+from emdiffuse.stores.volume import Volume
 
 MARGIN = 16
 SAMPLE = 1024
@@ -88,48 +87,18 @@ class Grid(NamedTuple):
         return Origin(dataset, self.field, 0, y, x, 1, self.split, end=end)
 
 
-class FieldSource(ABC):
-    """Fields from which patches are cut on regular grids; see the module, and `origins.PatchSource`.
+class FieldSource(PatchSource):
+    """Fields from which patches are cut on regular grids; see the module.
 
-    `count` is the number of fields, and `scale` the target pixels per condition pixel. If `validation_only`
-    is set, all fields are held out for validation.
+    `count` is the number of fields, and `scale` the target pixels per condition pixel.
     """
 
     count: int
     scale = 1
-    validation_only = False
-
-    def __init__(self, path: Path, model: Model, validated: bool = True) -> None:
-        self.path = path
-        self.model = model
-        self.validated = validated
-
-    @property
-    @abstractmethod
-    def facts(self) -> PairsFacts | VolumeFacts:
-        """The facts of the store."""
-
-    @property
-    @abstractmethod
-    def pixel(self) -> float:
-        """Size of a pixel of the target, in nanometers."""
-
-    @property
-    def made(self) -> Link:
-        """Provenance of the store."""
-        return require_made(self.facts, self.path)
 
     @abstractmethod
     def area(self, field: int) -> tuple[tuple[int, int], tuple[int, int]]:
         """Return start and stop of a field along y and x, without its masked edges."""
-
-    @abstractmethod
-    def usable(self, origin: Origin) -> bool:
-        """Return whether a patch has contrast and is inside the mask."""
-
-    @abstractmethod
-    def cut(self, origin: Origin) -> Cut:
-        """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
 
     def origins(self, number: int) -> Iterator[Origin]:
         """Yield the positions of all patches, or a random sample of them if the dataset is large."""
@@ -182,14 +151,14 @@ class FieldSource(ABC):
 
 
 class PairSource(FieldSource):
-    """A store of registered pairs from which patches are cut; see the module, and `origins.PatchSource`."""
+    """A store of registered pairs from which patches are cut; see the module."""
+
+    facts: PairsFacts
 
     def __init__(self, path: Path, model: Model, validated: bool = True) -> None:
         super().__init__(path, model, validated)
-        if not holds_pairs(path):
-            raise DataError(f"{path}: {model.task} learns from image pairs, but this is a volume")
         self.pairs = open_pairs(path)
-        self.scale = self.pairs.scale
+        self.facts, self.scale = self.pairs.facts, self.pairs.scale
         self.image = lru_cache(OPEN_IMAGES)(self._open)
         expected = TASKS[model.task].scale
         if (self.scale > 1) != (expected > 1):
@@ -200,7 +169,8 @@ class PairSource(FieldSource):
         self.fields = [field for field in self.pairs.fields if not field.excluded]
         if not self.fields:
             raise DataError(f"{path}: every field was excluded by registration; check its quality file")
-        self.count = len(self.fields)
+        self.count, self.pixel = len(self.fields), self.image(0, "fixed").voxel_size[2]
+        self.made = require_made(self.facts, path)
         degraded = self.facts.degraded or {}
         neighbours = degraded.get("every") == 1 and len(self.fields) == len(self.pairs.fields)
         if model.patches.context and not neighbours:
@@ -208,16 +178,6 @@ class PairSource(FieldSource):
                 f"{path}: `patches.context` needs neighbouring slices, but these pairs are separate fields; "
                 "use pairs made by `degrade` from every slice, or a noisy volume"
             )
-
-    @property
-    def facts(self) -> PairsFacts:
-        """The facts of the store."""
-        return self.pairs.facts
-
-    @property
-    def pixel(self) -> float:
-        """Size of a pixel of the target, in nanometers."""
-        return self.image(0, "fixed").voxel_size[2]
 
     def directions(self, field: int) -> tuple[int, ...]:
         """Return both directions for repeated scans that were not warped."""
@@ -271,14 +231,13 @@ class PairSource(FieldSource):
         return Cut(np.concatenate(parts)[:, :size, :size], target, np.array([0.5], np.float32))
 
 
-class NoisySource(FieldSource):
+class NoisySource(FieldSource, VolumeSource):
     """Noisy images without ground truth, separate or the slices of a volume; see the module."""
 
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
-        super().__init__(path, model, validated)
         if TASKS[model.task].scale > 1:
             raise DataError(f"{path}: {model.task} learns from image pairs, but this is a volume")
-        self.volume = masked(open_volume(path), tissue_mask)
+        super().__init__(path, model, validated, tissue_mask)
         if model.patches.context:
             require_neighbours(self.volume)
         missing = frozenset(self.facts.missing)
@@ -289,21 +248,6 @@ class NoisySource(FieldSource):
             self.slices = [z for z in self.slices if areas[z] >= smallest]
         self.count = len(self.slices)
 
-    @property
-    def pixel(self) -> float:
-        """Size of a pixel of the target, in nanometers."""
-        return self.volume.voxel_size[2]
-
-    @property
-    def facts(self) -> VolumeFacts:
-        """The facts of the store."""
-        return self.volume.facts
-
-    @property
-    def made(self) -> Link:
-        """Provenance of the volume, with that of its tissue mask."""
-        return masked_link(self.volume.made, self.volume.tissue_link)
-
     def area(self, field: int) -> tuple[tuple[int, int], tuple[int, int]]:
         """Return start and stop of the tissue along y and x, without a data bar."""
         return tissue_range(self.volume, 1), tissue_range(self.volume, 2)
@@ -312,23 +256,20 @@ class NoisySource(FieldSource):
         """Yield the centre of the tissue in up to `count` evenly chosen images, in [-1, 1]."""
         area = tuple(slice(*side) for side in self.area(0))
         for number, y, x in central_windows(self.volume.array, self.slices, SAMPLE, count, area):
-            values = self.volume.array[slice(number, number + 1), y, x]
-            yield network_input(values, self.volume.intensity.at([number]))[0]
+            yield self._read((slice(number, number + 1), y, x))[0]
 
     def usable(self, origin: Origin) -> bool:
         """Return whether a patch lies in the tissue and has contrast."""
         z = self.slices[origin.axis]
-        return is_imaged(self.volume, (slice(z, z + 1), *self.box(origin))) and bool(
-            self.cut(origin).target.std() >= BLANK
-        )
+        imaged = is_imaged(self.volume, (slice(z, z + 1), *self.box(origin)))
+        return imaged and bool(self.cut(origin).target.std() >= BLANK)
 
     def cut(self, origin: Origin) -> Cut:
         """Return the noisy image with its neighbours (C, H, W), and the image itself as target (1, H, W)."""
         z = self.slices[origin.axis]
         context = self.model.patches.context
         slices = context_slices(z, self.volume.array.shape[0], self.facts.missing) if context else (z,)
-        values = np.concatenate([self.volume.array[slice(s, s + 1), *self.box(origin)] for s in slices])
-        condition = network_input(values, self.volume.intensity.at(slices))
+        condition = np.concatenate([self._read((slice(s, s + 1), *self.box(origin))) for s in slices])
         middle = len(slices) // 2
         return Cut(condition, condition[middle : middle + 1], np.array([0.5], np.float32))
 

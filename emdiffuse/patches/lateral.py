@@ -13,7 +13,7 @@ Conventions
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from fractions import Fraction
 from functools import cached_property
@@ -41,13 +41,12 @@ RESTORER = "vemdiffuse@4"
 MOST_BLOCKS = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
 
 Images = NDArray[np.float32]
-Block = Callable[[], NDArray[np.float16]]
 
 
 class RestoredSource(GapSource):
     """An anisotropic volume whose gaps along y and x are cut from restored blocks."""
 
-    work: Path | None = None
+    work: Path
     """The folder in which restored blocks outlast an interruption; see `keeping_blocks`."""
 
     @cached_property
@@ -61,31 +60,28 @@ class RestoredSource(GapSource):
         return [box for boxes in self._blocks.values() for box in boxes]
 
     @cached_property
-    def _restored(self) -> list[tuple[Box, Block]]:
+    def _restored(self) -> list[tuple[Box, Path]]:
         boxes = progress(self._boxes, len(self._boxes), "restoring lateral planes", "block")
         return [(box, self._restore(box)) for box in boxes]
 
-    def _restore(self, box: Box) -> Block:
-        """Restore a block. If it is saved, it is mapped for each use, so that memory does not add up."""
+    def _restore(self, box: Box) -> Path:
+        """Restore a block into a file, which is mapped for each use, so that memory does not add up."""
         from emdiffuse.models.blocks import restore_block  # which loads PyTorch
 
-        path = self.work / f"{digest(self.made.hash, str(box))}.npy" if self.work else None
-        if not (path and path.exists()):
-            slices, grid = self._read(box), self._grid_of(box)
-            block = restore_block(model_folder(RESTORER), slices, grid).astype(np.float16)
-            if not path:
-                return lambda: block
+        path = self.work / f"{digest(self.made.hash, str(box))}.npy"
+        if not path.exists():
+            block = restore_block(model_folder(RESTORER), self._read(box), self._grid_of(box))
             with replaced_file(path) as temporary, temporary.open("wb") as file:
-                np.save(file, block)
-        return lambda: np.asarray(np.load(path, mmap_mode="r"))
+                np.save(file, block.astype(np.float16))
+        return path
 
     def held_out(self) -> Iterator[tuple[Images, Images]]:
         """Yield each restored validation block and its slices, in network units; missing slices are NaN."""
-        for box, block in self._restored:
+        for box, path in self._restored:
             if box in self._blocks.get(VALIDATION, ()):
                 slices = self._read(box)
                 slices[list(self._grid_of(box).missing)] = np.nan
-                yield block().astype(np.float32), slices
+                yield np.load(path).astype(np.float32), slices
 
     def roughness(self) -> float:
         """Return how many times more the blocks change from slice to slice than over that distance in x-y."""
@@ -98,11 +94,11 @@ class RestoredSource(GapSource):
         """Return the planes of a gap, (depth, z, x or y)."""
         size, patch = self.model.patches.size, self.box(origin)
         corner = tuple(slice(side.start, side.start + 1) for side in patch)
-        box, block = next(pair for pair in self._restored if overlaps(pair[0], corner))
+        box, path = next(pair for pair in self._restored if overlaps(pair[0], corner))
         slices, rows, columns = relative_to(patch, box)
-        values = block()[floor(slices.start * self.stretch) :, rows, columns][:size]
+        values = np.load(path, mmap_mode="r")[floor(slices.start * self.stretch) :, rows, columns][:size]
         values = np.pad(values, [(0, size - len(values)), (0, 0), (0, 0)], mode="symmetric")
-        return np.moveaxis(values, origin.axis, 0).astype(np.float32)
+        return np.asarray(np.moveaxis(values, origin.axis, 0), np.float32)
 
     def _parts(self, split: int) -> list[Box]:
         return self._blocks[split]

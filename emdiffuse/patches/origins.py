@@ -9,9 +9,10 @@ Conventions
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -19,10 +20,12 @@ from numpy.typing import NDArray
 from emdiffuse.config import Model
 from emdiffuse.core.boxes import Box, expand, relative_to
 from emdiffuse.imaging.fill import RUN, fill
+from emdiffuse.readers.tissue import masked
 from emdiffuse.stores.facts import PairsFacts, VolumeFacts
-from emdiffuse.stores.intensity import to_unit
+from emdiffuse.stores.intensity import network_input, to_unit
 from emdiffuse.stores.provenance import Link
-from emdiffuse.stores.volume import Volume
+from emdiffuse.stores.tissue import masked_link
+from emdiffuse.stores.volume import Volume, open_volume
 
 TRAINING, VALIDATION = 0, 1
 BLANK = 0.02
@@ -63,33 +66,48 @@ class Origin(NamedTuple):
     end: int = 0
 
 
-class PatchSource(Protocol):
-    """A dataset from which patches are cut, with a part held out for validation if `validated`."""
+class PatchSource(ABC):
+    """A dataset from which patches are cut, with a part held out for validation if `validated`.
 
-    path: Path
+    `made` is its provenance, with that of its tissue mask, and `pixel` the size of a pixel of the target, in
+    nanometers. If `validation_only` is set, all of it is held out.
+    """
 
-    def __init__(self, path: Path, model: Model, validated: bool = True) -> None: ...
+    facts: VolumeFacts | PairsFacts
+    made: Link
+    pixel: float
+    validation_only = False
 
-    @property
-    def facts(self) -> VolumeFacts | PairsFacts:
-        """The facts of the dataset."""
+    def __init__(self, path: Path, model: Model, validated: bool = True) -> None:
+        self.path, self.model, self.validated = path, model, validated
 
-    @property
-    def pixel(self) -> float:
-        """Size of a pixel of the target, in nanometers."""
-
-    @property
-    def made(self) -> Link:
-        """Provenance of the dataset, with that of its tissue mask."""
-
+    @abstractmethod
     def origins(self, number: int) -> Iterator[Origin]:
         """Yield the positions of all patches of both splits; `number` is that of the dataset."""
 
+    @abstractmethod
     def usable(self, origin: Origin) -> bool:
         """Return whether a patch is neither blank nor invalid, and lies within any tissue mask."""
 
+    @abstractmethod
     def cut(self, origin: Origin) -> Cut:
         """Return condition, target and positions."""
+
+
+class VolumeSource(PatchSource):
+    """A source whose dataset is a volume or a stack of images."""
+
+    facts: VolumeFacts
+
+    def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
+        super().__init__(path, model, validated)
+        self.volume = volume = masked(open_volume(path), tissue_mask)
+        self.facts, self.pixel = volume.facts, volume.voxel_size[2]
+        self.made = masked_link(volume.made, volume.tissue_link)
+
+    def _read(self, box: Box) -> NDArray[np.float32]:
+        scaling = self.volume.intensity.at(range(box[0].start, box[0].stop))
+        return network_input(self.volume.array[box], scaling)
 
 
 def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:

@@ -23,7 +23,8 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.models.backups import kept_model
 from emdiffuse.models.devices import device_errors
 from emdiffuse.models.networks.weights import require_model_folder
-from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import replaced_file, write_json
@@ -72,7 +73,7 @@ def open_run(
         rounds = round_links(model, name, patches_link, experiment)
         run = Run(state, model, patches, folder, rounds, ranks, stop)
         run.resume()
-        with _open_board(folder, state, ranks) as run.board:
+        with _open_board(folder, state) if ranks.first else nullcontext() as run.board:
             yield run
 
 
@@ -241,22 +242,15 @@ class Run:
         if self.ranks.first:
             self._save()
         if self.ranks.first and not self.model.examples:
-            rows = patches.origins[batch_rows(patches, self.model.training, state.step)]
-            names = [patches.facts.datasets[row[0]] for row in rows.tolist()]
-            origins = [
-                {**dict(zip(ORIGIN_COLUMNS, row, strict=True)), "dataset": name}
-                for row, name in zip(rows.tolist(), names, strict=True)
-            ]
-            write_json(batch, {"step": state.step, "loss": str(loss), "patches": origins})
+            rows = patches.origins[batch_rows(patches, self.model.training, state.step)].tolist()
+            origins = [dict(zip(ORIGIN_COLUMNS, row, strict=True)) for row in rows]
+            named = [origin | {"dataset": patches.facts.datasets[origin["dataset"]]} for origin in origins]
+            write_json(batch, {"step": state.step, "loss": str(loss), "patches": named})
         self.ranks.wait()  # until it is saved
-        check = (
-            ""
-            if self.model.examples
-            else f", or check the patches of this batch, whose origins are in {batch}"
-        )
+        check = f", or check the patches of this batch, whose origins are in {batch}"
         raise EmdiffuseError(
             f"{self.folder}: the loss is {loss} at step {state.step}; the state before it is saved; lower "
-            f"`learning_rate`{check}"
+            f"`learning_rate`{'' if self.model.examples else check}"
         )
 
 
@@ -282,11 +276,8 @@ def _stop_reason(state: TrainingState, training: Training, fraction: float) -> s
 
 
 @contextmanager
-def _open_board(run: Path, state: TrainingState, ranks: Ranks) -> Iterator[SummaryWriter | None]:
-    """Open the TensorBoard log in the first process, without the steps that an interruption undid."""
-    if not ranks.first:
-        yield None
-        return
+def _open_board(run: Path, state: TrainingState) -> Iterator[SummaryWriter]:
+    """Open the TensorBoard log, without the steps that an interruption undid."""
     require("tensorboard", "workflow", "Training")
     from torch.utils.tensorboard import SummaryWriter
 

@@ -10,7 +10,8 @@ from dying import fork_server, train_and_die
 from learning import model_settings, weights
 
 from emdiffuse.config import Augmentation
-from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.training import feed
 from emdiffuse.training.train import train

@@ -16,8 +16,8 @@ from torch import Tensor
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
-from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore
-from emdiffuse.patches.origins import Cut
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.origins import ORIGIN_COLUMNS, Cut
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.training.examples.gaps import simulated_gap
 from emdiffuse.training.examples.images import CoarseScans, Pair, Scans, choose
@@ -58,9 +58,8 @@ def _example(patches: PatchStore, model: Model, slot: int, random: np.random.Gen
         blocks = patches.blocks[choose(random, simulated)]
         return simulated_gap(blocks[random.integers(len(blocks))], model, patches.target.shape[1], random)
     real_pair = partial(_pair, patches, recorded, random) if recorded else None
-    scans = (Scans if task.scale == 1 else CoarseScans)(
-        _pair(patches, simulated, random)[1], real_pair, random
-    )
+    kind = Scans if task.scale == 1 else CoarseScans
+    scans = kind(_pair(patches, simulated, random)[1], real_pair, random)
     scan, target = scans.draw(for_mean=slot < round(model.training.mean_share * model.training.batch))
     return Cut(scan[None], target[None], np.array([0.5], np.float32)), 1, 0
 

@@ -25,7 +25,8 @@ from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches import gaps
-from emdiffuse.patches.cut import ORIGIN_COLUMNS, PatchStore, cut_patches
+from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.patches.origins import TRAINING, VALIDATION
 from emdiffuse.runtime.errors import EmdiffuseError, OutputError
 from emdiffuse.runtime.files.work_folders import mark

@@ -7,8 +7,9 @@ from helpers import INTENSITY, write_pairs, write_volume
 
 from emdiffuse.config import Model
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.patches.cut import ORIGIN_COLUMNS, TRAINING, PatchStore, cut_patches
+from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.gaps import GapSource
+from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.pairs import finish_pairs, open_pairs

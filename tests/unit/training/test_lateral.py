@@ -75,6 +75,7 @@ def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch
     mask = np.zeros((32, 160, 144), bool)
     mask[:, :, 48:] = True
     source = RestoredSource(thick(tissue, tmp_path, missing=[3]), settings(), tissue_mask=mask)
+    source.work = tmp_path
     origins = [origin for origin in source.origins(0) if source.usable(origin)]
     assert len(source._boxes) == 3 and {origin.split for origin in origins} == {TRAINING, VALIDATION}
     for origin in origins:

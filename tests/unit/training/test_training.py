@@ -16,7 +16,8 @@ from emdiffuse.config.models import MeanNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch, NativeProcess
-from emdiffuse.patches.cut import ORIGIN_COLUMNS, TRAINING, VALIDATION, PatchStore, cut_patches
+from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.array import Array
 from emdiffuse.training.feed import ResidentPatches, draw_batch
