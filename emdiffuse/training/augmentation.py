@@ -80,28 +80,24 @@ def augment(
     standard normal noise like the condition, and is called only if needed.
     """
     gap = condition.shape[1] == len(CONDITION_OFFSETS)
-    if gap:
-        condition, target, positions = _flip_z(condition, target, positions, choices)
-    if condition.shape[1] == 3:  # a slice with its neighbours
-        flip = to_device(choices[:, Choice.FLIP_Z] < 0.5, condition.device)[:, None, None, None]
-        condition = torch.where(flip, condition.flip(1), condition)
+    if condition.shape[1] > 1:  # a gap, or a slice with its neighbours
+        flip = to_device(choices[:, Choice.FLIP_Z] < 0.5, condition.device)[:, None]
+        condition = torch.where(flip[:, :, None, None], condition.flip(1), condition)
+        if gap:
+            target, positions = _flip_z(target, positions, flip)
     condition, target = _flip_in_plane(condition, target, settings, choices)
     condition = _degrade(condition, gap, settings, choices, noise)
     return *_adjust_tone(condition, target, settings, choices), positions
 
 
-def _flip_z(
-    condition: Tensor, target: Tensor, positions: Tensor, choices: Tensor
-) -> tuple[Tensor, Tensor, Tensor]:
-    """Flip gaps along z with probability 1/2; absent slices stay last."""
-    flip = to_device(choices[:, Choice.FLIP_Z] < 0.5, condition.device)[:, None]
+def _flip_z(target: Tensor, positions: Tensor, flip: Tensor) -> tuple[Tensor, Tensor]:
+    """Reverse the slices of the targets that `flip` (N, 1) marks; absent slices stay last."""
     count = (~positions.isnan()).sum(1, keepdim=True)
     index = torch.arange(positions.shape[1], device=positions.device)[None]
     order = torch.where(flip & (index < count), count - 1 - index, index)
     reordered = positions.gather(1, order)
     target = target.gather(1, order[:, :, None, None].expand_as(target))
-    condition = torch.where(flip[:, :, None, None], condition.flip(1), condition)
-    return condition, target, torch.where(flip, 1 - reordered, reordered)
+    return target, torch.where(flip, 1 - reordered, reordered)
 
 
 @functools.cache
@@ -120,13 +116,8 @@ def _flip_in_plane(
     condition: Tensor, target: Tensor, settings: Augmentation, choices: Tensor
 ) -> tuple[Tensor, Tensor]:
     """Flip along y and x, and transpose; together these include all 90-degree rotations."""
-    code = torch.zeros(len(choices), dtype=torch.int64)
-    for bit, choice, enabled in (
-        (0, Choice.FLIP_Y, True),
-        (1, Choice.FLIP_X, True),
-        (2, Choice.TRANSPOSE, settings.transposition),
-    ):
-        code += ((choices[:, choice] < 0.5) & enabled).long() << bit
+    flip_y, flip_x, transpose = (choices[:, [Choice.FLIP_Y, Choice.FLIP_X, Choice.TRANSPOSE]] < 0.5).T
+    code = flip_y.long() + 2 * flip_x + 4 * (transpose & settings.transposition)
     if not code.any():
         return condition, target
     source = _symmetries(condition.shape[-1], condition.device)[to_device(code, condition.device)]

@@ -23,7 +23,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.config import Augmentation, Training
+from emdiffuse.config import Training
 from emdiffuse.core.batch import Reach, cross, surroundings
 from emdiffuse.core.devices import to_device
 from emdiffuse.patches.correlation import reach
@@ -50,24 +50,15 @@ def blind_spot_of(patches: PatchStore, training: Training) -> Reach | None:
     return (0, 0) if noise is None else (reach(noise.y), reach(noise.x))
 
 
-def preserve_scan_axes(settings: Augmentation, patches: PatchStore, training: Training) -> Augmentation:
-    """Return the augmentation without transposition, if the blind spot depends on the scan axes."""
-    spot = blind_spot_of(patches, training)
-    if spot is None or spot[0] == spot[1]:
-        return settings
-    return settings.model_copy(update={"transposition": False})
-
-
 def self_supervision_summary(patches: PatchStore, training: Training) -> dict[str, str]:
     """Return how a model learns without clean images, for ``metrics.json`` and the report; else empty."""
     if patches.facts.noisy is None:
         return {}
-    summary = "learned from noisy images alone: each of two scans predicts the other (Noise2Noise)"
-    spot = blind_spot_of(patches, training)
-    if spot is not None:
-        summary = f"learned from noisy images alone: {_describe_blind_spot(spot, patches, training)}"
-    summary += ". The model gives the mean of the possible clean images, and draws no samples"
-    return {"learned": summary}
+    method = "each of two scans predicts the other (Noise2Noise)"
+    if (spot := blind_spot_of(patches, training)) is not None:
+        method = _describe_blind_spot(spot, patches, training)
+    result = "The model gives the mean of the possible clean images, and draws no samples"
+    return {"learned": f"learned from noisy images alone: {method}. {result}"}
 
 
 def _describe_blind_spot(spot: Reach, patches: PatchStore, training: Training) -> str:

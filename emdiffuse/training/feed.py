@@ -32,7 +32,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array
 from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment
-from emdiffuse.training.blind_spot import blind_spot_of, hide, preserve_scan_axes
+from emdiffuse.training.blind_spot import blind_spot_of, hide
 from emdiffuse.training.chain import behind_denoiser
 from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.lateral import slice_axis
@@ -105,27 +105,27 @@ def draw_batch(
         rows = batch_rows(patches, training, step)[slots]
         condition, target = resident.read(rows) if resident else map(torch.from_numpy, patches.read(rows))
         batch = _batch(patches, rows, condition)
-    condition = batch.condition
-    indices, device = torch.from_numpy(slots), condition.device
-    choices = Draws(seed_of(training.seed, step, AUGMENTATION), training.batch, indices).uniform(CHOICES)
+    condition, shape, settings = batch.condition, batch.condition.shape[1:], model.augmentation
 
-    def noise() -> Tensor:
-        draws = Draws(seed_of(training.seed, step, ADDED_NOISE), training.batch, indices, device)
-        return draws.normal(*condition.shape[1:])
+    def draws(stream: int, device: torch.device | str = condition.device) -> Draws:
+        return Draws(seed_of(training.seed, step, stream), training.batch, torch.from_numpy(slots), device)
 
-    if (spot := blind_spot_of(patches, training)) is not None:
-        hiding = Draws(seed_of(training.seed, step, MASKING), training.batch, indices, device)
-        condition, target = hide(condition, target, spot, hiding.uniform)
-    elif (scan_noise := model.augmentation.scan_noise) and scan_noise.share and not patches.facts.noisy:
-        chosen = Draws(seed_of(training.seed, step, OTHER_NOISE), training.batch, indices, device)
-        condition = torch.where(chosen.uniform(1, 1, 1) < scan_noise.share, target, condition)
-    settings, clean = preserve_scan_axes(model.augmentation, patches, training), _is_target(condition, target)
-    if axis := slice_axis(patches, model, step):
+    spot, axis = blind_spot_of(patches, training), slice_axis(patches, model, step)
+    if spot is not None:
+        condition, target = hide(condition, target, spot, draws(MASKING).uniform)
+    elif (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:
+        condition = torch.where(draws(OTHER_NOISE).uniform(1, 1, 1) < scan_noise.share, target, condition)
+    clean = _is_target(condition, target)
+    if axis or (spot and spot[0] != spot[1]):  # rows and columns are not interchangeable
         settings = settings.model_copy(update={"transposition": False})
-        condition, target = (condition.mT, target.mT) if axis.transposed else (condition, target)
-    condition, target, positions = augment(condition, target, batch.positions, settings, choices, noise)
-    draws = Draws(seed_of(training.seed, step, MICROSCOPE), training.batch, indices, device)
-    return _recorded(batch._replace(condition=condition, positions=positions), clean, settings, draws), target
+    if axis and axis.transposed:
+        condition, target = condition.mT, target.mT
+    choices = draws(AUGMENTATION, "cpu").uniform(CHOICES)
+    condition, target, positions = augment(
+        condition, target, batch.positions, settings, choices, lambda: draws(ADDED_NOISE).normal(*shape)
+    )
+    batch = batch._replace(condition=condition, positions=positions)
+    return _recorded(batch, clean, settings, draws(MICROSCOPE)), target
 
 
 def _recorded(batch: Batch, clean: Tensor, settings: Augmentation, draws: Draws) -> Batch:

@@ -100,7 +100,10 @@ class TrainingJob:
         os.environ.pop(SNAPSHOT_VARIABLE, None)  # a later run of the workflow follows this job
         setup()
         environment = submitit.JobEnvironment()
-        os.environ.update(rank_variables(environment))
+        # address of the first node, on which srun runs; node names may not resolve
+        address = os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or environment.hostnames[0]
+        port = 20000 + int(environment.raw_job_id) % 12000
+        _set_rank(environment.global_rank, environment.local_rank, environment.num_tasks, address, port)
         warning = signal.Signals[f"SIG{environment.USR_SIG}"]
         requeue = signal.getsignal(warning)  # submitit's handler
         try:
@@ -229,13 +232,7 @@ def _train_rank(
 ) -> None:
     """Train as one of several processes on this machine, and report an error to the parent process."""
     setup(log if rank == 0 else None)
-    os.environ.update(
-        WORLD_SIZE=str(len(jobs)),
-        RANK=str(rank),
-        LOCAL_RANK=str(rank),
-        MASTER_ADDR="127.0.0.1",
-        MASTER_PORT=str(port),
-    )
+    _set_rank(rank, rank, len(jobs), "127.0.0.1", port)
     try:
         train(jobs[rank], signal.SIGINT, signal.SIGTERM)
     except Interrupted as interrupted:
@@ -276,13 +273,7 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def rank_variables(environment: submitit.JobEnvironment) -> dict[str, str]:
-    """Return torchrun's environment variables, by which the processes of a job find each other."""
-    return {
-        "WORLD_SIZE": str(environment.num_tasks),
-        "RANK": str(environment.global_rank),
-        "LOCAL_RANK": str(environment.local_rank),
-        # address of the first node, on which srun runs; node names may not resolve
-        "MASTER_ADDR": os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or environment.hostnames[0],
-        "MASTER_PORT": str(20000 + int(environment.raw_job_id) % 12000),
-    }
+def _set_rank(rank: int, local_rank: int, size: int, address: str, port: int) -> None:
+    """Set torchrun's environment variables, by which the processes of a training find each other."""
+    os.environ.update(RANK=str(rank), LOCAL_RANK=str(local_rank), WORLD_SIZE=str(size))
+    os.environ.update(MASTER_ADDR=address, MASTER_PORT=str(port))

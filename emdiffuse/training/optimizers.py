@@ -82,9 +82,8 @@ class Muon(torch.optim.AdamW):
             {"params": [p for p in weights if id(p) not in large_ids], "turned": False},
             {"params": large, "turned": True},
         ]
-        super().__init__([group for group in groups if group["params"]], learning_rate, (0.9, 0.98))
-        for group in self.param_groups:
-            group["weight_decay"] = weight_decay
+        used = [group for group in groups if group["params"]]
+        super().__init__(used, learning_rate, (0.9, 0.98), weight_decay=weight_decay)
 
     @torch.no_grad()
     def step(self, closure: Callable[[], Any] | None = None) -> Any:

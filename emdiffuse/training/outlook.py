@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import math
 import time
-from operator import itemgetter
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
@@ -27,7 +26,14 @@ from emdiffuse.runtime.progress import clock
 
 History = list[dict[str, float]]
 Verdict = Literal["more", "little", "past", "enough", "unclear"]
-"""The last third rises; hardly rises; rises, but stays below an earlier state; falls; or is flat."""
+ADVICE: dict[Verdict, str] = {
+    "more": "the last third of the curve rose by {}: more steps would help",
+    "little": "the last third of the curve rose by only {}: more steps would hardly help",
+    "past": "the last third of the curve rose by {}, but stayed below an earlier state: more steps would "
+    "hardly help",
+    "enough": "the last third of the curve fell by {}: more steps would not help",
+    "unclear": "the last third is flat within its error ({}): more steps would hardly help",
+}
 TAIL_FRACTION = 1 / 3
 """Fraction of the steps over which the slope is measured."""
 MIN_VALIDATIONS = 5
@@ -98,20 +104,8 @@ class Outlook(Record):
         """Return whether more steps would help, in words."""
         if self.rise is None or self.error is None:
             return "there are too few validations to tell whether more steps would help"
-        measured = f"{abs(self.rise):.2f} ± {self.error:.2f} dB"
-        if self.verdict == "more":
-            return f"the last third of the curve rose by {measured}: more steps would help"
-        if self.verdict == "little":
-            return f"the last third of the curve rose by only {measured}: more steps would hardly help"
-        if self.verdict == "past":
-            return (
-                f"the last third of the curve rose by {measured}, but stayed below an earlier state: "
-                "more steps would hardly help"
-            )
-        if self.verdict == "enough":
-            return f"the last third of the curve fell by {measured}: more steps would not help"
-        signed = f"{self.rise:+.2f} ± {self.error:.2f} dB"
-        return f"the last third is flat within its error ({signed}): more steps would hardly help"
+        rise = f"{self.rise:+.2f}" if self.verdict == "unclear" else f"{abs(self.rise):.2f}"
+        return ADVICE[self.verdict].format(f"{rise} ± {self.error:.2f} dB")
 
 
 def outlook(history: History, ended: str, choice: Choice | None = None) -> Outlook:
@@ -145,10 +139,9 @@ def slope(history: History) -> tuple[float, float] | None:
     """Return the rise of the last third of the curve in dB and its standard error, or None."""
     if len(history) < MIN_VALIDATIONS:
         return None
-    steps, values = (np.array([getter(e) for e in history], float) for getter in (itemgetter("step"), score))
-    first = min(
-        np.searchsorted(steps, math.floor(steps[-1] * (1 - TAIL_FRACTION))), len(steps) - MIN_VALIDATIONS
-    )
+    steps, values = np.array([entry["step"] for entry in history]), np.array(list(map(score, history)))
+    tail = np.searchsorted(steps, math.floor(steps[-1] * (1 - TAIL_FRACTION)))
+    first = min(tail, len(steps) - MIN_VALIDATIONS)
     x, y = steps[first:], values[first:]
     x = (x - x.mean()) / (x[-1] - x[0])
     rise = float(x @ y / (x @ x))

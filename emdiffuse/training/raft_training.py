@@ -18,7 +18,7 @@ import json
 import math
 import time
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -43,9 +43,7 @@ VALIDATION_SAMPLES = 24
 THICK = 64
 """Minimum number of slices of a volume, in which planes are taken along all three axes."""
 REPORT_SECONDS = 120.0
-STATEFUL = ("network", "average", "optimizer")
 Image = NDArray[np.float32]
-Weights = dict[str, Tensor]
 
 
 @dataclass(frozen=True)
@@ -171,50 +169,6 @@ def sequence_loss(flows: Sequence[Tensor], truth: Tensor, gamma: float) -> Tenso
     return torch.stack([gamma**age * error for age, error in enumerate(reversed(errors))]).sum()
 
 
-@dataclass
-class _Training:
-    """A training in progress."""
-
-    recipe: Recipe
-    network: torch.nn.Module
-    optimizer: torch.optim.Optimizer
-    average: torch.nn.Module
-    step: int = 0
-    seconds: float = 0.0
-    losses: list[float] = field(default_factory=list)
-
-    @property
-    def progress(self) -> float:
-        return self.seconds / (60 * self.recipe.minutes)
-
-    def advance(self, sources: Sequence[Micrographs]) -> None:
-        """Take one step."""
-        recipe = self.recipe
-        rng = np.random.default_rng((recipe.seed, 1, self.step))
-        strength = min(1.0, 0.25 + 2.25 * self.progress)  # full strength after a third of the time
-        moving, fixed, truth = _batch(rng, sources, recipe, strength)
-        flows = self.network(fixed, moving, num_flow_updates=recipe.updates)
-        loss = sequence_loss(flows, truth, recipe.gamma)
-        self.optimizer.zero_grad()
-        loss.backward()
-        update(self.network, self.optimizer, recipe.rate * _one_cycle(self.progress))
-        self.losses.append(loss.item())
-        self.step += 1
-        update_average(self.average, self.network, recipe.ema, self.step)
-
-    def save(self, path: Path, identity: str) -> None:
-        """Write the state to resume from."""
-        state = {name: getattr(self, name).state_dict() for name in STATEFUL}
-        facts = {"step": self.step, "seconds": self.seconds, "identity": identity}
-        checkpoints.write(path, {**state, **facts})
-
-    def restore(self, saved: dict[str, Any]) -> None:
-        """Resume from a saved state."""
-        for name in STATEFUL:
-            getattr(self, name).load_state_dict(saved[name])
-        self.step, self.seconds = saved["step"], saved["seconds"]
-
-
 def train_raft(
     sources: Sequence[Micrographs],
     out: Path,
@@ -235,39 +189,52 @@ def train_raft(
     if not 0 < recipe.minutes < math.inf:
         raise ConfigError(f"--minutes: {recipe.minutes:g} is not a duration; give more than 0 minutes")
     require_free(out, inputs, overwrite)
-    torch.manual_seed(recipe.seed)
-    parts = [source.split() for source in sources]
-    shapes = [[image.shape for image in source.images] for source in sources]
-    identity = hashlib.sha256(json.dumps([asdict(recipe), shapes]).encode()).hexdigest()
-    network = build()
-    optimizer = torch.optim.AdamW(network.parameters(), lr=recipe.rate, weight_decay=1e-5)
-    training = _Training(recipe, network, optimizer, copy.deepcopy(network))
-    state = out.with_name(f".{out.name}.training")
+    checkpoint = out.with_name(f".{out.name}.training")
     out.parent.mkdir(parents=True, exist_ok=True)
-    if (saved := checkpoints.read(state, identity)) is not None:
-        training.restore(saved)
-    began, reported = time.monotonic() - training.seconds, training.seconds
-    while training.progress < 1:
-        training.advance([part for part, _ in parts])
-        training.seconds = time.monotonic() - began
-        if training.seconds - reported >= REPORT_SECONDS or training.progress >= 1:
-            reported = training.seconds
-            training.save(state, identity)
-            error, baseline = validate(training.average.state_dict(), [part for _, part in parts], recipe)
-            logger.info(
-                "step %d, %.0f min: loss %.3f; validation: error %.3f px, %.3f px without registration",
-                *(training.step, training.seconds / 60, np.mean(training.losses), error, baseline),
-            )
-            training.losses.clear()
-    _write(out, training.average.state_dict())
-    state.unlink(missing_ok=True)
-
-
-def _write(out: Path, weights: Weights) -> None:
-    """Write weights in float16."""
+    weights = _train(sources, recipe, checkpoint).state_dict()
     half = {name: value.half().contiguous() for name, value in weights.items()}
     with replaced_file(out) as partial:
         save_file(half, partial, metadata={"program": PROGRAM, "network": "raft_small"})
+    checkpoint.unlink(missing_ok=True)
+
+
+def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> torch.nn.Module:
+    """Train until the time is used up, from the checkpoint if it matches; return the moving average."""
+    torch.manual_seed(recipe.seed)
+    training, held_out = zip(*(source.split() for source in sources), strict=True)
+    shapes = [[image.shape for image in source.images] for source in sources]
+    identity = hashlib.sha256(json.dumps([asdict(recipe), shapes]).encode()).hexdigest()
+    network = build()
+    average = copy.deepcopy(network).eval()
+    optimizer = torch.optim.AdamW(network.parameters(), lr=recipe.rate, weight_decay=1e-5)
+    stateful: dict[str, Any] = {"network": network, "average": average, "optimizer": optimizer}
+    step, seconds, allowed, losses = 0, 0.0, 60 * recipe.minutes, []
+    if (saved := checkpoints.read(checkpoint, identity)) is not None:
+        for name, part in stateful.items():
+            part.load_state_dict(saved[name])
+        step, seconds = saved["step"], saved["seconds"]
+    began, reported = time.monotonic() - seconds, seconds
+    while (progress := seconds / allowed) < 1:
+        rng = np.random.default_rng((recipe.seed, 1, step))
+        strength = min(1.0, 0.25 + 2.25 * progress)  # full strength after a third of the time
+        moving, fixed, truth = _batch(rng, training, recipe, strength)
+        loss = sequence_loss(network(fixed, moving, num_flow_updates=recipe.updates), truth, recipe.gamma)
+        optimizer.zero_grad()
+        loss.backward()
+        update(network, optimizer, recipe.rate * _one_cycle(progress))
+        losses.append(loss.item())
+        step += 1
+        update_average(average, network, recipe.ema, step)
+        seconds = time.monotonic() - began
+        if seconds - reported >= REPORT_SECONDS or seconds >= allowed:
+            state = {name: part.state_dict() for name, part in stateful.items()}
+            checkpoints.write(checkpoint, {**state, "step": step, "seconds": seconds, "identity": identity})
+            logger.info(
+                "step %d, %.0f min: loss %.3f; validation: error %.3f px, %.3f px without registration",
+                *(step, seconds / 60, np.mean(losses), *validate(average, held_out, recipe)),
+            )
+            reported, losses = seconds, []
+    return average
 
 
 def _one_cycle(progress: float) -> float:
@@ -287,10 +254,8 @@ def _batch(
     return as_input(moving), as_input(fixed), torch.from_numpy(flow[:, ::-1].copy())
 
 
-def validate(weights: Weights, sources: Sequence[Micrographs], recipe: Recipe) -> tuple[float, float]:
+def validate(network: torch.nn.Module, sources: Sequence[Micrographs], recipe: Recipe) -> tuple[float, float]:
     """Return the mean end-point error on a fixed set of samples, and that without registration."""
-    network = build().eval()
-    network.load_state_dict(weights)
     rng = np.random.default_rng((recipe.seed, 2))
     errors = []
     with torch.inference_mode():

@@ -53,9 +53,8 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
         network = {**network, "mean": {**network, "blocks": 2}}
     if task == "vemdiffuse-a" and fine_tuning:  # it has little to learn, and much to forget
         training["learning_rate"] = 4e-4
-    augmentation: dict[str, Any] = (
-        {} if volumetric else {"transposition": False}
-    )  # scan noise has a direction
+    # scan noise has a direction
+    augmentation: dict[str, Any] = {} if volumetric else {"transposition": False}
     if task == "emdiffuse-n" and fine_tuning:  # or it forgets all other noise
         augmentation["scan_noise"] = {"share": 0.25, "level": [0.01, 0.12]}
     return {

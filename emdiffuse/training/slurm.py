@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, BinaryIO
+from typing import Any
 
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.progress import logger
@@ -197,18 +197,14 @@ def nodes_down(nodes: str) -> list[str]:
     return sorted(node for node, state in states.items() if state.startswith("down") or state[-1] == "*")
 
 
-def parse_exit(text: str) -> tuple[int, int]:
-    """Parse exit code and signal of "CODE:SIGNAL"; srun reports a signal by a code above 128."""
-    code, number = (int(part) for part in re.findall(r"\d+", text)[:2] or (0, 0))
-    return (0, code - 128) if code > 128 else (code, number)
-
-
 def failure(state: JobState | None) -> str | None:
     """Return why a job without a result has ended, or None if it has not."""
     if state is None:
         return "SLURM no longer lists it, and it left no result"
     if state.state in FAILED:
-        code, number = parse_exit(state.exit_code)
+        code, number = map(int, re.findall(r"\d+", state.exit_code)[:2] or ("0", "0"))  # "CODE:SIGNAL"
+        if code > 128:  # by which srun reports a signal
+            code, number = 0, code - 128
         if state.state == "FAILED" and number:
             return f"it was killed by signal {number}" + (", perhaps out of memory" if number == 9 else "")
         return FAILED[state.state].format(code=code)
@@ -271,15 +267,7 @@ class Log:
             new = file.read()
         lines = new[: new.rfind(b"\n") + 1]
         self.position += len(lines)
-        if lines:
-            for stream in _streams():
+        for handler in logger.handlers:
+            if lines and (stream := getattr(getattr(handler, "stream", None), "buffer", None)):
                 stream.write(lines)
                 stream.flush()
-
-
-def _streams() -> Iterator[BinaryIO]:
-    """Yield the streams to which this process writes its messages."""
-    for handler in logger.handlers:
-        stream = getattr(handler, "stream", None)
-        if stream is not None and hasattr(stream, "buffer"):
-            yield stream.buffer

@@ -122,17 +122,8 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
     optimizer = new_optimizer(network, training)
     process = new_process(network, training, noisy=patches.facts.noisy is not None)
     autocast, scaler = autocast_for(device, training.precision, training=True)
-    return TrainingState(
-        process,
-        loss_function(training.loss, process),
-        spec,
-        network,
-        average,
-        optimizer,
-        autocast,
-        scaler,
-        start,
-    )
+    loss = loss_function(training.loss, process)
+    return TrainingState(process, loss, spec, network, average, optimizer, autocast, scaler, start)
 
 
 def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: RestorationModel) -> None:
@@ -177,7 +168,7 @@ def network_spec(
     settings, training, volumetric = model.network, model.training, TASKS[model.task].volumetric
     if settings.kind is PLUGIN:
         return plugin_spec(settings.architecture, volumetric, dict(settings.options))
-    levels: dict[str, Any] = {} if settings.multipliers is None else {"multipliers": settings.multipliers}
+    sizes: dict[str, Any] = {} if settings.multipliers is None else {"multipliers": settings.multipliers}
     if settings.architecture == "native":
         factors: list[float] = [*model.factors]
         if volumetric and model.examples and model.examples.simulated:
@@ -206,19 +197,15 @@ def network_spec(
             mean=mean,
             uncertainty=blind_spot is None and (training.uncertainty_share > 0 or inherited),
             sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
-            **levels,
+            **sizes,
         )
         return _match_depth(spec, initial) if isinstance(initial, NativeSpec) else spec
     outputs: Literal[1, 2] = 2 if model.training.loss == "difficulty" else 1
-    sizes: dict[str, Any] = {
-        "base_channels": settings.channels,
-        "blocks": settings.blocks,
-        "dropout": settings.dropout,
-    }
+    sizes |= {"base_channels": settings.channels, "blocks": settings.blocks, "dropout": settings.dropout}
     if settings.kind.whole_gaps:
-        return Unet3dSpec(out_channels=outputs, **sizes, **levels)
+        return Unet3dSpec(out_channels=outputs, **sizes)
     channels = TASKS[model.task].published_channels
-    return UnetSpec(in_channels=channels, out_channels=outputs, slice_index=volumetric, **sizes, **levels)
+    return UnetSpec(in_channels=channels, out_channels=outputs, slice_index=volumetric, **sizes)
 
 
 def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:

@@ -26,20 +26,10 @@ from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.interruption import Interrupted, Stop, caught
 from emdiffuse.runtime.progress import logger
+from emdiffuse.training import slurm
+from emdiffuse.training.checkpoints import training_lock
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.slurm import (
-    FAILED,
-    JobState,
-    Log,
-    cancel,
-    failure,
-    names_gpus,
-    nodes_down,
-    query_job,
-    require_plain_folder,
-    sbatch_options,
-    submission_environment,
-)
+from emdiffuse.training.slurm import JobState, Log
 
 POLL_SECONDS = 10.0
 """Longest time between two queries to SLURM."""
@@ -47,6 +37,8 @@ GRACE_SECONDS = 15.0
 """Time that a result may take to appear on a shared file system after its job has ended."""
 ALWAYS_SET = ("JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE", "SIGNAL", "NO_REQUEUE")
 """Options of sbatch that every training job sets, by the names of their environment variables."""
+SAME_NAME = ("partition", "account", "qos", "constraint", "reservation", "exclude", "gres")
+"""Resources that sbatch knows by the same name."""
 
 
 class Preempted(LaunchError):
@@ -87,13 +79,9 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     require("submitit", "cluster", "Training as a SLURM job")
     from submitit.core.utils import JobPaths
 
-    work = replace(
-        work,
-        store=work.store.resolve(),
-        experiment=work.experiment.resolve(),
-        requeues=resources.requeues,
-    )
-    require_plain_folder(work.experiment)
+    store, experiment = work.store.resolve(), work.experiment.resolve()
+    work = replace(work, store=store, experiment=experiment, requeues=resources.requeues)
+    slurm.require_plain_folder(work.experiment)
     if resources.cluster:  # for the commands that follow the job
         os.environ["SLURM_CLUSTERS"] = resources.cluster
     with caught(signal.SIGINT, signal.SIGTERM) as stop:
@@ -116,19 +104,17 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
 
 def _attach_or_submit(work: TrainingJob, resources: Resources) -> tuple[str, bool]:
     """Return the job to follow, and whether it is new, under a lock."""
-    from emdiffuse.training.checkpoints import training_lock
-
     work.run.mkdir(parents=True, exist_ok=True)
     record_file = work.run / "job.json"
     with training_lock(work.run / "launch.lock"):
         record = json.loads(record_file.read_text(encoding="utf-8")) if record_file.exists() else None
-        state = query_job(record["job"]) if record else None
-        if record and state and state.name == work.job_name and state.state not in FAILED:
+        state = slurm.query_job(record["job"]) if record else None
+        if record and state and state.name == work.job_name and state.state not in slurm.FAILED:
             if record["identity"] == work.identity:
                 logger.info("job %s (%s) is already training; following it", record["job"], work.job_name)
                 return record["job"], False
             logger.info("job %s is training with other settings or data; cancelling it", record["job"])
-            cancel(record["job"])
+            slurm.cancel(record["job"])
         job = _submit(work, resources)
         write_json(record_file, {"job": job, "name": work.job_name, "identity": work.identity})
         logger.info("submitted job %s (%s); its files are in %s", job, work.job_name, work.run / "slurm")
@@ -141,17 +127,11 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     from submitit.core.utils import FailedJobError
 
     gpus = f"{resources.gpu_model}:{resources.gpus}" if resources.gpu_model else resources.gpus
-    named = names_gpus({"gres": resources.gres, "slurm_extra": resources.extra})
+    named = slurm.names_gpus({"gres": resources.gres, "slurm_extra": resources.extra})
     per_cpu, cpus = resources.memory_mb_per_cpu, resources.cpus
-    optional = {
-        "partition": resources.partition,
-        "account": resources.account,
-        "qos": resources.qos,
-        "constraint": resources.constraint,
+    optional: dict[str, object] = {
+        **{name: getattr(resources, name) for name in SAME_NAME},
         "clusters": resources.cluster,
-        "reservation": resources.reservation,
-        "exclude": resources.exclude,
-        "gres": resources.gres,
         "gpus_per_node": gpus if resources.gpus and not named else None,
         "cpus_per_task": cpus or None,
         "mem_per_cpu": f"{per_cpu}M" if per_cpu else None,
@@ -159,8 +139,8 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
         "requeue" if resources.requeue else "no_requeue": True,
     }
     given = {key: value for key, value in optional.items() if value is not None}
-    chosen = map(str.upper, given)
-    with submission_environment([*ALWAYS_SET, *chosen, *(["GPUS", "GRES"] if resources.gpus else [])]):
+    overridden = [*ALWAYS_SET, *map(str.upper, given), *(["GPUS", "GRES"] if resources.gpus else [])]
+    with slurm.submission_environment(overridden):
         executor = submitit.SlurmExecutor(work.run / "slurm", max_num_timeout=resources.requeues + 1)
         executor.update_parameters(
             job_name=work.job_name,
@@ -168,9 +148,9 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             ntasks_per_node=max(resources.gpus, 1),
             time=resources.minutes,
             stderr_to_stdout=True,
-            signal_delay_s=signal_seconds(resources.minutes),
+            signal_delay_s=min(120, 10 * resources.minutes),  # before the time limit; less for short jobs
             wckey=None,  # submitit's own name is refused where keys are checked
-            additional_parameters=given | sbatch_options(resources.extra),
+            additional_parameters=given | slurm.sbatch_options(resources.extra),
             # srun inherits neither the cores nor the log mode from sbatch
             srun_args=[
                 *([f"--cpus-per-task={cpus}"] if cpus else []),
@@ -186,11 +166,6 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
 
 
-def signal_seconds(minutes: int) -> int:
-    """Return how many seconds before its time limit a job is warned: two minutes, less for short jobs."""
-    return min(120, 10 * minutes)
-
-
 def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
     """Wait for the end of a job."""
     from submitit.core.utils import JobPaths, pickle_load
@@ -202,7 +177,7 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
     running: JobState | None = None  # last state seen running
     while not result.exists():
         if stop.number:
-            cancel(job)
+            slurm.cancel(job)
             signal_name = signal.Signals(stop.number).name
             raise Interrupted(
                 stop.number, f"received {signal_name}: {label} is cancelled, its state is saved"
@@ -212,7 +187,7 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
         if now - last_poll > min(1 + (now - begin) / 20, POLL_SECONDS):
             last_poll = now
             try:
-                state = query_job(job)
+                state = slurm.query_job(job)
             except LaunchError as error:
                 logger.warning("%s", error)
                 continue
@@ -221,7 +196,7 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
                 _end_if_lost(job, label, running)
                 running = None
             running = state if state and state.nodes else running
-            reason = failure(state)
+            reason = slurm.failure(state)
             failed_at = (failed_at or now) if reason else 0.0
             # a task that is preempted while it starts cannot requeue its job, which then fails
             preempted = state and (
@@ -231,23 +206,23 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
                 raise Preempted(f"{label}: it was preempted, and SLURM does not run it again")
             if reason and now - failed_at > GRACE_SECONDS:
                 _end_if_lost(job, label, running)  # its tasks may have been reported dead before the node was
-                cancel(job)
+                slurm.cancel(job)
                 raise LaunchError(f"{label}: {reason}; its log is {log.path}")
             last = state or last
         time.sleep(0.5)
     outcome, value = pickle_load(result)
     if outcome == "error":
-        cancel(job)  # other processes of the job may still run
+        slurm.cancel(job)  # other processes of the job may still run
         raise RuntimeError(f"{label} failed because of a bug; its log is {log.path}\n{value}")
     if isinstance(value, EmdiffuseError):
-        cancel(job)
+        slurm.cancel(job)
         raise LaunchError(f"{label}: {value}; its log is {log.path}")
 
 
 def _end_if_lost(job: str, label: str, running: JobState | None) -> None:
     """If SLURM has lost a node of a job, cancel the job and raise LaunchError."""
-    if running and (lost := nodes_down(running.nodes)):
-        cancel(job)
+    if running and (lost := slurm.nodes_down(running.nodes)):
+        slurm.cancel(job)
         raise LaunchError(f"{label}: its node {', '.join(lost)} was lost; start again to resume")
 
 

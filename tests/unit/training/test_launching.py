@@ -30,8 +30,8 @@ from emdiffuse.runtime.progress import setup
 from emdiffuse.training import launch, submission
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.parallel import Ranks
-from emdiffuse.training.slurm import JobState, Log, failure, parse_job
-from emdiffuse.training.submission import Resources, sbatch_options, signal_seconds
+from emdiffuse.training.slurm import JobState, Log, failure, parse_job, sbatch_options
+from emdiffuse.training.submission import Resources
 
 SETTINGS = {
     "task": "vemdiffuse-i",
@@ -299,10 +299,6 @@ def test_requeue_is_retried_when_the_controller_refuses(stand_in, tmp_path, monk
     monkeypatch.setattr(time, "sleep", lambda seconds: None)
     requeue_if_preempted()
     assert (tmp_path / "requeue.done").exists()
-
-
-def test_time_limit_signal_comes_early_enough_but_not_immediately():
-    assert [signal_seconds(m) for m in (1, 6, 12, 1440)] == [10, 60, 120, 120]
 
 
 def test_extra_sbatch_options_are_passed_on():

@@ -66,6 +66,11 @@ def test_gpus_in_gres_get_one_task_each(submit):
     assert {"--gres=gpu:a100:2", "--ntasks-per-node=2"} <= set(options) and "--gpus" not in str(options)
 
 
+@pytest.mark.parametrize(("minutes", "seconds"), [(1, 10), (1440, 120)])
+def test_time_limit_signal_comes_early_enough_but_not_immediately(submit, minutes, seconds):
+    assert f"--signal=USR2@{seconds}" in submit({"runtime": minutes}, {})
+
+
 def test_extra_option_may_have_its_value_in_the_next_word():
     assert slurm.sbatch_options("--mail-type END --exclusive") == {"mail-type": "END", "exclusive": True}
 
