@@ -122,17 +122,10 @@ def _firm_threshold(difference: Tensor) -> Tensor:
 def local_brightness(
     volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], device: torch.device
 ) -> Brightness:
-    """Measure the brightness of a slice in a tile."""
-    sides, cells = among_cells(origin, shape), _cell_statistics(volume, z, origin, shape)
-    return Brightness(cells, sides, upsample(cells[1], CELL, sides, device).log_())
-
-
-def _cell_statistics(
-    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int]
-) -> NDArray[np.float32]:
-    """Return the local mean and contrast (2, y, x) of a slice, in the cells of a tile and one more around."""
+    """Measure the brightness of a slice in the cells of a tile, and one more on each side."""
     sums = smooth_cells(cell_moments(volume, z, *cells_around(origin, shape, RADIUS)))
     weight = np.maximum(sums[0], 1e-6)
     mean = sums[1] / weight
     contrast = np.sqrt(np.maximum(sums[2] / weight - mean**2, MIN_CONTRAST**2))
-    return np.stack([mean, contrast], dtype=np.float32)
+    sides, cells = among_cells(origin, shape), np.stack([mean, contrast], dtype=np.float32)
+    return Brightness(cells, sides, upsample(cells[1], CELL, sides, device).log_())

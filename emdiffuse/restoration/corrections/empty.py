@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.core.boxes import Box, relative_to, shape_of
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.threads import Memo
@@ -98,10 +98,7 @@ class EmptyRegions:
             slice(max(side.start // scale - HALO, 0) // BLOCK * BLOCK, min(side.stop // scale + HALO, length))
             for side, length in zip(sides, volume.array.shape[1:], strict=True)
         ]
-        self.sides = tuple(
-            slice(side.start - outer.start * scale, side.stop - outer.start * scale)
-            for side, outer in zip(sides, self._area, strict=True)
-        )
+        self.sides = relative_to(sides, tuple(slice(side.start * scale, None) for side in self._area))
         self._recent: Memo[Analysis] = Memo(3)
 
     def analyse(self, z: int) -> Analysis:

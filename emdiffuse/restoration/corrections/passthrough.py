@@ -36,10 +36,7 @@ class Passthrough:
         self.particles = denoised or is_denoising(plan)
         # input pixels that the box covers, and the surroundings that decide whether they are fill
         self.sides = tuple(slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in sides)
-        self.inside = tuple(
-            slice(side.start - source.start * plan.scale, side.stop - source.start * plan.scale)
-            for side, source in zip(sides, self.sides, strict=True)
-        )
+        self.inside = relative_to(sides, tuple(slice(side.start * plan.scale, None) for side in self.sides))
         self._previous: dict[int, tuple[Plane, Mask]] = {}
 
     def at(self, slices: Sequence[int]) -> tuple[Plane, Mask]:
@@ -61,15 +58,14 @@ class Passthrough:
         plane = self.volume.array[(slice(z, z + 1), *padded)][0]
         mask = fill(plane)[inner]
         scaling = self.volume.intensity.at(z)
-        particle_mask = particles(plane, scaling)[inner] if self.particles else None
         if mask.any():
             within_range = mask & ~(np.abs(to_unit(plane[inner], scaling)) > 1)
             mask &= ~within_range
             if self.any_canvas and within_range.any():
                 mask |= within_range & open_canvas(plane)[inner]
+        if self.particles:
+            mask |= particles(plane, scaling)[inner]
         plane = plane[inner]
-        if particle_mask is not None:
-            mask |= particle_mask
         return plane, mask | np.isnan(plane) if plane.dtype.kind == "f" else mask
 
     def _annotated(self, slices: Sequence[int]) -> Mask:

@@ -13,7 +13,7 @@ from emdiffuse.config import Sampler
 from emdiffuse.config.settings import parse_record
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.facts import CalibrationFacts
-from emdiffuse.stores.intensity import Scaling
+from emdiffuse.stores.intensity import Scaling, cast_to
 from emdiffuse.stores.provenance import SourceFile
 
 FLOOR = 1 / 255
@@ -26,11 +26,9 @@ def interval(
     """Return ``restored -/+ scale * max(uncertainty, floor)``, rounded outwards to the restored dtype."""
     half_width = np.float32(scale) * np.maximum(uncertainty, floor)
     lower, upper = restored - half_width, restored + half_width
-    if restored.dtype.kind == "f":
-        return lower.astype(restored.dtype), upper.astype(restored.dtype)
-    limits = np.iinfo(restored.dtype)
-    low, high = (np.clip(v, limits.min, limits.max) for v in (np.floor(lower), np.ceil(upper)))
-    return low.astype(restored.dtype), high.astype(restored.dtype)
+    if restored.dtype.kind != "f":
+        lower, upper = np.floor(lower), np.ceil(upper)
+    return cast_to(lower, restored.dtype), cast_to(upper, restored.dtype)
 
 
 def floors(scaling: Scaling) -> NDArray[np.float32]:
@@ -47,10 +45,8 @@ def read_calibration(
     except FileNotFoundError:
         raise StoreError(f"{path}: there is no calibration; run the stage `calibrate`", path) from None
     calibration = parse_record(CalibrationFacts, text, path, StoreError, "run the stage `calibrate` again")
-    if (calibration.weights, calibration.sampler.model_copy(update={"seed": sampler.seed})) != (
-        weights,
-        sampler,
-    ):
+    same_sampler = calibration.sampler.model_copy(update={"seed": sampler.seed}) == sampler
+    if calibration.weights != weights or not same_sampler:
         raise StoreError(
             f"{path}: made with other weights or another sampler than this restoration; run the stage "
             "`calibrate` again, with the same sampler",

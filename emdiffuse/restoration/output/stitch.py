@@ -235,7 +235,7 @@ class Summaries:
 
     def of_part(self, index: tuple[int, ...]) -> Summary:
         """Return the summary of a part; compute it, and write its shard of the layer, unless they exist."""
-        path = self.plan.summaries / str(index[0]) / f"{index[1]}-{index[2]}.npz"
+        path = self.plan.work / "summaries" / str(index[0]) / f"{index[1]}-{index[2]}.npz"
         if not self.marks_empty or self.layer.exists(index):
             with suppress(OSError, EOFError, ValueError, zipfile.BadZipFile), path.open("rb") as stored:
                 return dict(np.load(stored))

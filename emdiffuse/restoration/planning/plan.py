@@ -213,11 +213,6 @@ class Plan(Record):
         return self.work / "strips"
 
     @property
-    def summaries(self) -> Path:
-        """Folder of the summaries from which the volume's scores are computed."""
-        return self.work / "summaries"
-
-    @property
     def restored(self) -> Path:
         """Path of the restored volume."""
         return self.folder / "restored.ome.zarr"

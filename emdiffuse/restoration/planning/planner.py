@@ -94,8 +94,8 @@ def make_plan(
     """
     inputs = [path for path in (dataset, model, calibration, denoiser) if path is not None]
     require_free(out, inputs, overwrite=None)
-    volume = masked(open_volume(dataset), tissue_mask)
-    if read_description(model).fills_gaps and not (volume.facts.missing or volume.facts.positions):
+    volume, description = masked(open_volume(dataset), tissue_mask), read_description(model)
+    if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
     plan = with_noise(prepare(volume, model, settings, calibration, denoiser), volume)
     plan = plan.model_copy(update={"folder": out.parent})
@@ -104,14 +104,14 @@ def make_plan(
         files += training_sources(denoiser) if denoiser and plan.facts.denoising else ()
         sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages): f for f in files}.values())
         plan = plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": sources})})
-    description = read_description(model)
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)
     if not plan.facts.denoising:
         warn_if_noisy(volume, description, range(plan.slices))
+    shards = prod(ceil(length / side) for length, side in zip(plan.shape, SHARD, strict=True))
     logger.info(
         "%s voxels; shards: %d; tiles of %d x %d pixels; network evaluations per tile: %d",
-        " x ".join(map(str, plan.shape)), _shard_count(plan), plan.grid.y.tile, plan.grid.x.tile,
+        " x ".join(map(str, plan.shape)), shards, plan.grid.y.tile, plan.grid.x.tile,
         description.calls(plan.sampler),
     )  # fmt: skip
     write_plan(plan, out)
@@ -140,8 +140,7 @@ def prepare(
         cubic = is_nearly_cubic(volume, description, settings.sampler, denoiser)
         _check_gaps(grid, dataset, model, description, cubic)
     size = volume.voxel_size[2] / description.scale
-    warning = description.pixel_size_warning(size) if volume.voxel_size[2] != UNKNOWN_PIXEL else None
-    if warning:
+    if volume.voxel_size[2] != UNKNOWN_PIXEL and (warning := description.pixel_size_warning(size)):
         logger.warning("%s: %s", dataset, warning)
     if warning := description.shortfall_warning:
         logger.warning("%s", warning)
@@ -249,6 +248,7 @@ def _facts(
         provenance = intervals_link(link, require_made(intervals, calibration))
         calibrated = intervals.model_copy(update={"made": None})  # already part of `made`
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
+    only_cubic = cubic and not (sampler.draws or sampler.uncertainty or has_wide_gaps(grid))
     return RestoredFacts(
         dataset=settings.dataset,
         made=provenance,
@@ -266,9 +266,7 @@ def _facts(
         zoom=description.zoom,
         estimator=CUBIC if cubic else description.estimator(sampler) + neighbours,
         sampler=sampler,
-        weights=None
-        if cubic and not (sampler.draws or sampler.uncertainty or has_wide_gaps(grid))
-        else weights,
+        weights=None if only_cubic else weights,
         calibration=calibrated,
         real_slices=_restored_before(volume, settings),
     )
@@ -363,10 +361,6 @@ def _with_skipped_tiles(plan: Plan, volume: Volume) -> Plan:
     keep_expected(plan, expected)
     announce("about %.3g %% of the tiles hold tissue; the others are skipped", 100 * expected.mean())
     return plan.model_copy(update={"skipped": float(1 - expected.mean())})
-
-
-def _shard_count(plan: Plan) -> int:
-    return prod(ceil(length / side) for length, side in zip(plan.shape, SHARD, strict=True))
 
 
 def _make_stores(plan: Plan, volume: Volume) -> None:

@@ -21,7 +21,7 @@ from emdiffuse.core.boxes import ceil_to
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.sampling import spread_positions, tissue_windows
-from emdiffuse.restoration.running.conditions import read_stack
+from emdiffuse.restoration.running.conditions import read_condition, stack_slices
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 
@@ -29,6 +29,8 @@ EMPTY = 0.5
 """Fraction of padding above which a window is skipped."""
 SMALLEST = 48
 """Smallest side of a window within a tissue mask, in pixels."""
+SIDE = 192
+"""Largest side of a stack, in pixels."""
 
 
 class Window(NamedTuple):
@@ -97,19 +99,13 @@ def _placed(tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, s
     )
 
 
-SIDE = 192
-"""Largest side of a window, in pixels."""
-
-
 def probe_stacks(
     volume: Volume, count: int, slices: Sequence[int] | None = None
 ) -> list[NDArray[np.float32]]:
-    """Return up to `count` stacks as `read_stack` does, spread over some slices or the whole volume."""
+    """Return up to `count` windows with their `stack_slices` (n, y, x), from some slices or all of them."""
     usable = [z for z in slices or range(volume.array.shape[0]) if z not in volume.facts.missing]
-    return [stack_at(volume, window) for window in spread_windows(volume, usable, SIDE, count)]
-
-
-def stack_at(volume: Volume, window: Window) -> NDArray[np.float32]:
-    """Return a window and its neighbouring slices (n, y, x), padded to sides that networks accept."""
-    height, width = (ceil_to(side.stop - side.start, TILE_MULTIPLE) for side in window[1:])
-    return read_stack(volume, window.z, (window.y.start, window.x.start), (height, width))
+    stacks = []
+    for z, y, x in spread_windows(volume, usable, SIDE, count):
+        height, width = (ceil_to(side.stop - side.start, TILE_MULTIPLE) for side in (y, x))  # for networks
+        stacks.append(read_condition(volume, stack_slices(volume, z), (y.start, x.start), (height, width)))
+    return stacks

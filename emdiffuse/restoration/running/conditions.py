@@ -30,14 +30,8 @@ def read_condition(
 
     The result is (slice, y, x), each slice scaled by its own range; `origin` and `shape` are (y, x).
     """
-    _, height, width = volume.array.shape
     first, last = min(slices), max(slices)
-    ends = (min(origin[0] + shape[0], height), min(origin[1] + shape[1], width))
-    values = volume.tissue((slice(first, last + 1), slice(origin[0], ends[0]), slice(origin[1], ends[1])))
-    missing = [(0, shape[i] - (ends[i] - origin[i])) for i in range(2)]
-    unit = network_input(values, volume.intensity.at(range(first, last + 1)))
-    unit = np.pad(unit, [(0, 0), *missing], mode="symmetric")
-    return np.ascontiguousarray(unit[[z - first for z in slices]], np.float32)
+    return read_image(volume, first, origin, shape, 1, last + 1 - first)[[z - first for z in slices]]
 
 
 def stand_ins(volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.float32] | None:
@@ -75,26 +69,19 @@ def trusted_around(volume: Volume, z: int) -> tuple[int, int]:
     return found[0], found[-1]
 
 
-def read_stack(
-    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int]
-) -> NDArray[np.float32]:
-    """Return a tile (slice, y, x) of the `stack_slices` of slice z."""
-    return read_condition(volume, stack_slices(volume, z), origin, shape)
-
-
 def read_image(
-    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], scale: int
+    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], scale: int, depth: int = 1
 ) -> NDArray[np.float32]:
-    """Return an input image on the pixel grid of the output, in a tile that may extend past the edges.
+    """Return `depth` input slices from z on, on the output's grid, in a tile that may extend past the edges.
 
-    The result is (1, y, x); `origin` and `shape` are in output pixels. An enlarged tile equals that of the
-    whole input, except for two input pixels along inner borders, which are in the halo.
+    The result is (depth, y, x); `origin` and `shape` are in output pixels. An enlarged tile equals that of
+    the whole input, except for two input pixels along inner borders, which are in the halo.
     """
     begin = [o // scale for o in origin]
     sides = zip(origin, shape, volume.array.shape[1:], strict=True)
     ends = [min(-(-(o + n) // scale), side) for o, n, side in sides]
-    values = volume.tissue((slice(z, z + 1), slice(begin[0], ends[0]), slice(begin[1], ends[1])))
-    unit = enlarge(network_input(values, volume.intensity.at(z)), scale)
+    values = volume.tissue((slice(z, z + depth), slice(begin[0], ends[0]), slice(begin[1], ends[1])))
+    unit = enlarge(network_input(values, volume.intensity.at(range(z, z + depth))), scale)
     unit = unit[:, origin[0] % scale :, origin[1] % scale :][:, : shape[0], : shape[1]]
     missing = [(0, n - have) for n, have in zip(shape, unit.shape[1:], strict=True)]
     return unit if unit.shape[1:] == shape else np.pad(unit, [(0, 0), *missing], mode="symmetric")

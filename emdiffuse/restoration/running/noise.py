@@ -23,6 +23,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from emdiffuse.core.boxes import cells_in, intersect, relative_to
 from emdiffuse.models.devices import upload
 
 NOISE_CELL = 64
@@ -58,16 +59,10 @@ def noise_field(
     `origin` and `shape` are (z, y, x); the origin may be negative. `sample` and `step` must be below 2**32.
     """
     field = np.empty(shape, np.float32)
-    (oz, oy, ox), (nz, ny, nx) = origin, shape
-    for cy in range(oy // NOISE_CELL, -(-(oy + ny) // NOISE_CELL)):
-        for cx in range(ox // NOISE_CELL, -(-(ox + nx) // NOISE_CELL)):
-            top, left = cy * NOISE_CELL, cx * NOISE_CELL
-            ys = slice(max(top, oy), min(top + NOISE_CELL, oy + ny))
-            xs = slice(max(left, ox), min(left + NOISE_CELL, ox + nx))
-            cells = _cells(seed, sample, step, range(oz, oz + nz), cy, cx)
-            field[:, ys.start - oy : ys.stop - oy, xs.start - ox : xs.stop - ox] = cells[
-                :, ys.start - top : ys.stop - top, xs.start - left : xs.stop - left
-            ]
+    zs, ys, xs = (slice(start, start + n) for start, n in zip(origin, shape, strict=True))
+    for (cy, cx), cell in cells_in((ys, xs), (NOISE_CELL, NOISE_CELL), (ys.stop, xs.stop)):
+        cells, part = _cells(seed, sample, step, range(zs.start, zs.stop), cy, cx), intersect(cell, (ys, xs))
+        field[:, *relative_to(part, (ys, xs))] = cells[:, *relative_to(part, cell)]
     return field
 
 

@@ -20,7 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Restoration
-from emdiffuse.core.boxes import Box, relative_to, shape_of
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.core.tiles import Bounds, Tile, support, tiles_in
 from emdiffuse.imaging.mirroring import Annotations
@@ -77,10 +77,8 @@ class RestoredVolume:
     ) -> None:
         self.source, self.cache, header = source, MemoryCache(memory), source.header
         draft = masked(_draft_volume(header), tissue_mask)
-        self.plan, self.tissue_mask = (
-            prepare(draft, model, settings, calibration, denoiser),
-            draft.tissue_mask,
-        )
+        self.plan = prepare(draft, model, settings, calibration, denoiser)
+        self.tissue_mask = draft.tissue_mask
         # neither refers back to this object, so the tiles are freed as soon as it is
         self._engine = Engine(
             partial(_load_model, model, self.plan.restored_by.inputs[1].hash, device, precision)
@@ -135,21 +133,15 @@ class RestoredVolume:
             with self.cache.claim(list(tiles)) as missing:
                 if not missing:
                     return
-                with closing(
-                    self._engine.compute(plan, volume, map(tiles.__getitem__, missing), on_progress)
-                ) as parts:
+                claimed = [tiles[key] for key in missing]
+                with closing(self._engine.compute(plan, volume, claimed, on_progress)) as parts:
                     for part in parts:
                         self.cache.put(part)
 
     def computed_tiles(self, plan: Plan) -> dict[Tile, Part]:
         """Return the cached tiles, numbered as in the plan of the whole restoration."""
-        parts = self.cache.snapshot()
-        return {
-            t: part
-            for part in parts
-            for t in tiles_in(plan.grid, part.box)
-            if support(plan.grid, t) == part.box
-        }
+        pairs = ((tile, part) for part in self.cache.snapshot() for tile in tiles_in(plan.grid, part.box))
+        return {tile: part for tile, part in pairs if support(plan.grid, tile) == part.box}
 
     def read_with_progress(self, name: str, box: Box) -> NDArray[np.generic]:
         """Compute a box like `read`, with a progress bar for large reads by the main thread (not by dask)."""
@@ -258,21 +250,15 @@ def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
 
 def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:
     """Return the interpolation to which the network would add detail, in network units."""
-    grid, scale = plan.grid.z, plan.scale
-    total = np.zeros(shape_of(box), np.float32)
-    # on the pixels of the input
-    (top, bottom), (left, right) = ((side.start // scale, -(-side.stop // scale)) for side in box[1:])
-    corner, shape = (top * scale, left * scale), ((bottom - top) * scale, (right - left) * scale)
-    inside = relative_to(box[1:], np.s_[top * scale : bottom * scale, left * scale : right * scale])
-    for number, z in enumerate(range(box[0].start, box[0].stop)):
+    grid, total = plan.grid.z, np.zeros(shape_of(box), np.float32)
+    corner, shape = (box[1].start, box[2].start), (total.shape[1], total.shape[2])
+    for z, image in enumerate(total, box[0].start):
         if isinstance(grid, ImageStack):
-            total[number] = read_image(volume, z, corner, shape, scale)[0][inside]
+            image[:] = read_image(volume, z, corner, shape, plan.scale)[0]
         elif grid.real(z) is None:
             gap = grid.gap_of(z)
             before, after = read_condition(volume, [grid.good[gap], grid.good[gap + 1]], corner, shape)
-            total[number] = before + np.float32(np.clip(float(grid.position(gap, z)), 0, 1)) * (
-                after - before
-            )
+            image[:] = before + np.float32(np.clip(float(grid.position(gap, z)), 0, 1)) * (after - before)
     return total
 
 

@@ -96,10 +96,8 @@ class Shards:
 
     def part_for(self, tile: Tile, users: Iterable[Index]) -> Box:
         """Return the part of a tile that some of its users need."""
-        return intersect(support(self.grid, tile), hull(map(self._required_box, users)))
-
-    def _required_box(self, index: Index) -> Box:
-        return tuple(sides[n] for sides, n in zip(self._required, index, strict=True))
+        boxes = (tuple(sides[n] for sides, n in zip(self._required, index, strict=True)) for index in users)
+        return intersect(support(self.grid, tile), hull(boxes))
 
 
 def _overlaps(axis: TileAxis, size: int) -> NDArray[np.float64]:

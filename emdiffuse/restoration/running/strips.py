@@ -64,11 +64,8 @@ class Strips:
                 part = unpack(self.plan, content, device)
         except (OSError, EOFError, ValueError, KeyError, zipfile.BadZipFile):
             return None
-        return (
-            part
-            if intersect(box, part.box) == box and len(part.values) == len(self.plan.quantities)
-            else None
-        )
+        complete = intersect(box, part.box) == box and len(part.values) == len(self.plan.quantities)
+        return part if complete else None
 
     def remove(self, tile: Tile) -> None:
         """Delete the strip of a tile, unless another process has it open on Windows."""
