@@ -26,8 +26,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches import gaps
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.patches.origins import ORIGIN_COLUMNS
-from emdiffuse.patches.origins import TRAINING, VALIDATION
+from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
 from emdiffuse.runtime.errors import EmdiffuseError, OutputError
 from emdiffuse.runtime.files.work_folders import mark
 from emdiffuse.runtime.interruption import Interrupted
