@@ -13,13 +13,14 @@ the block is empty and 0 if it is structured. Each part leaves a small summary, 
 from __future__ import annotations
 
 import itertools
-import zipfile
+import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
 from math import inf
 from pathlib import Path
 from typing import Any
+from zipfile import BadZipFile
 
 import numpy as np
 from numpy.typing import NDArray
@@ -237,7 +238,7 @@ class Summaries:
         """Return the summary of a part; compute it, and write its shard of the layer, unless they exist."""
         path = self.plan.work / "summaries" / str(index[0]) / f"{index[1]}-{index[2]}.npz"
         if not self.marks_empty or self.layer.exists(index):
-            with suppress(OSError, EOFError, ValueError, zipfile.BadZipFile), path.open("rb") as stored:
+            with suppress(OSError, EOFError, ValueError, BadZipFile, zlib.error), path.open("rb") as stored:
                 return dict(np.load(stored))
         summary = {}
         if self.marks_empty:
