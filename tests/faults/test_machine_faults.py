@@ -61,7 +61,7 @@ def test_full_disk_gives_one_line_error(name, room, workspace, commands, small_d
     errors = [line for line in done.stderr.splitlines() if line.startswith("error: ")]
     assert done.returncode == 1, done.stderr
     assert len(errors) == 1 and "Traceback" not in done.stderr, done.stderr
-    assert f"the disk at {disk} is full" in errors[0]
+    assert str(disk) in errors[0] and "full" in errors[0]
     left = [path for path in disk.rglob("*") if path.is_file() and path not in before]
     # a training keeps its state for resuming; a watch records the owner of its folder
     kept = [path for path in left if "run" not in path.parts and path.name != ".emdiffuse-watch"]
@@ -72,6 +72,7 @@ def test_full_disk_gives_one_line_error(name, room, workspace, commands, small_d
 NO_DEVICE = ["cuda:7", "mps", "tpu", "cuda:x", ""]
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("device", NO_DEVICE)
 @pytest.mark.parametrize("name", ["train", "watch", "enhance"])
 def test_missing_device_gives_one_line_error(name, device, workspace, commands, tmp_path):

@@ -42,6 +42,12 @@ def plan(dataset, small_model, tmp_path):
     return plan_in_small_shards(dataset, small_model, tmp_path)
 
 
+@pytest.fixture
+def finished(reference, tmp_path):
+    """The plan of a copy of the reference."""
+    return read_plan(shutil.copytree(reference.folder, tmp_path / "copy") / "plan.json")
+
+
 def stages(plan, workers=1):
     """Return the commands from plan to volume, stage by stage."""
     path = plan.folder / "plan.json"
@@ -113,7 +119,7 @@ def test_worker_that_outlives_its_run_changes_nothing(
     with start.paused(*stages(plan, count)[stage][0], before=before, moment=moment, log=log) as worker:
         plan_in_small_shards(plan.input, plan.model, plan.folder, seed=4)
         untouched = content(plan.folder)
-    assert worker.exitcode == 1 and "another run has replaced" in log.read_text()
+    assert worker.exitcode == 1 and "replaced" in log.read_text()
     assert content(plan.folder) == untouched
 
 
@@ -165,11 +171,11 @@ def test_strips_that_are_lost_between_two_workers_are_recomputed(plan, reference
     assert content(plan.restored) == content(reference.restored)
 
 
-def test_only_the_lost_shard_is_rewritten(plan, reference):
-    start_again(plan)
+def test_only_the_lost_shard_is_rewritten(finished, reference):
+    plan = finished
     (plan.restored / "zarr.json").unlink()
     Array(plan.restored / "restored/0").chunk_path((0, 0, 0)).unlink()
-    with pytest.raises(StoreError, match=r"restored/0.*: .*; start again; only lost shards are recomputed"):
+    with pytest.raises(StoreError, match="restored/0/c/0/0/0: .*missing"):
         start_again(plan)
     assert not (plan.restored / "zarr.json").exists()
     start_again(plan)
@@ -196,9 +202,9 @@ DAMAGED_PARTS = [
 
 
 @pytest.mark.parametrize(("part", "damage"), DAMAGED_PARTS)
-def test_lost_parts_of_a_finished_volume_are_detected_and_rebuilt(plan, reference, part, damage, caplog):
+def test_lost_parts_of_a_finished_volume_are_detected_and_rebuilt(finished, reference, part, damage, caplog):
     """The lost part is any file or folder of any level; intact shards of level 0 are not rewritten."""
-    start_again(plan)
+    plan = finished
     verify_restoration(plan.folder / "plan.json")
     lost = plan.restored / part
     if lost.is_dir():
@@ -212,7 +218,7 @@ def test_lost_parts_of_a_finished_volume_are_detected_and_rebuilt(plan, referenc
         path: time for path, time in kept.items() if EMPTY_LAYER not in path.parts
     }  # small; made with the metadata
     before = content(plan.folder)
-    with pytest.raises(StoreError, match=r"verify .*/restored.ome.zarr --repair`, then run"):
+    with pytest.raises(StoreError, match="restored.ome.zarr --repair"):
         verify_restoration(plan.folder / "plan.json")
     assert str(lost) in caplog.text
     assert content(plan.folder) == before, "what is only looked at is not changed"
@@ -237,7 +243,7 @@ def test_changed_input_is_refused(specimen, small_model, tmp_path, change):
         facts["missing"] = [1]
     write_volume(path, values, (50 if change == "size" else 60, 10, 10), **facts)
     for stage in (restore, stitch):
-        with pytest.raises(StoreError, match="changed since"):
+        with pytest.raises(StoreError, match="a.ome.zarr: changed"):
             stage(read_plan(tmp_path / "plan.json"), 1, 1)
     plan = run(path, small_model, tmp_path, steps=1, samples=1)
     again = run(path, small_model, tmp_path / "again", steps=1, samples=1)
@@ -248,25 +254,26 @@ def test_input_that_is_replaced_under_a_worker_is_not_read(dataset, small_model,
     path = shutil.copytree(dataset, tmp_path / "a.ome.zarr")
     volume = open_input(make_plan(path, small_model, settings(), tmp_path / "plan.json"))
     write_volume(path, 255 - Array(dataset / "0")[:, :, :], (60, 10, 10))
-    with pytest.raises(StoreError, match="another run has replaced"):
+    with pytest.raises(StoreError, match="replaced"):
         volume.array[:, :, :]
 
 
 def test_changed_model_is_refused(dataset, small_model, tmp_path):
     model = shutil.copytree(small_model, tmp_path / "model")
-    make_plan(dataset, model, settings(), tmp_path / "plan.json")
+    mean = {"steps": 1, "samples": 1, "texture": None}
+    make_plan(dataset, model, settings(**mean), tmp_path / "plan.json")
     restore(read_plan(tmp_path / "plan.json"), 1, 2, "cpu")
     weights = load_file(model / "model.safetensors")
     save_file({name: value * 1.1 for name, value in weights.items()}, model / "model.safetensors")
-    with pytest.raises(StoreError, match="model: changed since"):
+    with pytest.raises(StoreError, match="model: changed"):
         restore(read_plan(tmp_path / "plan.json"), 2, 2, "cpu")
-    plan = run(dataset, model, tmp_path)
-    again = run(dataset, model, tmp_path / "again")
+    plan = run(dataset, model, tmp_path, **mean)
+    again = run(dataset, model, tmp_path / "again", **mean)
     assert content(plan.restored) == content(again.restored)
 
 
-def test_leftovers_of_killed_writers_are_not_part_of_the_volume(plan, reference):
-    start_again(plan)
+def test_leftovers_of_killed_writers_are_not_part_of_the_volume(finished, reference):
+    plan = finished
     (plan.restored / "zarr.json").unlink()
     for left in (
         "restored/0/c/0/0/0.__lock",

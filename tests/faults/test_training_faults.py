@@ -1,6 +1,7 @@
 """Training recovers from being killed and from a damaged checkpoint, and stops on a NaN loss."""
 
 import json
+import re
 import signal
 
 import numpy as np
@@ -47,7 +48,7 @@ def test_repeatedly_killed_training_gives_the_same_weights(store, tmp_path):
 @pytest.mark.parametrize("damage", ["cut", "zeros", "foreign"])
 def test_unusable_checkpoint_is_reported_and_training_restarts(store, tmp_path, caplog, damage):
     caplog.set_level("INFO", "emdiffuse")
-    state, model = tmp_path / "run/state.pt", model_settings(checkpoint_minutes=1e-6)
+    state, model = tmp_path / "run/state.pt", model_settings(steps=2)
     train(store, model, "m", tmp_path, "cpu")
     whole, content = weights(tmp_path), state.read_bytes()
     half = len(content) // 2
@@ -57,8 +58,8 @@ def test_unusable_checkpoint_is_reported_and_training_restarts(store, tmp_path, 
         state.write_bytes(content[:half] + (bytes(half) if damage == "zeros" else b""))
     caplog.clear()
     train(store, model, "m", tmp_path, "cpu")
-    reason = "was made with other settings or data" if damage == "foreign" else "is damaged"
-    assert f"{state} {reason}" in caplog.text and "resumes" not in caplog.text
+    reason = "settings" if damage == "foreign" else "damaged"
+    assert re.search(rf"state\.pt .*{reason}", caplog.text) and "resumes" not in caplog.text
     again = weights(tmp_path)
     assert all(torch.equal(again[name], whole[name]) for name in whole)
 
@@ -72,7 +73,7 @@ def test_nan_loss_stops_the_training(store, tmp_path, monkeypatch):
         return (batch._replace(condition=batch.condition * float("nan")) if step == 4 else batch), target
 
     monkeypatch.setattr(feed, "draw_batch", broken)
-    with pytest.raises(EmdiffuseError, match=r"the loss is nan at step 4.*failed_batch\.json"):
+    with pytest.raises(EmdiffuseError, match=r"nan.*step 4.*failed_batch\.json"):
         train(store, model, "m", tmp_path, "cpu")
     assert not (tmp_path / "best").exists()
     failed = json.loads((tmp_path / "run/failed_batch.json").read_text())

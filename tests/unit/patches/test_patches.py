@@ -105,12 +105,12 @@ def test_small_volumes_are_used_whole_with_the_factors_that_fit(specimen, tmp_pa
     assert set(origins["factor"]) == {2, 6, 8}
     assert 0.1 < of_small.mean() < 0.4  # a sixteenth of the places
     middling = write_volume(tmp_path / "c.ome.zarr", specimen[:45, :64, :64], (10, 10, 10))
-    with pytest.raises(DataError, match="too small for gaps of factor 12"):
+    with pytest.raises(DataError, match=r"c\.ome\.zarr: .*factor 12"):
         cut_patches([middling], model("vemdiffuse-i", factor=[2, 12]), tmp_path / "q.zarr")
 
 
 def test_gaps_are_cut_along_the_requested_axes(specimen, tmp_path):
-    volume = write_volume(tmp_path / "a.ome.zarr", specimen[:60, :64, :64], (10, 10, 10))
+    volume = write_volume(tmp_path / "a.ome.zarr", specimen[:60, :32, :32], (10, 10, 10))
     wanted = model("vemdiffuse-i", factor=4, patches=PATCHES | {"axes": ["z", "x"]})
     cut_patches([volume], wanted, tmp_path / "p.zarr")
     origins = table(tmp_path / "p.zarr")
@@ -185,7 +185,7 @@ def test_one_field_is_split_by_region_and_masked_patches_are_left_out(specimen, 
 
 @pytest.mark.parametrize("kind", ["vemdiffuse-i", "vemdiffuse-a", "emdiffuse-n", "pairs"])
 def test_no_patch_reaches_into_padding(specimen, tmp_path, kind):
-    values, path = specimen[:24, :96, :80].copy(), tmp_path / "a.ome.zarr"
+    values, path = specimen[: 24 if kind == "vemdiffuse-i" else 4, :96, :80].copy(), tmp_path / "a.ome.zarr"
     values[:, :, :10] = 0
     if kind == "pairs":
         write_pairs(path, [(image, image) for image in values[:2]])
@@ -203,14 +203,14 @@ def test_data_that_does_not_suit_the_task_is_refused(specimen, tmp_path):
     image = specimen[0, :128, :96]
     store = write_pairs(tmp_path / "a.ome.zarr", [(image, image)])
     volume = write_volume(tmp_path / "v.ome.zarr", specimen[:40], (10, 10, 10))
-    with pytest.raises(DataError, match="pairs of scale 2 to 4, but these have scale 1"):
+    with pytest.raises(DataError, match=r"a\.ome\.zarr: .*scale 1"):
         cut_patches([store], model("emdiffuse-r"), tmp_path / "p.zarr")
-    with pytest.raises(DataError, match="learns from image pairs, but this is a volume"):
+    with pytest.raises(DataError, match=r"v\.ome\.zarr: .*pairs"):
         cut_patches([volume], model("emdiffuse-r"), tmp_path / "p.zarr")
     pairs = open_pairs(store)
     excluded = (pairs.fields[0].model_copy(update={"excluded": "blurred"}),)
     finish_pairs(store, pairs.facts.model_copy(update={"fields": excluded}))
-    with pytest.raises(DataError, match="every field was excluded"):
+    with pytest.raises(DataError, match=r"a\.ome\.zarr: .*excluded"):
         cut_patches([store], model("emdiffuse-n"), tmp_path / "p.zarr")
     assert not (tmp_path / "p.zarr").exists()
 

@@ -53,7 +53,7 @@ def settings(**patches):
 def test_slice_is_never_its_own_neighbour():
     assert [context_slices(z, 3) for z in range(3)] == [(1, 0, 1), (0, 1, 2), (1, 2, 1)]
     assert [context_slices(z, 5, missing=[1, 4]) for z in (0, 2, 3)] == [(2, 0, 2), (0, 2, 3), (2, 3, 2)]
-    with pytest.raises(DataError, match="there is only one slice"):
+    with pytest.raises(DataError, match="one slice"):
         context_slices(0, 2, missing=[1])
 
 
@@ -118,20 +118,20 @@ def test_stack_is_denoised_with_context_and_then_interpolated(specimen, model, s
 
     tifffile.imwrite(tmp_path / "one.tif", values[0], photometric="minisblack")
     for work in (enhance, adapt):
-        with pytest.raises(DataError, match=r"one.tif: this model needs the neighbouring slices"):
+        with pytest.raises(DataError, match="one.tif: .*neighbouring"):
             work(tmp_path / "one.tif", tmp_path / "o.tif", context)
     assert not (tmp_path / "o.tif").exists()
 
 
 def test_images_without_neighbours_are_refused(specimen, model, tmp_path):
     images = write_volume(tmp_path / "i.ome.zarr", specimen[:4, :64, :64], (10, 10, 10), kind="images")
-    words = "needs the neighbouring slices of a volume, but separate images have none"
+    words = r"i\.ome\.zarr: .*neighbouring"
     with pytest.raises(DataError, match=words):
         run(images, model, tmp_path / "r", samples=1, texture=None, steps=None, name=None)
     with pytest.raises(DataError, match=words):
         cut_patches([images], settings(), tmp_path / "p.zarr")
     pairs = [(specimen[z, :64, :64],) * 2 for z in range(4)]
-    with pytest.raises(DataError, match=r"`patches.context` needs neighbouring slices"):
+    with pytest.raises(DataError, match=r"s\.ome\.zarr: `patches.context`"):
         cut_patches([write_pairs(tmp_path / "s.ome.zarr", pairs)], settings(), tmp_path / "p.zarr")
     degraded = write_pairs(tmp_path / "d.ome.zarr", pairs, degraded={"every": 1})
     cut_patches([degraded], settings(), tmp_path / "p.zarr")

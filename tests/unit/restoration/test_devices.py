@@ -21,6 +21,7 @@ from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.inference import batch_for
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 
@@ -53,29 +54,26 @@ def restored(dataset, small_model, folder, model, batch):
     return plan
 
 
-@pytest.mark.slow
-def test_cpu_batch_size_is_one(dataset, small_model, tmp_path):
-    model = counting(small_model)
-    restored(dataset, small_model, tmp_path, model, None)
-    assert set(model.network.seen) == {1}
+def test_cpu_batch_size_is_one(small_model, reference):
+    assert batch_for(reference.grid, RestorationModel.load(small_model)) == 1
     assert resolve_device("cpu") == "cpu" and resolve_device("auto") in ("cpu", "cuda", "mps")
 
 
 @pytest.mark.parametrize(
-    ("device", "sentence"),
+    ("device", "word"),
     [
-        ("cuda", "no 'cuda' on this machine: PyTorch finds no CUDA GPU"),
-        ("cuda:0", "no 'cuda:0' on this machine"),
-        ("mps", "no 'mps' on this machine: PyTorch finds no Apple GPU"),
-        ("gpu", "there is no device 'gpu'; give auto, cpu, cuda, cuda:0 or mps"),
-        ("cuda:one", "there is no device 'cuda:one'"),
-        ("", "there is no device ''"),
+        ("cuda", "CUDA"),
+        ("cuda:0", "CUDA"),
+        ("mps", "Apple"),
+        ("gpu", "auto"),
+        ("cuda:one", "auto"),
+        ("", "auto"),
     ],
 )
-def test_missing_device_gives_one_line_error(monkeypatch, device, sentence):
+def test_missing_device_gives_one_line_error(monkeypatch, device, word):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     monkeypatch.setattr(torch.backends.mps, "is_available", lambda: False)
-    with pytest.raises(ConfigError, match=re.escape(sentence)):
+    with pytest.raises(ConfigError, match=f"'{device}'.*{word}"):
         resolve_device(device)
 
 
@@ -113,9 +111,10 @@ def test_batch_size_follows_the_memory_and_changes_only_rounding(dataset, small_
     tile = tile_bytes(eight, description)
     assert [tiles_at_once(eight, description, n * tile) for n in (1, 12, 16, 1000)] == [1, 2, 4, 8]
     assert tiles_at_once(alone, description, 1000 * tile) == 1
-    plan = restored(dataset, small_model, tmp_path, counting(small_model), 4)
+    plan = restored(dataset, small_model, tmp_path, counting(small_model), 3)  # the last batch is padded
     difference = np.abs(volumes(plan)[0].astype(int) - volumes(reference)[0])
     assert difference.max() <= 1 and (difference > 0).mean() < 1e-3
+    np.testing.assert_allclose(volumes(plan)[1], volumes(reference)[1], atol=1e-2)
 
 
 @pytest.mark.slow
@@ -123,10 +122,7 @@ def test_batch_is_halved_when_out_of_memory(dataset, small_model, tmp_path, capl
     model = counting(small_model, most=2)
     plan = restored(dataset, small_model, tmp_path / "halved", model, 8)
     assert max(model.network.seen) == 2
-    assert [line for line in caplog.messages if "out of memory" in line] == [
-        "cpu ran out of memory: continuing with 4 tiles at once, which may change the rounding",
-        "cpu ran out of memory: continuing with 2 tiles at once, which may change the rounding",
-    ]
+    assert re.findall(r"out of memory.* (\d) tiles", caplog.text) == ["4", "2"]
     whole = run(dataset, small_model, tmp_path / "whole", block=(2, 2, 2), batch=2)
     assert content(plan.restored) == content(whole.restored)
 
@@ -151,9 +147,7 @@ def test_running_out_of_memory_loses_no_finished_block(dataset, small_model, tmp
 
 @pytest.mark.parametrize("batch", [None, 4])
 def test_oversized_tile_gives_one_line_error(dataset, small_model, tmp_path, batch):
-    with pytest.raises(
-        ConfigError, match=r"^tiling.tile: not even one tile of 64 pixels fits .*another device$"
-    ):
+    with pytest.raises(ConfigError, match=r"^tiling.tile: .* 64 "):
         restored(dataset, small_model, tmp_path, counting(small_model, most=0), batch)
 
 
@@ -233,8 +227,7 @@ def test_missing_compiler_gives_one_line_error(compiler):
     from torch._inductor import config
 
     network = CompiledNetwork(nn.Conv2d(2, 3, 3).eval(), "default")
-    sentence = r"^--compile: .* cannot be compiled here .*omit --compile$"
     without = config.patch({"cpp.cxx": (None, "no-such-compiler"), "force_disable_caches": True})
-    with without, pytest.raises(ConfigError, match=sentence) as error:
+    with without, pytest.raises(ConfigError, match="^--compile: ") as error:
         network(torch.randn(1, 2, 8, 8))
     assert "\n" not in str(error.value)

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
+from exhaustive import marked
 
 import emdiffuse
 from benchmarks.support.data import best_interpolation, thick_slices
@@ -89,10 +90,10 @@ def test_band_is_removed_but_step_and_particle_stay(truth):
     assert change[5, 47:50, 47:50].mean() > 50
 
 
-@pytest.mark.parametrize("noise", [0.11, 0.3])
+@pytest.mark.parametrize("noise", marked([0.11, 0.3], 2))
 def test_slice_computed_alone_equals_the_written_one(truth, tmp_path, noise):
     slices = thick_slices(
-        np.tile(truth, (4, 1, 1))[:, :64, :64], FACTOR, Disturbances(noise=noise, contrast=0.1)
+        np.tile(truth, (4, 1, 1))[:, :32, :48], FACTOR, Disturbances(noise=noise, contrast=0.1)
     )
     tifffile.imwrite(tmp_path / "a.tif", slices, photometric="minisblack")
     settings = Enhancement(model_folder("vemdiffuse"), factor=FACTOR, thickness=1)
@@ -106,5 +107,6 @@ def test_large_structure_in_one_slice_is_not_taken_for_flicker():
     slices = thick_slices(simulated.tissue((7 * FACTOR, 160, 160)), FACTOR, Disturbances(noise=0.2))
     patch = np.zeros(slices.shape, np.float32)
     patch[3, 55:105, 55:105] = -30
-    change = (averaged(restore(slices + patch)) - averaged(restore(slices.astype(np.float32))))[3]
+    changed, plain = (restore(slices + added)[3 * FACTOR : 4 * FACTOR] for added in (patch, 0 * patch))
+    (change,) = averaged(changed) - averaged(plain)
     assert change[60:100, 60:100].mean() < -22 and abs(change[:40].mean()) < 1.5

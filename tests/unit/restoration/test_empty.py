@@ -43,7 +43,7 @@ def gap(mussel, small_model, tmp_path_factory):
     """The gap between the two images, filled by a network with random weights, with and without the rule."""
     folder = tmp_path_factory.mktemp("gap")
     volume = write_volume(folder / "a.ome.zarr", mussel, (40, 10, 10), **ranges(mussel))
-    plans = {key: run(volume, small_model, folder / key, empty=key) for key in ("plain", "restore")}
+    plans = {key: run(volume, small_model, folder / key, tile=128, empty=key) for key in ("plain", "restore")}
     return open_volume(volume), plans
 
 
@@ -97,7 +97,7 @@ def test_empty_regions_are_marked(gap, mussel):
 def test_empty_detection_is_independent_of_tiles_and_workers(gap, mussel, small_model, tmp_path, others):
     """Tiles change a network's result, but never which regions are empty."""
     volume, plans = gap
-    plan = run(volume.path, small_model, tmp_path, empty="plain", **others)
+    plan = run(volume.path, small_model, tmp_path, empty="plain", **{"tile": 128} | others)
     same = [EMPTY_LAYER] if "tile" in others else [EMPTY_LAYER, "restored"]
     for name in same:
         one, two = (Array(p.restored / name / "0")[:, :, :] for p in (plans["plain"], plan))
@@ -136,7 +136,7 @@ def test_posterior_mean_of_an_image_is_smooth_in_resin_and_only_marked(mussel, t
     )
     defaults = {"samples": 1, "name": None, "texture": None}
     plans = {
-        key: run(images, model_folder(model), tmp_path / str(key), empty=key, steps=1, **defaults)
+        key: run(images, model_folder(model), tmp_path / str(key), tile=256, empty=key, steps=1, **defaults)
         for key in (None, "mark", "restore")
     }
     values = {key: Array(plan.restored / "restored" / "0")[:, :, :] for key, plan in plans.items()}
@@ -163,7 +163,7 @@ def test_empty_regions_of_an_image_keep_their_local_mean(mussel, tmp_path, task)
         tmp_path / "a.ome.zarr", mussel[:1], (10, 10, 10), kind="images", **ranges(mussel[:1])
     )
     model = image_model(tmp_path / "model", task)
-    plan = run(images, model, tmp_path / "plain", empty="plain", steps=1, samples=1, name=None, texture=None)
+    plan = run(images, model, tmp_path, tile=256, empty="plain", steps=1, samples=1, name=None, texture=None)
     scale = plan.scale
     (restored,) = Array(plan.restored / "restored" / "0")[:, :, :]
     (layer,) = Array(plan.restored / EMPTY_LAYER / "0")[:, :, :]

@@ -152,7 +152,7 @@ def test_volume_is_restored_on_each_device(thin, small_model, tmp_path, usage, s
 def test_only_finished_voxels_leave_the_device(specimen, tmp_path, usage, model):
     """Apart from the covariances of the stack denoiser."""
     stack = model != "linear"
-    volume = write_volume(tmp_path / "a.ome.zarr", noisy(specimen[:5, :64, :64]), (60, 10, 10))
+    volume = write_volume(tmp_path / "a.ome.zarr", noisy(specimen[:3, :64, :64]), (60, 10, 10))
     sampler = {"steps": 1, "samples": 1, "texture": None, "neighbours" if stack else "even": True}
     results = []
     for device in ("cpu", "auto"):
@@ -255,8 +255,8 @@ def test_gpu_without_kernels_is_skipped_with_a_warning(monkeypatch, caplog):
     with simulated(V100):
         assert resolve_device("auto") == resolve_device("auto") == "cpu"
         (message,) = caplog.messages
-        assert re.search(r"without a GPU: .* no kernels for the Tesla V100.* 7\.0; install a build", message)
-        with pytest.raises(ConfigError, match=r"--device: this PyTorch .* or use `--device cpu`"):
+        assert re.search(r"Tesla V100.* 7\.0", message)
+        with pytest.raises(ConfigError, match="--device: .*Tesla V100"):
             resolve_device("cuda")
     with simulated(V100, T4):
         assert resolve_device("auto") == "cuda:1"

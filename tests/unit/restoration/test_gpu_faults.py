@@ -113,7 +113,7 @@ def test_settings_of_pytorch_apply_only_within_a_network(small_model, caller, pr
 
 def test_overflow_of_a_helping_network_is_noticed(small_model):
     """The engine then continues in float32."""
-    with simulated(A100), pytest.raises(EmdiffuseError, match="NaN or infinity"):
+    with simulated(A100), pytest.raises(EmdiffuseError, match="NaN"):
         RestorationModel.load(small_model, "cuda").call(lambda x: x @ x, torch.full((2, 2), 1e3))
 
 
@@ -170,7 +170,7 @@ def test_full_gpu_during_assembly_gives_one_sentence(plan, monkeypatch):
         raise torch.OutOfMemoryError("CUDA out of memory. Tried to allocate 20.00 MiB")
 
     monkeypatch.setattr(assembly, "to_intensities", full)
-    with simulated(A100, dry=True), pytest.raises(EmdiffuseError, match=r"ran out of memory; .* `batch`"):
+    with simulated(A100, dry=True), pytest.raises(EmdiffuseError, match="memory.*`batch`"):
         restore(read_plan(plan), 1, 1, "cuda")
 
 

@@ -117,10 +117,11 @@ def test_threads_compute_each_tile_once(both):
     assert not alone.missing(whole)
 
 
-def test_cancelled_tiles_are_computed_by_next_read(both):
-    _, volume = both
-    alone = again(volume)
-    box = tuple(slice(0, min(n, 8)) for n in alone.plan.shape)
+def test_cancelled_tiles_are_computed_by_next_read(specimen, small_model):
+    volume, alone = (
+        emdiffuse.restore(specimen[:7:6, :40, :40], small_model, factor=6).volume for _ in range(2)
+    )
+    box = (slice(0, 7), slice(0, 8), slice(0, 8))
 
     def stop(tiles):
         raise Stopped

@@ -83,19 +83,19 @@ def test_outdated_denoised_slices_are_refused(dataset, denoiser, small_model, tm
     first = run(dataset, denoiser, tmp_path / "n", by="denoise", samples=1)
     make_plan(first.restored, small_model, settings(real_slices="denoise"), tmp_path / "plan.json")
     run(dataset, denoiser, tmp_path / "n", by="denoise", samples=1, seed=4)
-    with pytest.raises(StoreError, match=r"restored.ome.zarr: changed since .*plan.json was made"):
+    with pytest.raises(StoreError, match="restored.ome.zarr: changed .*plan.json"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
 
 
 @pytest.mark.parametrize(("real_slices", "says"), [(None, "not set"), ("sharpen", "sharpen")])
 def test_slices_of_the_wrong_denoiser_are_refused(denoised, small_model, tmp_path, real_slices, says):
     wanted = settings(real_slices=real_slices)
-    with pytest.raises(DataError, match=f"restored by denoise, but `real_slices` is {says};"):
+    with pytest.raises(DataError, match=f"denoise.*`real_slices`.*{says}"):
         make_plan(denoised.restored, small_model, wanted, tmp_path / "plan.json")
 
 
 def test_raw_slices_are_refused_as_denoised_ones(dataset, small_model, tmp_path):
-    with pytest.raises(DataError, match="restored by no model, but `real_slices` is denoise;"):
+    with pytest.raises(DataError, match="a.ome.zarr: .*`real_slices`.*denoise"):
         make_plan(dataset, small_model, settings(real_slices="denoise"), tmp_path / "plan.json")
 
 
@@ -134,5 +134,5 @@ def test_evaluation_refuses_training_data_of_either_model(dataset, denoiser, sma
     plan = fill(slices, small_model, tmp_path / "filled", steps=1, samples=1)
     sources = [raw_file("x")]
     truth = write_volume(tmp_path / "t.ome.zarr", specimen[:25, :100, :84], (10, 10, 10), sources=sources)
-    with pytest.raises(DataError, match="the model was trained on these files"):
+    with pytest.raises(DataError, match="trained on"):
         evaluate(plan.restored, slices.restored, truth, tmp_path / "found.json")

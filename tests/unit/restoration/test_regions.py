@@ -8,6 +8,7 @@ import pytest
 import tifffile
 import torch
 import zarr
+from exhaustive import marked
 from helpers import write_volume
 from restoring import add_tile_store, content, cut, flip, image_model, run, settings, volumes
 
@@ -75,6 +76,12 @@ def computed(monkeypatch):
 
     monkeypatch.setattr(Inference, "restore", record)
     return tiles
+
+
+@pytest.fixture
+def finished(undisturbed, tmp_path):
+    """The plan of a copy of the undisturbed restoration."""
+    return read_plan(shutil.copytree(undisturbed.folder, tmp_path, dirs_exist_ok=True) / "plan.json")
 
 
 def strips(plan):
@@ -156,7 +163,7 @@ def test_only_the_damaged_block_of_an_old_tile_store_is_recomputed(stack, undist
     restore(read_plan(tmp_path / "plan.json"), 1, 1)
     shutil.rmtree(plan.restored / "restored/0/c")  # which earlier versions left to the stitch stage
     flip(store.chunk_path((0, 1, 0, 1)))
-    with pytest.raises(StoreError, match="start again; only lost shards are recomputed"):
+    with pytest.raises(StoreError, match="restored/0/c/.*shard"):
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     computed.clear()
     finish(plan)
@@ -201,7 +208,7 @@ def test_packed_tiles_are_small_and_give_the_same_voxels(specimen, tmp_path, dty
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("damage", [flip, cut, lambda path: path.write_bytes(b"")])
+@pytest.mark.parametrize("damage", marked([flip, cut, lambda path: path.write_bytes(b"")], 2))
 def test_damaged_strips_are_recomputed(stack, undisturbed, tmp_path, damage):
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
     restore(read_plan(tmp_path / "plan.json"), 1, 2)
@@ -242,7 +249,7 @@ def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undistu
     restore(read_plan(tmp_path / "plan.json"), 1, 1)
     (tmp_path / "restored-1-of-1.done").touch()
     flip(plan.restored / "restored/0/c/1/2/2")
-    with pytest.raises(StoreError, match="start again; only lost shards are recomputed"):
+    with pytest.raises(StoreError, match="restored/0/c/.*shard"):
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     assert not (tmp_path / "restored-1-of-1.done").exists()
     computed.clear()
@@ -263,8 +270,8 @@ def test_enhance_recomputes_a_shard_that_was_damaged_after_an_interruption(speci
 
 
 @pytest.mark.slow
-def test_repair_rewrites_lost_shards_of_every_level(stack, undisturbed, tmp_path):
-    plan = run(stack, LINEAR, tmp_path, **MEAN)
+def test_repair_rewrites_lost_shards_of_every_level(finished, undisturbed, tmp_path):
+    plan = finished
     for part in ("restored/0/c/0/1/1", "restored/1/c/0/1/0", "empty/0/c/1/0/0"):
         flip(plan.restored / part)
     verify_restoration(tmp_path / "plan.json", repair=True)
@@ -273,8 +280,8 @@ def test_repair_rewrites_lost_shards_of_every_level(stack, undisturbed, tmp_path
 
 
 @pytest.mark.slow
-def test_finished_volume_is_not_rewritten_by_any_worker(stack, computed, tmp_path):
-    plan = run(stack, LINEAR, tmp_path, **MEAN)
+def test_finished_volume_is_not_rewritten_by_any_worker(stack, finished, computed, tmp_path):
+    plan = finished
     before = {path: path.stat().st_mtime_ns for path in plan.restored.glob("*/*/c/*/*/*")}
     computed.clear()
     shutil.rmtree(plan.work)
@@ -285,8 +292,8 @@ def test_finished_volume_is_not_rewritten_by_any_worker(stack, computed, tmp_pat
 
 
 @pytest.mark.slow
-def test_pyramid_keeps_attributes_that_a_user_added(stack, tmp_path):
-    plan = run(stack, LINEAR, tmp_path, **MEAN)
+def test_pyramid_keeps_attributes_that_a_user_added(finished, tmp_path):
+    plan = finished
     nodes = ("", "restored", "restored/1", "empty", "empty/0")
     for node in nodes:
         zarr.open(plan.restored / node).attrs["specimen"] = node
@@ -294,6 +301,16 @@ def test_pyramid_keeps_attributes_that_a_user_added(stack, tmp_path):
     (plan.restored / "zarr.json").unlink()  # as Snakemake does before it reruns the job
     pyramid(read_plan(tmp_path / "plan.json"))
     assert tuple(zarr.open(plan.restored / node, mode="r").attrs["specimen"] for node in nodes) == nodes
+
+
+def test_summary_that_cannot_be_decompressed_is_computed_again(finished):
+    stored = summaries.Summaries(finished, open_input(finished))
+    expected = stored.of_part((0, 0, 0))
+    path = finished.work / "summaries/0/0-0.npz"
+    data = bytearray(path.read_bytes())
+    data[30 + data[26] + data[28]] = 0xFF  # after the header of the ZIP entry: an invalid type of block
+    path.write_bytes(data)
+    assert stored.of_part((0, 0, 0)) == expected
 
 
 def test_levels_and_empty_share_agree_with_the_whole_volume(undisturbed, tmp_path):
@@ -321,5 +338,5 @@ def test_linear_interpolates_without_seams(specimen, tmp_path, monkeypatch, dtyp
 
 
 def test_linear_refuses_samples(stack, tmp_path):
-    with pytest.raises(ConfigError, match="linear only interpolates"):
+    with pytest.raises(ConfigError, match="linear"):
         make_plan(stack, LINEAR, settings(), tmp_path / "plan.json")

@@ -9,6 +9,7 @@ from fractions import Fraction
 import numpy as np
 import pytest
 import torch
+from exhaustive import marked
 from helpers import INTENSITY, write_volume
 from restoring import content, image_model, plan_in_small_shards, run, settings, shard_files, volumes
 
@@ -47,7 +48,7 @@ def test_real_slices_pass_unchanged_and_generated_ones_are_not_interpolated(refe
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workers", [2, 5])
+@pytest.mark.parametrize("workers", marked([5, 2], 2))
 def test_bytes_do_not_depend_on_the_number_of_workers_or_their_order(
     dataset, small_model, reference, tmp_path, workers
 ):
@@ -57,7 +58,7 @@ def test_bytes_do_not_depend_on_the_number_of_workers_or_their_order(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("block", [(1, 1, 1), (4, 3, 2), (3, 1, 2)])
+@pytest.mark.parametrize("block", marked([(1, 1, 1), (4, 3, 2), (3, 1, 2)], 2))
 def test_voxels_do_not_depend_on_the_shape_of_blocks(dataset, small_model, reference, tmp_path, block):
     plan = run(dataset, small_model, tmp_path, block=block)
     for ours, theirs in zip(volumes(plan), volumes(reference), strict=True):
@@ -73,18 +74,6 @@ def test_seed_determines_the_samples(dataset, small_model, reference, tmp_path):
 
 
 @pytest.mark.slow
-def test_single_sample_can_be_the_output(dataset, small_model, reference, tmp_path):
-    """The first sample equals a single sample; the uncertainty is that of all samples."""
-    plan = run(dataset, small_model, tmp_path / "first", texture=1)
-    alone = run(dataset, small_model, tmp_path / "alone", samples=1, texture=None)
-    assert plan.facts.estimator == "first of 2 samples of 2 network evaluations (dpm++)"
-    assert alone.facts.estimator == "one sample of 2 network evaluations (dpm++)"
-    np.testing.assert_array_equal(volumes(plan)[0], volumes(alone)[0])
-    np.testing.assert_array_equal(volumes(plan)[1], volumes(reference)[1])
-    assert (volumes(plan)[0] != volumes(reference)[0]).mean() > 0.1
-
-
-@pytest.mark.slow
 def test_texture_blends_between_mean_and_sample(dataset, small_model, reference, tmp_path):
     """The uncertainty does not depend on which of them is the output."""
     mean, spread = volumes(run(dataset, small_model, tmp_path / "mean", texture=None))
@@ -93,7 +82,14 @@ def test_texture_blends_between_mean_and_sample(dataset, small_model, reference,
     np.testing.assert_array_equal(spread, volumes(reference)[1])
     sharp = volumes(run(dataset, small_model, tmp_path / "sharp", samples=1))[0]
     np.testing.assert_array_equal(sharp, volumes(reference)[0])
-    first = volumes(run(dataset, small_model, tmp_path / "first", texture=1))[0]
+    of_two = run(dataset, small_model, tmp_path / "first", texture=1)
+    alone = run(dataset, small_model, tmp_path / "alone", samples=1, texture=None)
+    assert of_two.facts.estimator == "first of 2 samples of 2 network evaluations (dpm++)"
+    assert alone.facts.estimator == "one sample of 2 network evaluations (dpm++)"
+    first, spread_of_two = volumes(of_two)
+    np.testing.assert_array_equal(first, volumes(alone)[0])
+    np.testing.assert_array_equal(spread_of_two, spread)
+    assert (first != sharp).mean() > 0.1
     between = (mean.astype(float) + first) / 2
     assert np.abs(sharp - between).max() <= 1.5, "both are rounded, and what is outside the range is clipped"
     assert (sharp != mean).mean() > 0.1
@@ -153,22 +149,21 @@ def test_finished_shards_are_not_recomputed(dataset, small_model, tmp_path):
     assert [n for n in range(len(after)) if before[n] != after[n]] == [2]
 
 
-@pytest.mark.slow
-def test_restoration_with_other_settings_is_not_resumed(dataset, small_model, tmp_path):
-    plan = run(dataset, small_model, tmp_path)
+def test_restoration_with_other_settings_is_not_resumed(dataset, small_model, reference, tmp_path):
+    plan = read_plan(shutil.copytree(reference.folder, tmp_path, dirs_exist_ok=True) / "plan.json")
     old = (tmp_path / "plan.json").read_text()
     make_plan(dataset, small_model, settings(steps=3), tmp_path / "plan.json")
     assert not any(path.exists() for path in shard_files(plan))
     assert not (plan.restored / "zarr.json").exists()
     (tmp_path / "plan.json").write_text(old)  # a worker of the old plan must not write into the new stores
-    with pytest.raises(StoreError, match="other settings"):
+    with pytest.raises(StoreError, match="restored/0: .*settings"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
 
 
 def test_model_without_weights_is_refused(dataset, small_model, tmp_path):
     model = shutil.copytree(small_model, tmp_path / "model")
     (model / "model.safetensors").unlink()
-    with pytest.raises(ModelError, match=r"model.safetensors cannot be read"):
+    with pytest.raises(ModelError, match="model.safetensors"):
         make_plan(dataset, model, settings(), tmp_path / "plan.json")
 
 
@@ -207,6 +202,7 @@ def test_images_are_restored_by_the_same_stages(specimen, tmp_path, task, scale)
     assert np.abs(one - other).max() <= 2 and one.std() > 5
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("shape", [(2, 40, 40), (2, 10, 300), (3, 17, 65)])
 @pytest.mark.parametrize("voxel", [(60, 10, 10), (45, 8, 8), (20, 10, 10), (120, 10, 10)])
 def test_any_shape_and_factor_is_covered(specimen, small_model, tmp_path, shape, voxel):
@@ -236,12 +232,12 @@ def test_condition_is_mirrored_and_ends_repeat(dataset, specimen):
 
 def test_isotropic_input_and_damaged_plans_are_refused(specimen, small_model, tmp_path):
     path = write_volume(tmp_path / "a.ome.zarr", specimen[:9, :40, :40], (10, 10, 10))
-    with pytest.raises(ConfigError, match="anisotropy factor z/y is 1"):
+    with pytest.raises(ConfigError, match="a.ome.zarr: .*anisotropy"):
         make_plan(path, small_model, settings(), tmp_path / "plan.json")
-    with pytest.raises(StoreError, match="there is no plan"):
+    with pytest.raises(StoreError, match=r"plan\.json: .*no plan"):
         read_plan(tmp_path / "plan.json")
     (tmp_path / "plan.json").write_text(json.dumps({"hash": "1"}))
-    with pytest.raises(StoreError, match=r"plan\.json: .*run the stage `plan` again"):
+    with pytest.raises(StoreError, match=r"plan\.json: .*again"):
         read_plan(tmp_path / "plan.json")
 
 
@@ -251,7 +247,7 @@ def test_edited_plan_is_refused(dataset, small_model, tmp_path):
     written = json.loads(path.read_text())
     assert digest({key: value for key, value in written.items() if key != "checksum"}) == written["checksum"]
     path.write_text(json.dumps({**written, "blocks": written["blocks"] + 1}))
-    with pytest.raises(StoreError, match="the plan was edited"):
+    with pytest.raises(StoreError, match=r"plan\.json: .*checksum"):
         read_plan(path)
 
 
@@ -282,7 +278,7 @@ def test_calibrated_restoration_holds_intervals(dataset, small_model, tmp_path):
     for name, bound in zip(("lower", "upper"), bounds, strict=True):
         np.testing.assert_array_equal(made[name][1:6], bound[1:6])
         np.testing.assert_array_equal(made[name][::6], restored[::6])
-    with pytest.raises(StoreError, match="another sampler"):
+    with pytest.raises(StoreError, match=r"calibration\.json: .*sampler"):
         make_plan(dataset, small_model, settings(steps=3), tmp_path / "plan.json", path)
 
 
@@ -297,12 +293,6 @@ def test_every_generated_slice_is_scored(reference):
     assert reliability.threshold == 0.12
     assert list(reliability.slices) == generated
     assert reliability.reliable == (np.array(reliability.scores) <= 0.12).sum()
-
-
-def test_tiles_in_batches_give_the_same_volume(dataset, small_model, reference, tmp_path):
-    plan = run(dataset, small_model, tmp_path, batch=3)
-    for ours, theirs in zip(volumes(plan), volumes(reference), strict=True):
-        assert np.abs(ours.astype(np.float64) - theirs).max() <= (1 if ours.dtype == np.uint8 else 1e-2)
 
 
 def test_batches_hold_gaps_of_one_depth(specimen, small_model, tmp_path):

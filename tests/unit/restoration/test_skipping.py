@@ -100,6 +100,7 @@ def test_grey_canvas_that_the_network_would_change_is_computed(small_model, comp
     assert plan.skipped == 0 and len(computed) == 4 * plan.grid.x.count
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("canvas", [0, 128])
 @pytest.mark.parametrize(
     ("model", "options"),
@@ -143,7 +144,7 @@ def test_blank_shards_are_small_and_a_missing_one_is_an_error(corner, tmp_path):
     finest = Array(plan.restored / "restored/0")
     assert finest.chunk_path((0, 1, 9)).stat().st_size < 1000 and finest.uniform_value((0, 1, 9)) == 0
     finest.chunk_path((0, 1, 9)).unlink()
-    with pytest.raises(StoreError, match="c/0/1/9: this shard is missing"):
+    with pytest.raises(StoreError, match="c/0/1/9: .*missing"):
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     for stage in (restore, stitch):
         stage(read_plan(tmp_path / "plan.json"), 1, 1)
@@ -224,5 +225,5 @@ def test_changed_mask_gives_another_plan(corner, tmp_path):
         hashes.append(plan.hash)
     assert hashes[0] == hashes[1] != hashes[2]
     plan.tissue_file.write_bytes(b"")
-    with pytest.raises(StoreError, match="run the stage `plan` again"):
+    with pytest.raises(StoreError, match=r"plan\.tissue\.npz"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1)

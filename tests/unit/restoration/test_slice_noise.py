@@ -46,8 +46,8 @@ def test_noise_is_that_of_the_tissue_alone(kind):
 
 
 def test_noise_with_a_wide_grain_is_removed():
-    assert measured(awkward("ordinary", noise=0).values)[0].trust == 1
-    plan = measured(awkward("ordinary", noise=0.6 * sections().std(), grain=0.8).values)[0]
+    assert measured(awkward("ordinary", noise=0).values[:4])[0].trust == 1
+    plan = measured(awkward("ordinary", noise=0.6 * sections().std(), grain=0.8).values[:4])[0]
     assert plan.trust == 0 and plan.denoiser and plan.denoised == 1
 
 

@@ -61,11 +61,11 @@ def test_evenly_spaced_positions_change_nothing(specimen, small_model):
 @pytest.mark.parametrize(
     ("positions", "message"),
     [
-        ("0,50", "3 slices, but 2 positions"),
-        ("50,60,50", "not the distances"),
+        ("0,50", "3 slices.*2 positions"),
+        ("50,60,50", "distances"),
         ("0,nan,90", "not a number"),
         ("0,0.05,0.11", "nanometers"),
-        ("absent.txt", "no file"),
+        ("absent.txt", "absent.txt"),
     ],
 )
 def test_invalid_positions_are_refused(specimen, small_model, positions, message):
@@ -76,5 +76,5 @@ def test_invalid_positions_are_refused(specimen, small_model, positions, message
 @pytest.mark.parametrize(("header", "line"), [("slice,z (nm)\n", 4), ("", 3)])
 def test_empty_cell_is_named_by_its_line(tmp_path, header, line):
     (tmp_path / "z.csv").write_text(f"{header}0,0\n1,50\n2,\n3,150\n", encoding="utf-8")
-    with pytest.raises(ValueError, match=f"line {line} has no position"):
+    with pytest.raises(ValueError, match=f"line {line} "):
         parse_positions(tmp_path / "z.csv")

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import tifffile
 import torch
+from helpers import write_volume
 from restoring import run, volumes
 
 import emdiffuse
@@ -46,8 +47,9 @@ def stack(specimen):
 
 
 def test_map_leaves_the_voxels_alone_and_ignores_how_the_work_is_split(
-    dataset, small_model, filler, tmp_path
+    specimen, small_model, filler, tmp_path
 ):
+    dataset = write_volume(tmp_path / "a.ome.zarr", specimen[:13:6, :80, :48], (60, 10, 10))
     plan = run(dataset, filler, tmp_path / "one", **ONE_PASS)
     restored, spread = volumes(plan)
     assert plan.restored_by.settings["sampler"]["uncertainty"], "a result without a map would be reused"

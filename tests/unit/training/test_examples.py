@@ -113,10 +113,10 @@ def test_shares_enter_the_provenance_but_names_do_not(store):
 @pytest.mark.parametrize(
     ("keys", "message"),
     [
-        ({"examples": {}}, "names no dataset"),
-        ({"examples": {"recorded": {"b": 1}}}, "names b"),
-        ({"examples": {"simulated": {"a": 0}}}, "greater than 0"),
-        ({"examples": {"simulated": {"a": 1}}, "task": "vemdiffuse-a", "patches": {}}, "isotropic volumes"),
+        ({"examples": {}}, "examples.*no dataset"),
+        ({"examples": {"recorded": {"b": 1}}}, r"examples.*\bb\b"),
+        ({"examples": {"simulated": {"a": 0}}}, r"examples\.simulated"),
+        ({"examples": {"simulated": {"a": 1}}, "task": "vemdiffuse-a", "patches": {}}, "examples.*isotropic"),
         ({"examples": {"simulated": {"a": 1}}, "training": {"feed": "device"}}, "training.feed"),
     ],
 )

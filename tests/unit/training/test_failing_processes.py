@@ -2,6 +2,7 @@
 
 import os
 import pickle
+import re
 import signal
 import threading
 import time
@@ -19,9 +20,9 @@ from emdiffuse.training.launch import TrainingJob
 
 NCCL = "NCCL error in: NCCLUtils.cpp:94, unhandled system error\nLast error:\nno space in /dev/shm/nccl-Ab12"
 FAULTS = {
-    "memory": (torch.OutOfMemoryError("CUDA out of memory"), "DeviceError: the GPU ran out of memory"),
-    "nccl": (dist.DistBackendError(NCCL), 'Last error: no space in /dev/shm/nccl-Ab12"; set NCCL_DEBUG=INFO'),
-    "defect": (RuntimeError("CUDA error: uncorrectable ECC error"), "process 2 of 2 failed:\nTraceback"),
+    "memory": (torch.OutOfMemoryError("CUDA out of memory"), "^DeviceError: .*memory"),
+    "nccl": (dist.DistBackendError(NCCL), "^LaunchError: .*/dev/shm/nccl-Ab12.*NCCL_DEBUG"),
+    "defect": (RuntimeError("CUDA error: uncorrectable ECC error"), "process 2 of 2.*\nTraceback"),
 }
 
 
@@ -62,7 +63,7 @@ def exit_code_of(function, *arguments) -> int | None:
 def test_failure_of_one_process_ends_all_and_is_named(store, tmp_path, fault):
     job = TrainingJob(store, model_settings(), "m", tmp_path / "m", "cpu")
     assert exit_code_of(train_until_the_fault, job, fault, tmp_path / "error") == 0
-    assert FAULTS[fault][1] in (tmp_path / "error").read_text()
+    assert re.search(FAULTS[fault][1], (tmp_path / "error").read_text())
 
 
 def fail_as_second_task(folder: Path) -> None:

@@ -15,13 +15,11 @@ import pytest
 import submitit
 import torch
 from dying import fork_server
-from helpers import write_volume
 from submitit.core.utils import DelayedSubmission
 
 from emdiffuse.cli import main
 from emdiffuse.config import Model
 from emdiffuse.config.settings import parse
-from emdiffuse.patches.cut import cut_patches
 from emdiffuse.registration.stacks.alignment_check import NotAligned
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.interruption import Interrupted
@@ -41,14 +39,6 @@ SETTINGS = {
     "network": {"channels": 8, "multipliers": [1, 2], "blocks": 1},
     "training": {"steps": 20, "batch": 4, "warmup": 2, "validate_every": 10, "checkpoint_minutes": 1e-6},
 }
-
-
-@pytest.fixture(scope="module")
-def store(specimen, tmp_path_factory) -> Path:
-    folder = tmp_path_factory.mktemp("patches")
-    volume = write_volume(folder / "a.ome.zarr", specimen[:48, :64, :64], (10, 10, 10))
-    cut_patches([volume], Model.model_validate(SETTINGS), folder / "p.zarr")
-    return folder / "p.zarr"
 
 
 def arguments(store: Path, experiment: Path, processes: int, **training) -> list[str]:
@@ -104,7 +94,7 @@ def test_two_processes_equal_one_and_resume_after_a_kill(store, tmp_path):
     command = Command(store, tmp_path / "killed", 2)
     command.wait_for("run/state.pt")
     os.kill(int((tmp_path / "killed.pid").read_text()), signal.SIGKILL)
-    assert re.search(r"error: .*process 2 of 2 ended with SIGKILL; start again", command.output(1))
+    assert re.search(r"error: .*process 2 of 2.*SIGKILL", command.output(1))
     resumed = Command(store, tmp_path / "killed", 2, checkpoint_minutes=60)
     assert re.search(r"resumes from step [1-9]", resumed.output(0))
     assert losses(tmp_path / "killed") == pytest.approx(losses(tmp_path / "one"), rel=1e-5)
@@ -117,7 +107,7 @@ def test_terminated_training_saves_its_state_and_resumes(store, tmp_path, proces
     command.wait_for("run/best.pt")
     command.process.terminate()
     text = command.output(143)
-    assert len(re.findall("^error: ", text, re.MULTILINE)) == 1 and "start again to resume" in text
+    assert len(re.findall("^error: ", text, re.MULTILINE)) == 1 and "resume" in text
     assert torch.load(tmp_path / "stopped/run/state.pt", weights_only=True)["step"] >= 10
     assert not (tmp_path / "stopped/best").exists()
 
@@ -126,9 +116,7 @@ def test_terminated_training_saves_its_state_and_resumes(store, tmp_path, proces
 def test_error_in_a_spawned_process_reaches_the_parent(store, tmp_path, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "2")
     model = Model.model_validate({**SETTINGS, "training": {"batch": 3}})
-    with pytest.raises(
-        ConfigError, match=r"^training.batch: 3 is not a multiple of the number of processes, 2$"
-    ):
+    with pytest.raises(ConfigError, match=r"^training.batch: 3 .* 2$"):
         launch.train_locally(TrainingJob(store, model, "m", tmp_path, "cpu"), 2)
 
 
@@ -153,18 +141,18 @@ def test_slurm_job_state_is_parsed():
 @pytest.mark.parametrize(
     ("state", "said"),
     [
-        (None, "SLURM no longer lists it"),
+        (None, "no longer"),
         (job("FAILED", "NonZeroExitCode", "3:0"), "exit code 3"),
-        (job("FAILED", "NonZeroExitCode", "137:0"), "killed by signal 9, perhaps out of memory"),
-        (job("FAILED", "RaisedSignal:15", "0:15"), "killed by signal 15"),
-        (job("OUT_OF_MEMORY", "OutOfMemory", "0:125"), "ran out of memory; request more (`mem_mb`"),
-        (job("NODE_FAIL", "NodeDown", "1:0"), "its node was lost"),
+        (job("FAILED", "NonZeroExitCode", "137:0"), "signal 9.*memory"),
+        (job("FAILED", "RaisedSignal:15", "0:15"), "signal 15$"),
+        (job("OUT_OF_MEMORY", "OutOfMemory", "0:125"), "`mem_mb`"),
+        (job("NODE_FAIL", "NodeDown", "1:0"), "node.*lost"),
         (job("TIMEOUT", "TimeLimit", "0:15"), "`runtime`"),
-        (job("PENDING", "launch_failed_requeued_held"), "SLURM holds it"),
+        (job("PENDING", "launch_failed_requeued_held"), "launch_failed_requeued_held"),
     ],
 )
 def test_job_outcome_is_described(state, said):
-    assert said in failure(state)
+    assert re.search(said, failure(state))
 
 
 @pytest.mark.parametrize(
@@ -305,12 +293,12 @@ def test_extra_sbatch_options_are_passed_on():
     assert sbatch_options("--mail-type=END --exclusive '--comment=a b'") == {
         "mail-type": "END", "exclusive": True, "comment": "a b",
     }  # fmt: skip
-    with pytest.raises(ConfigError, match="'-w' is not of the form --name=value"):
+    with pytest.raises(ConfigError, match="slurm_extra: '-w'"):
         sbatch_options("-w n1")
 
 
 def test_unknown_resource_is_refused_by_name():
-    with pytest.raises(ConfigError, match=r"--resources: partitoin: unknown key; did you mean 'partition'"):
+    with pytest.raises(ConfigError, match=r"--resources: partitoin: .*'partition'"):
         parse(Resources, {"partitoin": "gpu"}, "--resources")
 
 

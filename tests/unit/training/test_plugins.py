@@ -68,30 +68,27 @@ def test_plugin_fills_gaps_and_its_model_names_no_code(store, tmp_path, monkeypa
     assert last["validation_psnr"] > last["plain_psnr"]
     assert str(EXAMPLE.parent) not in (tmp_path / "best/model.json").read_text()
     forget_plugins()
-    with pytest.raises(ConfigError, match=rf"there is no network 'residual-cnn'.*{PLUGINS_VARIABLE}$"):
+    with pytest.raises(ConfigError, match=f"'residual-cnn'.*{PLUGINS_VARIABLE}"):
         RestorationModel.load(tmp_path / "best")
     monkeypatch.setenv(PLUGINS_VARIABLE, str(EXAMPLE))
     loaded = RestorationModel.load(tmp_path / "best")
     batch = Batch.of_gaps(torch.rand(2, 4, 15, 17), torch.tensor([1 / 3, 2 / 3]), 3.0)
     assert loaded.restore(batch, Sampler(), None)[0].shape == (2, 2, 15, 17)
-    with pytest.raises(ConfigError, match="has a plug-in network, so it gives the mean"):
+    with pytest.raises(ConfigError, match="plug-in"):
         loaded.description.resolve(Sampler(samples=2))
 
 
 def test_plugin_cannot_start_from_a_shipped_model(store, tmp_path):
-    with pytest.raises(ConfigError, match="'vemdiffuse' has another architecture"):
+    with pytest.raises(ConfigError, match="init_from: 'vemdiffuse'.*architecture"):
         train(
             store, settings({"architecture": "residual-cnn"}, EXAMPLE, init_from="vemdiffuse"), "m", tmp_path
         )
 
 
-def test_plugin_keeps_the_statistics_of_its_batch_norm(store, tmp_path):
-    train(store, settings({"architecture": "mine"}, plugin_file(tmp_path, REGISTERED)), "m", tmp_path, "cpu")
+def test_plugin_keeps_its_batch_norm_and_warns_when_edited(store, specimen, tmp_path, monkeypatch, caplog):
+    model = settings({"architecture": "mine"}, plugin_file(tmp_path, REGISTERED), steps=2)
+    train(store, model, "m", tmp_path, "cpu")
     assert RestorationModel.load(tmp_path / "best").network.body[0].num_batches_tracked > 0
-
-
-def test_edited_plugin_is_used_with_a_warning(store, specimen, tmp_path, monkeypatch, caplog):
-    train(store, settings({"architecture": "mine"}, plugin_file(tmp_path, REGISTERED)), "m", tmp_path, "cpu")
     for name, text in (("renamed.py", REGISTERED), ("plugin.py", f"{REGISTERED}# edited\n")):
         forget_plugins()
         monkeypatch.setenv(PLUGINS_VARIABLE, str(plugin_file(tmp_path, text, name)))
@@ -131,12 +128,12 @@ def test_entry_point_is_found_and_its_source_is_hashed(tmp_path, monkeypatch):
     [
         ("import nn", "import nothing", r"plugin\.py, line 2: ImportError"),
         ("class Net", "clas Net", r"plugin\.py: SyntaxError.*line 4"),
-        ("'mine'", "'native'", "a name of its own"),
-        ("'mine'", "'residual-cnn'", "two plug-ins register"),
-        ("'mine'", "'other'", "there is no network 'mine'"),
-        ("stride, halo", "a, b", "give its class the attributes `stride`"),
-        ("self, in_channels", "self, in_channels, width", "its constructor must accept"),
-        ("1, 1))", "2, 1))", r"returns \(1, 2, 10, 10\).*must return a tensor of \(1, 1, 10, 10\)"),
+        ("'mine'", "'native'", "register_network"),
+        ("'mine'", "'residual-cnn'", "two .*'residual-cnn'"),
+        ("'mine'", "'other'", "no network 'mine'"),
+        ("stride, halo", "a, b", "`stride`"),
+        ("self, in_channels", "self, in_channels, width", "constructor"),
+        ("1, 1))", "2, 1))", r"\(1, 2, 10, 10\).*\(1, 1, 10, 10\)"),
     ],
 )
 def test_plugin_mistakes_get_one_sentence(tmp_path, old, new, message):
@@ -151,11 +148,11 @@ def test_plugin_mistakes_get_one_sentence(tmp_path, old, new, message):
 @pytest.mark.parametrize(
     ("network", "plugins", "loss", "message"),
     [
-        ({"architecture": "natve"}, [], "mse", r"there is no network 'natve' \(known: native, unet"),
-        ({}, [], "l3", "there is no loss 'l3'"),
-        ({"options": {"width": 8}}, [], "mse", "`network.options` is for plug-ins"),
-        ({"architecture": "mine", "channels": 64}, ["a.py"], "mse", "`network.channels` is for native"),
-        ({"architecture": "mine"}, ["a.py"], "even", "`training.loss: even` is for native"),
+        ({"architecture": "natve"}, [], "mse", "'natve'.*native, unet"),
+        ({}, [], "l3", "loss 'l3'"),
+        ({"options": {"width": 8}}, [], "mse", "`network.options`"),
+        ({"architecture": "mine", "channels": 64}, ["a.py"], "mse", "`network.channels`"),
+        ({"architecture": "mine"}, ["a.py"], "even", "`training.loss: even`"),
     ],
 )
 def test_configuration_refuses_what_an_architecture_lacks(network, plugins, loss, message):

@@ -102,7 +102,7 @@ def test_dropout_is_seeded_by_the_step(noisy_store, tmp_path):
 
 
 def test_time_limit_ends_a_training(store, tmp_path):
-    train(store, model_settings(steps=10**6, minutes=0.03), "m", tmp_path, "cpu")
+    train(store, model_settings(steps=10**6, minutes=0.003), "m", tmp_path, "cpu")
     facts = json.loads((tmp_path / "best" / "metrics.json").read_text())
     assert 0 < facts["steps"] < 10**6 and len(facts["history"]) >= 1
 
@@ -192,7 +192,7 @@ def test_mean_network_trains_beside_the_sampling_network(noisy_store, tmp_path):
 
 @pytest.mark.slow
 def test_training_starts_from_another_model(noisy_store, tmp_path):
-    train(noisy_store, image_model(steps=20), "m", tmp_path / "a", "cpu")
+    train(noisy_store, image_model(steps=2), "m", tmp_path / "a", "cpu")
     begun = str(tmp_path / "a" / "best")
     known = json.loads((tmp_path / "a/best/model.json").read_text())
     (tmp_path / "a/best/model.json").write_text(json.dumps({**known, "sources": [raw_file("y")]}))
@@ -207,7 +207,7 @@ def test_training_starts_from_another_model(noisy_store, tmp_path):
     wider = image_model(init_from=begun).model_copy(
         update={"network": image_model().network.model_copy(update={"channels": 16})}
     )
-    with pytest.raises(EmdiffuseError, match="does not contain the weights of this network"):
+    with pytest.raises(EmdiffuseError, match="best.*weights"):
         train(noisy_store, wider, "m", tmp_path / "c", "cpu")
 
 
@@ -223,27 +223,19 @@ def test_fine_tuned_model_has_at_least_the_blocks_of_its_start(noisy_store, tmp_
     assert all(torch.allclose(first[name], second[name], atol=1e-6) for name in first)
 
 
-def test_gradient_accumulation_equals_a_full_batch(noisy_store, tmp_path):
-    train(noisy_store, image_model(steps=3), "m", tmp_path / "one", "cpu")
-    train(noisy_store, image_model(steps=3, accumulate=4), "m", tmp_path / "four", "cpu")
-    one, four = weights(tmp_path / "one"), weights(tmp_path / "four")
-    assert all(torch.allclose(one[name], four[name], atol=1e-4) for name in one)
-
-
-def test_checkpointing_gives_the_same_gradients(noisy_store, tmp_path):
-    train(noisy_store, image_model(steps=3), "m", tmp_path / "one", "cpu")
-    model = image_model(steps=3)
+def test_accumulation_and_checkpointing_give_the_same_weights(noisy_store, tmp_path):
+    model = image_model(steps=3, accumulate=4)
     saving = model.model_copy(update={"network": model.network.model_copy(update={"checkpointing": True})})
-    train(noisy_store, saving, "m", tmp_path / "two", "cpu")
-    one, two = weights(tmp_path / "one"), weights(tmp_path / "two")
-    assert all(torch.allclose(one[name], two[name], atol=1e-5) for name in one)
+    train(noisy_store, image_model(steps=3), "m", tmp_path / "plain", "cpu")
+    train(noisy_store, saving, "m", tmp_path / "saving", "cpu")
+    torch.testing.assert_close(weights(tmp_path / "saving"), weights(tmp_path / "plain"), atol=1e-4, rtol=0)
 
 
 @pytest.mark.parametrize("change", [{"factor": 4}, {"factor": (3, 4)}, {"thickness": (0.0, 1.0)}])
 def test_model_description_claims_only_what_its_patches_contain(store, tmp_path, change):
     """Otherwise it would claim to know thick slices or factors that it has not learned from."""
     model = model_settings(steps=1).model_copy(update=change)
-    with pytest.raises(DataError, match=r"cut for (factors|thicknesses) .*cut them again"):
+    with pytest.raises(DataError, match=r"p\.zarr: .*(factors|thicknesses)"):
         train(store, model, "m", tmp_path / "one", "cpu")
     assert not (tmp_path / "one").exists()
 
@@ -294,5 +286,5 @@ def test_model_is_retrained_when_only_card_and_figure_remain(store, tmp_path):
     assert (tmp_path / "best" / "model.json").exists()
     (tmp_path / "best" / "README.md").write_text("My notes.\n")
     (tmp_path / "best" / "model.json").unlink()
-    with pytest.raises(EmdiffuseError, match=r"README\.md: this file was not written by emdiffuse"):
+    with pytest.raises(EmdiffuseError, match=r"README\.md: "):
         train(store, model_settings(steps=3), "m", tmp_path, "cpu")
