@@ -175,7 +175,7 @@ def test_only_the_lost_shard_is_rewritten(finished, reference):
     plan = finished
     (plan.restored / "zarr.json").unlink()
     Array(plan.restored / "restored/0").chunk_path((0, 0, 0)).unlink()
-    with pytest.raises(StoreError, match="restored/0/c/0/0/0: .*missing"):
+    with pytest.raises(StoreError, match=r"restored/0/c/0/0/0: .*missing"):
         start_again(plan)
     assert not (plan.restored / "zarr.json").exists()
     start_again(plan)
@@ -218,7 +218,7 @@ def test_lost_parts_of_a_finished_volume_are_detected_and_rebuilt(finished, refe
         path: time for path, time in kept.items() if EMPTY_LAYER not in path.parts
     }  # small; made with the metadata
     before = content(plan.folder)
-    with pytest.raises(StoreError, match="restored.ome.zarr --repair"):
+    with pytest.raises(StoreError, match=r"restored\.ome\.zarr --repair"):
         verify_restoration(plan.folder / "plan.json")
     assert str(lost) in caplog.text
     assert content(plan.folder) == before, "what is only looked at is not changed"
@@ -243,7 +243,7 @@ def test_changed_input_is_refused(specimen, small_model, tmp_path, change):
         facts["missing"] = [1]
     write_volume(path, values, (50 if change == "size" else 60, 10, 10), **facts)
     for stage in (restore, stitch):
-        with pytest.raises(StoreError, match="a.ome.zarr: changed"):
+        with pytest.raises(StoreError, match=r"a\.ome\.zarr: changed"):
             stage(read_plan(tmp_path / "plan.json"), 1, 1)
     plan = run(path, small_model, tmp_path, steps=1, samples=1)
     again = run(path, small_model, tmp_path / "again", steps=1, samples=1)

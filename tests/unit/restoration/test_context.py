@@ -118,7 +118,7 @@ def test_stack_is_denoised_with_context_and_then_interpolated(specimen, model, s
 
     tifffile.imwrite(tmp_path / "one.tif", values[0], photometric="minisblack")
     for work in (enhance, adapt):
-        with pytest.raises(DataError, match="one.tif: .*neighbouring"):
+        with pytest.raises(DataError, match=r"one\.tif: .*neighbouring"):
             work(tmp_path / "one.tif", tmp_path / "o.tif", context)
     assert not (tmp_path / "o.tif").exists()
 

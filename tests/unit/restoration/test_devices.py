@@ -228,6 +228,6 @@ def test_missing_compiler_gives_one_line_error(compiler):
 
     network = CompiledNetwork(nn.Conv2d(2, 3, 3).eval(), "default")
     without = config.patch({"cpp.cxx": (None, "no-such-compiler"), "force_disable_caches": True})
-    with without, pytest.raises(ConfigError, match="^--compile: ") as error:
+    with without, pytest.raises(ConfigError, match=r"^--compile: ") as error:
         network(torch.randn(1, 2, 8, 8))
     assert "\n" not in str(error.value)

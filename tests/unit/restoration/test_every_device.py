@@ -256,7 +256,7 @@ def test_gpu_without_kernels_is_skipped_with_a_warning(monkeypatch, caplog):
         assert resolve_device("auto") == resolve_device("auto") == "cpu"
         (message,) = caplog.messages
         assert re.search(r"Tesla V100.* 7\.0", message)
-        with pytest.raises(ConfigError, match="--device: .*Tesla V100"):
+        with pytest.raises(ConfigError, match=r"--device: .*Tesla V100"):
             resolve_device("cuda")
     with simulated(V100, T4):
         assert resolve_device("auto") == "cuda:1"

@@ -170,7 +170,7 @@ def test_full_gpu_during_assembly_gives_one_sentence(plan, monkeypatch):
         raise torch.OutOfMemoryError("CUDA out of memory. Tried to allocate 20.00 MiB")
 
     monkeypatch.setattr(assembly, "to_intensities", full)
-    with simulated(A100, dry=True), pytest.raises(EmdiffuseError, match="memory.*`batch`"):
+    with simulated(A100, dry=True), pytest.raises(EmdiffuseError, match=r"memory.*`batch`"):
         restore(read_plan(plan), 1, 1, "cuda")
 
 

@@ -83,7 +83,7 @@ def test_outdated_denoised_slices_are_refused(dataset, denoiser, small_model, tm
     first = run(dataset, denoiser, tmp_path / "n", by="denoise", samples=1)
     make_plan(first.restored, small_model, settings(real_slices="denoise"), tmp_path / "plan.json")
     run(dataset, denoiser, tmp_path / "n", by="denoise", samples=1, seed=4)
-    with pytest.raises(StoreError, match="restored.ome.zarr: changed .*plan.json"):
+    with pytest.raises(StoreError, match=r"restored\.ome\.zarr: changed .*plan\.json"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
 
 
@@ -95,7 +95,7 @@ def test_slices_of_the_wrong_denoiser_are_refused(denoised, small_model, tmp_pat
 
 
 def test_raw_slices_are_refused_as_denoised_ones(dataset, small_model, tmp_path):
-    with pytest.raises(DataError, match="a.ome.zarr: .*`real_slices`.*denoise"):
+    with pytest.raises(DataError, match=r"a\.ome\.zarr: .*`real_slices`.*denoise"):
         make_plan(dataset, small_model, settings(real_slices="denoise"), tmp_path / "plan.json")
 
 

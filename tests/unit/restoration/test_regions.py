@@ -163,7 +163,7 @@ def test_only_the_damaged_block_of_an_old_tile_store_is_recomputed(stack, undist
     restore(read_plan(tmp_path / "plan.json"), 1, 1)
     shutil.rmtree(plan.restored / "restored/0/c")  # which earlier versions left to the stitch stage
     flip(store.chunk_path((0, 1, 0, 1)))
-    with pytest.raises(StoreError, match="restored/0/c/.*shard"):
+    with pytest.raises(StoreError, match=r"restored/0/c/.*shard"):
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     computed.clear()
     finish(plan)
@@ -249,7 +249,7 @@ def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undistu
     restore(read_plan(tmp_path / "plan.json"), 1, 1)
     (tmp_path / "restored-1-of-1.done").touch()
     flip(plan.restored / "restored/0/c/1/2/2")
-    with pytest.raises(StoreError, match="restored/0/c/.*shard"):
+    with pytest.raises(StoreError, match=r"restored/0/c/.*shard"):
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     assert not (tmp_path / "restored-1-of-1.done").exists()
     computed.clear()

@@ -156,14 +156,14 @@ def test_restoration_with_other_settings_is_not_resumed(dataset, small_model, re
     assert not any(path.exists() for path in shard_files(plan))
     assert not (plan.restored / "zarr.json").exists()
     (tmp_path / "plan.json").write_text(old)  # a worker of the old plan must not write into the new stores
-    with pytest.raises(StoreError, match="restored/0: .*settings"):
+    with pytest.raises(StoreError, match=r"restored/0: .*settings"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
 
 
 def test_model_without_weights_is_refused(dataset, small_model, tmp_path):
     model = shutil.copytree(small_model, tmp_path / "model")
     (model / "model.safetensors").unlink()
-    with pytest.raises(ModelError, match="model.safetensors"):
+    with pytest.raises(ModelError, match=r"model\.safetensors"):
         make_plan(dataset, model, settings(), tmp_path / "plan.json")
 
 
@@ -232,7 +232,7 @@ def test_condition_is_mirrored_and_ends_repeat(dataset, specimen):
 
 def test_isotropic_input_and_damaged_plans_are_refused(specimen, small_model, tmp_path):
     path = write_volume(tmp_path / "a.ome.zarr", specimen[:9, :40, :40], (10, 10, 10))
-    with pytest.raises(ConfigError, match="a.ome.zarr: .*anisotropy"):
+    with pytest.raises(ConfigError, match=r"a\.ome\.zarr: .*anisotropy"):
         make_plan(path, small_model, settings(), tmp_path / "plan.json")
     with pytest.raises(StoreError, match=r"plan\.json: .*no plan"):
         read_plan(tmp_path / "plan.json")

@@ -144,7 +144,7 @@ def test_blank_shards_are_small_and_a_missing_one_is_an_error(corner, tmp_path):
     finest = Array(plan.restored / "restored/0")
     assert finest.chunk_path((0, 1, 9)).stat().st_size < 1000 and finest.uniform_value((0, 1, 9)) == 0
     finest.chunk_path((0, 1, 9)).unlink()
-    with pytest.raises(StoreError, match="c/0/1/9: .*missing"):
+    with pytest.raises(StoreError, match=r"c/0/1/9: .*missing"):
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     for stage in (restore, stitch):
         stage(read_plan(tmp_path / "plan.json"), 1, 1)

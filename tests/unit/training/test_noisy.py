@@ -125,7 +125,7 @@ def test_denoiser_trains_on_noisy_images_alone(specimen, tmp_path):
     assert "validation_psnr" not in history[-1] and history[-1]["validation_loss"] < history[-1]["plain_loss"]
     card = (best / "README.md").read_text()
     assert "There were no clean images" in card and "draws no samples" in card
-    with pytest.raises(ConfigError, match="noisy.*samples"):
+    with pytest.raises(ConfigError, match=r"noisy.*samples"):
         description.resolve(Sampler(samples=2))
     assert description.resolve(Sampler()).steps == 1
     assert description.samples_drawn(Sampler()) == 0
@@ -162,7 +162,7 @@ def test_denoiser_trains_on_two_noisy_scans(specimen, tmp_path):
             tifffile.imwrite(tmp_path / f"scans/{scan}/{field}.tif", image)
     result = find_pairs(tmp_path / "scans", scans=("one", "two", "three"))
     assert len(result.pairs) == 8 and result.pairs[0].name == "0/one-two"
-    with pytest.raises(DataError, match="scans.*four"):
+    with pytest.raises(DataError, match=r"scans.*four"):
         find_pairs(tmp_path / "scans", scans=("one", "four"))
     first, second = noisy(clean, seed=0), noisy(clean, seed=1)
     store = write_pairs(tmp_path / "a.ome.zarr", list(zip(first, second, strict=True)), scans=("one", "two"))
@@ -193,7 +193,7 @@ def test_clean_pairs_beside_noisy_images_are_used_only_for_validation(images, sp
 
 def test_description_records_a_valid_supervision_mode():
     spec = {"conditions": 1, "channels": 8, "multipliers": (1, 2), "blocks": 1}
-    with pytest.raises(ValueError, match="`network.blind_spot`"):
+    with pytest.raises(ValueError, match=r"`network\.blind_spot`"):
         Description(task="emdiffuse-n", network=NativeSpec(**spec, blind_spot=(0, 1)))
-    with pytest.raises(ValueError, match="`learned_from`.*emdiffuse-n"):
+    with pytest.raises(ValueError, match=r"`learned_from`.*emdiffuse-n"):
         Description(task="emdiffuse-r", network=NativeSpec(**spec), learned_from="second scan")

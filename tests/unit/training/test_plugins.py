@@ -79,7 +79,7 @@ def test_plugin_fills_gaps_and_its_model_names_no_code(store, tmp_path, monkeypa
 
 
 def test_plugin_cannot_start_from_a_shipped_model(store, tmp_path):
-    with pytest.raises(ConfigError, match="init_from: 'vemdiffuse'.*architecture"):
+    with pytest.raises(ConfigError, match=r"init_from: 'vemdiffuse'.*architecture"):
         train(
             store, settings({"architecture": "residual-cnn"}, EXAMPLE, init_from="vemdiffuse"), "m", tmp_path
         )
