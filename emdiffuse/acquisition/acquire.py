@@ -81,6 +81,7 @@ def acquire(
     thickness: float = 0.0,
     workers: int | None = None,
     share: Share | None = None,
+    aligned_by: str | None = None,
 ) -> None:
     """Convert raw files to an OME-Zarr image with intensity statistics and a checksum of every file.
 
@@ -119,6 +120,8 @@ def acquire(
     share : (int, int), optional
         The number of this worker, counted from 1, and the number of workers. A call without it finishes
         the store.
+    aligned_by : str, optional
+        The method by which the caller has aligned the source; it is only recorded.
 
     Raises
     ------
@@ -153,6 +156,7 @@ def acquire(
         brightness=brightness,
         invert=invert,
         float32=float32,
+        aligned_by=aligned_by,
     )
     settings = conversion.settings() | {key: value for key, value in changes.items() if value}
     require_apart(out, [*slices.files, *paths])

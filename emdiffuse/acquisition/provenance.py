@@ -33,6 +33,7 @@ class Conversion:
     brightness: bool
     invert: bool
     float32: bool
+    aligned_by: str | None = None
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that are recorded and hashed."""
@@ -46,6 +47,7 @@ class Conversion:
             "stripes": self.stripes,
             "invert": self.invert,
             **{key: True for key in ("brightness", "float32") if getattr(self, key)},
+            **({"aligned_by": self.aligned_by} if self.aligned_by else {}),
         }
 
 
@@ -94,7 +96,7 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
         settings |= pairs.selection
     else:
         settings = Conversion(
-            within="" if dataset.combines else selection(dataset),
+            within="" if dataset.combines or dataset.aligned_by else selection(dataset),
             reading=dataset.reading,
             voxel_size=size,
             thickness=dataset.slice_thickness,
@@ -104,6 +106,7 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
             brightness=dataset.repairs_brightness,
             invert=dataset.invert,
             float32=dataset.float32,
+            aligned_by=dataset.aligned_by,
         ).settings()
     from_files = (*FROM_FILES, "voxel_size") if not size or dataset.square_pixels else FROM_FILES
     settings |= {key: value for key, value in recorded.settings.items() if key in from_files}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from typing import Annotated
 
@@ -13,6 +14,7 @@ from emdiffuse.config import Alignment, Dataset, Degrade
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.settings import parse
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.files.work_folders import work_folder
 
 Workers = Annotated[int | None, typer.Option(hidden=True)]
 """An option of earlier versions: the number of threads is now set by `--threads`."""
@@ -69,7 +71,12 @@ def acquire(
         )
     elif dataset.source is not None:
         source: str | Source = dataset.source
-        if dataset.combines:
+        work = work_folder(out, "aligning")
+        if dataset.aligned_by:
+            from emdiffuse.enhance.inputs import aligned_images
+
+            source = aligned_images(dataset, work, share)
+        elif dataset.combines:
             source = open_combined(source, dataset.reading, dataset.repairs_slices, dataset.images)
         acquire_volume(
             source,
@@ -86,7 +93,10 @@ def acquire(
             override=override,
             thickness=dataset.slice_thickness,
             share=share,
+            aligned_by=dataset.aligned_by,
         )
+        if dataset.aligned_by and share is None:
+            shutil.rmtree(work, ignore_errors=True)
         if share is None:
             warn_of_lost_tilt_angles(out)
     write_flag(done, "done")

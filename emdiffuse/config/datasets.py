@@ -275,7 +275,7 @@ class Dataset(Reading):
         None,
         description="How the volume was acquired. This sets the defaults of `slice_thickness` (0 for "
         "`fib-sem`, otherwise 1) and of `alignment.method` (`elastic` for `serial-sections`, otherwise "
-        "`if-needed`).",
+        "`if-needed`). With `images`, the slices are aligned in this way, and then count as separate images.",
     )
     invert: bool = Field(
         False,
@@ -356,8 +356,10 @@ class Dataset(Reading):
         if self.images and self.source is None and self.degrade is None:
             raise ValueError("`images` applies only to a `source`; remove it")
         for key in ("instrument", "slice_thickness"):
-            if getattr(self, key) and not is_volume:
+            if getattr(self, key) and not (is_volume or self.aligned_by):
                 raise ValueError(f"`{key}` applies only to a `source` that is a volume; remove it")
+        if self.aligned_by and self.alignment != Alignment(method=self.aligned_by):
+            raise ValueError("`alignment` of separate images follows from their `instrument`; remove it")
         if self.tissue_mask and self.holds_pairs:
             raise ValueError("`tissue_mask` does not apply to image pairs; remove it")
         if self.frames and not self.images:
@@ -376,6 +378,12 @@ class Dataset(Reading):
         if self.derived is not None and self.voxel_size is not None:
             raise ValueError(f"`voxel_size` follows from `{name}`; remove it")
         return self
+
+    @property
+    def aligned_by(self) -> Literal["elastic", "if-needed"] | None:
+        """The method that aligns slices before they are converted to separate images, if any."""
+        is_stack = self.source and self.images and not self.frames
+        return Instrument(self.instrument).alignment if self.instrument and is_stack else None
 
     @property
     def repairs_slices(self) -> bool:

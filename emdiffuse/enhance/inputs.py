@@ -5,10 +5,13 @@ Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be know
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from fractions import Fraction
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+
+import numpy as np
 
 from emdiffuse.acquisition.acquire import acquire, canonical_source, sized_placement
 from emdiffuse.acquisition.checksums import checksums, state_of
@@ -16,8 +19,9 @@ from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size
-from emdiffuse.config import anisotropy_factor
+from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
 from emdiffuse.core.boxes import central_box
@@ -33,7 +37,7 @@ from emdiffuse.readers.labels import SIDE
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
 from emdiffuse.stores.provenance import digest
@@ -102,12 +106,7 @@ class OpenedInput:
         from emdiffuse.acquisition.screening import screened  # both load OpenCV
         from emdiffuse.registration.align_stack import aligned
 
-        journal, saved = NO_JOURNAL, None
-        if self.work and source.files:
-            key = digest(state_of(source), source.name, self.size, reading.canonical())
-            folder = self.work / f"alignment-{key}"
-            folder.mkdir(exist_ok=True)
-            journal, saved = Journal(folder), folder / "found.npz"
+        journal, saved = alignment_records(self.work, source, self.size, reading)
         if self._is_converted_first:
             source, _ = canonical_source(source, self.size, False, reading, override=True)
             if not (self.lazy and is_screened_in_parts(source)):
@@ -168,6 +167,34 @@ class OpenedInput:
             override=True,  # `size` already includes the file's
             thickness=self.settings.thickness,
         )
+
+
+def alignment_records(
+    work: Path | None, source: Source, size: Sequence[float], reading: Reading, share: Share | None = None
+) -> tuple[Journal, Path | None]:
+    """Return the journal and the file in a `work` folder by which the alignment of files resumes."""
+    if not (work and source.files):
+        return NO_JOURNAL, None
+    folder = work / f"alignment-{digest(state_of(source), source.name, size, reading.canonical())}"
+    folder.mkdir(parents=True, exist_ok=True)
+    return Journal(folder, share), folder / "found.npz"
+
+
+def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
+    """Open the slices of a dataset that count as separate images, aligned as `OpenedInput` aligns them."""
+    from emdiffuse.registration.align_stack import aligned  # loads OpenCV
+
+    assert dataset.aligned_by is not None
+    source = open_combined(dataset.source, dataset.reading, images=True, canvas=True)
+    stated = dataset.voxel_size
+    if dataset.float32:
+        source.dtype = source.stored = np.dtype(np.float32)
+    given, override = (stated.nanometers, stated.override) if stated else (None, False)
+    z, _, x = size = agreed_voxel_size(source, given, override, False, not dataset.square_pixels)
+    journal, saved = alignment_records(work, source, size, dataset.reading, share)
+    stack, alignment = aligned(source, z / x, dataset.aligned_by, journal=journal, saved=saved)
+    announce("%s: %s", source.name, alignment.sentence)
+    return stack
 
 
 def _warn_of_labels(source: Source) -> None:

@@ -40,7 +40,7 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
     names = {"model": first}
     if decision.step("fill"):
         names = {"model": own if for_gaps else "gaps"} | ({"denoiser": first} if decision.denoiser else {})
-    if decision.images and not data.instrument:
+    if decision.images:
         data = replace(data, kind="images", alignment=None, thickness=None)
     data = replace(data, float32=has_few_counts(source))
     return Entry(data, decision.restoration(data.name).model_copy(update=names), _lines(decision, proposal))

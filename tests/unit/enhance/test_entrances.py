@@ -9,11 +9,13 @@ import tifffile
 from typer.testing import CliRunner
 
 import emdiffuse
+from emdiffuse.acquisition.provenance import conversion_link
 from emdiffuse.cli import app
 from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import weights_hash
 from emdiffuse.runtime import machine
+from emdiffuse.stores.provenance import read_link
 
 pytestmark = pytest.mark.slow
 
@@ -97,6 +99,25 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
     paragraph = run("provenance", tmp_path / "out.tif").splitlines()[-1]
     assert "inverted" in paragraph and "left out" in paragraph and ("aligned" in paragraph) == (step > 1)
+
+
+@pytest.mark.parametrize(("instrument", "shift"), [("fib-sem", 0), ("serial-sections", 7)])
+def test_pinned_denoiser_sees_separate_images_in_a_project_too(instrument, shift, specimen, tmp_path):
+    slices = noisy(specimen[:10:2, :96, :96], 10)
+    slices[1], slices[3] = slices[1] // 2, np.roll(slices[3], shift, axis=1)
+    tifffile.imwrite(path := tmp_path / "a.tif", slices)
+    options = ["--instrument", instrument, "--voxel-size", "20,10,10", "--model", "emdiffuse-n@3"]
+    assert ("were moved" in run("enhance", path, tmp_path / "out.tif", *options)) == bool(shift)
+    written = tifffile.imread(tmp_path / "out.tif")
+    np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
+    assert not list(tmp_path.glob("run/.*.aligning"))
+
+    recorded, dataset = (
+        read_link(tmp_path / "run/a.ome.zarr"),
+        read_config(tmp_path / "run/config.yaml").datasets["a"],
+    )
+    assert conversion_link(dataset, recorded).hash == recorded.hash
+    assert conversion_link(dataset.model_copy(update={"instrument": None}), recorded).hash != recorded.hash
 
 
 def test_project_keeps_few_counts_as_floats_too(specimen, tmp_path):

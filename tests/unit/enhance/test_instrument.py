@@ -149,8 +149,11 @@ def test_key_of_a_dataset_supplies_defaults():
     assert settings(instrument="fib-sem") == (0, "if-needed")
     assert settings(instrument="serial-sections", alignment={"tolerance": 2}) == (1, "elastic")
     assert settings(instrument="sbf-sem", slice_thickness=0, alignment={"method": "check"}) == (0, "check")
-    with pytest.raises(ConfigError, match="`instrument` applies only to a `source` that is a volume"):
-        settings(instrument="sbf-sem", images=True)
+    assert settings(instrument="serial-sections", images=True) == (1, "elastic")
+    with pytest.raises(ConfigError, match="`instrument` applies"):
+        settings(instrument="sbf-sem", images=True, frames=True)
+    with pytest.raises(ConfigError, match="`alignment`"):
+        settings(instrument="sbf-sem", images=True, alignment={"method": "check"})
 
 
 @pytest.mark.parametrize("options", ["", "--sheet", "--instrument sbf-sem", "--instrument sbf-sem --sheet"])
