@@ -163,6 +163,9 @@ def _fill(request: Request, survey: Survey, folder: Path, chained: bool) -> Step
     sampler, model = request.sampler, read_description(folder)
     if sampler.empty == "plain" or (sampler.empty is None and (sampler.draws or not model.corrects_slices)):
         reason += "; empty regions, such as resin, may only be interpolated, unless `empty: restore` is set"
+    if sampler.even:  # which `view --model` turns on by itself
+        action += ", and give the measured slices the texture of the new ones"
+        reason += "; `even: false`, the default of `enhance`, keeps their texture"
     return Step("fill", action, reason, folder)
 
 

@@ -142,6 +142,11 @@ def test_denoising_of_cubic_voxels_can_be_forbidden():
     assert decide(request(**FIB, denoise_first=False), stack(1)).sampler.strength == 0
 
 
+@pytest.mark.parametrize("even", [False, True])
+def test_steps_say_if_measured_slices_are_evened(even):
+    assert ("`even: false`" in decide(request("vemdiffuse", even=even), stack(4)).lines[-1]) == even
+
+
 def test_earlier_work_keeps_its_steps():
     now = request(**FIB)
     earlier = replace(now, default_switches=tuple(set(now.default_switches) - {CHAIN}))
