@@ -10,20 +10,8 @@ Conventions
   are imported.
 """
 
-from emdiffuse.cli import (  # noqa: F401 (each module registers its commands)
-    adapt,
-    align,
-    check,
-    export,
-    models,
-    preparation,
-    project,
-    records,
-    restore,
-    samples,
-    stages,
-    view,
-)
+# each module registers its commands
+from emdiffuse.cli import align, export, information, preparation, project, restore, stages  # noqa: F401
 from emdiffuse.cli.app import app, main, run_program
 
 __all__ = ["app", "main", "run_program"]

@@ -6,11 +6,10 @@ from typing import Annotated
 
 import typer
 
-from emdiffuse.cli.app import TOOLS, Overwrite, app
+from emdiffuse.cli.app import TOOLS, Overwrite, app, source_argument, source_option
 from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import READING_KEYS, VoxelSize, reading_options
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
@@ -31,10 +30,7 @@ class TransformKind(StrEnum):
 def align(
     context: typer.Context,
     moving: Annotated[
-        str,
-        typer.Argument(
-            metavar="STACK", parser=source_text, help="The stack to align, or the image to warp onto another."
-        ),
+        str, source_argument("STACK", "The stack to align, or the image to warp onto another.")
     ],
     fixed: Annotated[
         Path,
@@ -44,10 +40,7 @@ def align(
             "the image to align it to.",
         ),
     ],
-    out: Annotated[
-        Path | None,
-        typer.Argument(metavar="OUT", help="For an image, the output."),
-    ] = None,
+    out: Annotated[Path | None, typer.Argument(metavar="OUT", help="For an image, the output.")] = None,
     *,
     reading: Reading,
     method: Annotated[
@@ -65,10 +58,8 @@ def align(
     ] = 1,
     weights: Annotated[
         str,
-        typer.Option(
-            metavar="NAME|FILE",
-            parser=source_text,
-            help="For an image: weights of the flow (RAFT): shipped, torchvision, or a path.",
+        source_option(
+            "NAME|FILE", "For an image: weights of the flow (RAFT): shipped, torchvision, or a path."
         ),
     ] = "shipped",
     overwrite: Overwrite = False,

@@ -21,7 +21,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from emdiffuse.config.shipped import keeping_version, model_folder
-from emdiffuse.config.sources import ENDINGS
+from emdiffuse.config.sources import ENDINGS, source_text
 from emdiffuse.config.text import read_file
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import ConfigError
@@ -177,15 +177,20 @@ def text_or_file(text: str) -> str:
     return read_file(local_path(text[1:])) if text.startswith("@") else text
 
 
-def model_named(text: str) -> Path:
-    """Return the folder of a model, given by its path or the name of a shipped model."""
-    return model_folder(text)
+def source_argument(metavar: str, help: str | None = None, **options: Any) -> Any:
+    """Declare an argument that names a file, a folder, a pattern or a URL."""
+    return typer.Argument(metavar=metavar, parser=source_text, help=help, **options)
+
+
+def source_option(metavar: str, help: str, **options: Any) -> Any:
+    """Declare an option that names a file, a folder, a pattern or a URL."""
+    return typer.Option(metavar=metavar, parser=source_text, help=help, **options)
 
 
 # Rules pass the zarr.json of a store and the model.json of a model; users name the folder.
 Store = Annotated[Path, typer.Argument(parser=folder)]
 Stores = Annotated[list[Path], typer.Argument(parser=folder)]
-ModelFolder = Annotated[Path, typer.Argument(parser=model_named)]
+ModelFolder = Annotated[Path, typer.Argument(parser=model_folder)]
 Settings = Annotated[
     str, typer.Option(callback=text_or_file, help="Section of the configuration as JSON or YAML, or @FILE.")
 ]

@@ -6,11 +6,12 @@ from typing import Annotated
 
 import typer
 
-from emdiffuse.cli.app import TOOLS, Overwrite, app, folder, model_named
+from emdiffuse.cli.app import TOOLS, Overwrite, app, folder, source_option
 from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import selection_options
 from emdiffuse.cli.values import parse_range
 from emdiffuse.config.reading import Reading
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError
@@ -41,7 +42,7 @@ def import_weights(
         Path,
         typer.Argument(
             metavar="SOURCE",
-            parser=model_named,
+            parser=model_folder,
             help="A published checkpoint (.pth), a shipped model, or a model's folder.",
         ),
     ],
@@ -59,7 +60,7 @@ def _source(text: str) -> Path | str:
     """Return the folder of a model, a path, or a URL as it is."""
     if "://" in text:
         return source_text(text)
-    return folder(text) if text.endswith("zarr.json") else model_named(text)
+    return folder(text) if text.endswith("zarr.json") else model_folder(text)
 
 
 @app.command(rich_help_panel=TOOLS)
@@ -115,18 +116,14 @@ def export(
     ] = None,
     like: Annotated[
         str | None,
-        typer.Option(
-            metavar="VOLUME",
-            parser=source_text,
-            help="For labels: resample them onto the grid of this volume, by nearest neighbour.",
+        source_option(
+            "VOLUME", "For labels: resample them onto the grid of this volume, by nearest neighbour."
         ),
     ] = None,
     drawn_on: Annotated[
         str | None,
-        typer.Option(
-            metavar="VOLUME",
-            parser=source_text,
-            help="With --like: the restored volume that was segmented, to take its labels back.",
+        source_option(
+            "VOLUME", "With --like: the restored volume that was segmented, to take its labels back."
         ),
     ] = None,
     factor: Annotated[int | None, typer.Option(help="Anisotropy factor, if the model has several.")] = None,

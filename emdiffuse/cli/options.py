@@ -5,14 +5,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from emdiffuse.cli.app import DEVICES, model_named
+from emdiffuse.cli.app import DEVICES, source_option
 from emdiffuse.cli.groups import Key, parse_options, section_options, warn_if_given, was_given, with_options
 from emdiffuse.cli.values import parse_crop, parse_factor, parse_raw
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.restorations import Precision
-from emdiffuse.config.sources import source_text
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 
 if TYPE_CHECKING:
@@ -75,41 +75,34 @@ selection_options = section_options(
     READING,
 )
 
+
+def _model_option(name: str, help: str) -> Any:
+    return typer.Option(name, parser=model_folder, metavar="MODEL", help=help, show_default=False)
+
+
 Model = Annotated[
     Path,
-    typer.Option(
+    _model_option(
         "--model",
-        parser=model_named,
-        metavar="MODEL",
-        help="A shipped model (see `emdiffuse models`), or the folder of a trained one. Without it or "
+        "A shipped model (see `emdiffuse models`), or the folder of a trained one. Without it or "
         "--instrument, images and stacks are denoised by emdiffuse-n.",
-        show_default=False,
     ),
 ]
 Denoiser = Annotated[
-    Path | None,
-    typer.Option(
-        parser=model_named, metavar="MODEL", help="The model of the denoising step; the other steps stay."
-    ),
+    Path | None, _model_option("--denoiser", "The model of the denoising step; the other steps stay.")
 ]
 StartingModel = Annotated[
     Path,
-    typer.Option(
+    _model_option(
         "--model",
-        parser=model_named,
-        metavar="MODEL",
-        help="The model to start from. Without it, this is vemdiffuse if the volume has gaps to fill, and "
+        "The model to start from. Without it, this is vemdiffuse if the volume has gaps to fill, and "
         "emdiffuse-n otherwise.",
-        show_default=False,
     ),
 ]
 ViewedModel = Annotated[
     Path | None,
-    typer.Option(
-        "--model",
-        parser=model_named,
-        metavar="MODEL",
-        help="Also restore what is on screen, with a shipped model or the folder of a trained one.",
+    _model_option(
+        "--model", "Also restore what is on screen, with a shipped model or the folder of a trained one."
     ),
 ]
 Factor = Annotated[
@@ -152,8 +145,7 @@ Thickness = Annotated[
     ),
 ]
 Even = Annotated[
-    bool,
-    typer.Option(help="Give measured slices the texture of the new ones.", rich_help_panel=RESTORING),
+    bool, typer.Option(help="Give measured slices the texture of the new ones.", rich_help_panel=RESTORING)
 ]
 Align = Annotated[
     bool,
@@ -178,10 +170,9 @@ Repair = Annotated[
 ]
 TissueMask = Annotated[
     str | None,
-    typer.Option(
-        metavar="FILE",
-        parser=source_text,
-        help="A mask in any resolution that covers the input and is not 0 in the tissue. Only the tissue is "
+    source_option(
+        "FILE",
+        "A mask in any resolution that covers the input and is not 0 in the tissue. Only the tissue is "
         "restored, trained on or checked.",
         rich_help_panel=RESTORING,
     ),
@@ -249,8 +240,8 @@ def enhancement_options(
 ) -> "Enhancement":
     """Return the settings of `enhance`, `watch` and `check`."""
     tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
-    fields |= {"tiling": tiling, "precision": str(precision), "model_named": was_given(context, "model")}
-    return _enhancement(context, model, sampler, even, frames, align=align, denoiser=denoiser, **fields)
+    fields |= {"sampler": sampler, "align": align, "denoiser": denoiser, "tiling": tiling}
+    return _enhancement(context, model, even, frames, precision=str(precision), **fields)
 
 
 @with_options(sampler=sampler_options, fields=input_options)
@@ -272,23 +263,16 @@ def viewing_options(
     from emdiffuse.models.description import read_description
 
     if not (model or denoiser or fields["instrument"]):
-        restoring = [
-            *(key.name for key in SAMPLER_KEYS),
-            "even",
-            "uncertainty",
-            "thickness",
-            "repair",
-            "tissue_mask",
-            "device",
-        ]
+        restoring = [key.name for key in SAMPLER_KEYS]
+        restoring += ["even", "uncertainty", "thickness", "repair", "tissue_mask", "device"]
         warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
     if not was_given(context, "even"):  # with an instrument, the view shows what `enhance` writes
         thin = not (fields["instrument"] or denoiser) and fields["thickness"] != 1
         even = model is not None and thin and read_description(model).fills_gaps
     if uncertainty and sampler.samples == 1:
         sampler = sampler.model_copy(update={"uncertainty": True})
-    fields |= {"align": align, "model_named": model is not None, "denoiser": denoiser}
-    return _enhancement(context, model or denoiser or Path(), sampler, even, frames, **fields)
+    fields |= {"sampler": sampler, "align": align, "denoiser": denoiser}
+    return _enhancement(context, model or denoiser or Path(), even, frames, **fields)
 
 
 @with_options(fields=input_options)
@@ -296,22 +280,15 @@ def volume_options(
     context: typer.Context, *, model: StartingModel = Path("vemdiffuse"), fields: dict[str, Any]
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
-    fields["model_named"] = was_given(context, "model")
-    return _enhancement(context, model, Sampler(), even=False, frames=False, **fields)
+    return _enhancement(context, model, even=False, frames=False, **fields)
 
 
 def _enhancement(
-    context: typer.Context,
-    model: Path,
-    sampler: Sampler,
-    even: bool,
-    frames: bool,
-    reading: Reading,
-    **fields: Any,
+    context: typer.Context, model: Path, even: bool, frames: bool, **fields: Any
 ) -> "Enhancement":
+    """Return a request in which only the options that were typed override those of the instrument."""
     from emdiffuse.enhance.settings import Enhancement, with_settings
 
     typed = {key: fields.pop(key) for key in ("instrument", "thickness", "align") if was_given(context, key)}
-    reading = reading.model_copy(update={"frames": frames})
-    settings = Enhancement(model, sampler.model_copy(update={"even": even}), reading=reading, **fields)
-    return with_settings(settings, typed)
+    settings = Enhancement(model, model_named=was_given(context, "model"), **fields)
+    return with_settings(settings, typed | {"even": even, "frames": frames})

@@ -9,11 +9,12 @@ from typing import Annotated
 import typer
 
 from emdiffuse.cli.app import STAGES, Done, Settings, Store, app
-from emdiffuse.cli.values import parse_share, warn_obsolete, write_flag
+from emdiffuse.cli.values import parse_share, warn_obsolete
 from emdiffuse.config import Alignment, Dataset, Degrade
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.settings import parse
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.work_folders import work_folder
 
 Workers = Annotated[int | None, typer.Option(hidden=True)]
@@ -99,7 +100,7 @@ def acquire(
             shutil.rmtree(work, ignore_errors=True)
         if share is None:
             warn_of_lost_tilt_angles(out)
-    write_flag(done, "done")
+    _mark_done(done)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -124,7 +125,7 @@ def keep_every(
 
     added = parse(Disturbances, disturbances, "--disturbances") if disturbances else None
     run(volume, factor, out, name, thickness, share=_share(worker), disturbances=added)
-    write_flag(done, "done")
+    _mark_done(done)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -143,7 +144,7 @@ def degrade(
     from emdiffuse.acquisition.degradation import degrade as run
 
     run(volume, parse(Degrade, settings, f"datasets.{name}.degrade"), out, name, images, _share(worker))
-    write_flag(done, "done")
+    _mark_done(done)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -187,8 +188,13 @@ def move_slices(
     from emdiffuse.registration.register import move_slices as run
 
     run(volume, parse(Alignment, settings, "alignment"), out, _share(worker), measure)
-    write_flag(done, "done")
+    _mark_done(done)
 
 
 def _share(worker: str | None) -> tuple[int, int] | None:
     return None if worker is None else parse_share(worker)
+
+
+def _mark_done(flag: Path | None) -> None:
+    if flag is not None:
+        write_atomically(flag, "done\n")

@@ -13,14 +13,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app
+from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app, source_option
 from emdiffuse.cli.groups import typed_words
 from emdiffuse.cli.options import InstrumentName, PairRoles
 from emdiffuse.cli.values import parse_roles
 from emdiffuse.config import read_config
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import SHIPPED, model_folder
-from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 
@@ -36,12 +35,7 @@ def init(
     context: typer.Context,
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="Folder to create for the workflow.")],
     raw: Annotated[
-        list[str],
-        typer.Option(
-            help="Data: a file, a folder, a pattern or a URL; may be repeated.",
-            metavar="PATH",
-            parser=source_text,
-        ),
+        list[str], source_option("PATH", "Data: a file, a folder, a pattern or a URL; may be repeated.")
     ],
     instrument: InstrumentName = None,
     voxel_size: Annotated[
@@ -63,17 +57,9 @@ def init(
         ),
     ] = None,
     model: Annotated[
-        str | None,
-        typer.Option(
-            metavar="MODEL",
-            parser=source_text,
-            help="A model to use: its folder, or the name of a shipped one.",
-        ),
+        str | None, source_option("MODEL", "A model to use: its folder, or the name of a shipped one.")
     ] = None,
-    denoiser: Annotated[
-        str | None,
-        typer.Option(metavar="MODEL", parser=source_text, help="The model of the denoising step."),
-    ] = None,
+    denoiser: Annotated[str | None, source_option("MODEL", "The model of the denoising step.")] = None,
     train: Annotated[
         bool,
         typer.Option("--train", help="Train a model on the data, even if a shipped one could restore them."),

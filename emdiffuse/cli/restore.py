@@ -1,22 +1,25 @@
-"""Commands that restore images: files, folders, or a folder that is being written to."""
+"""The commands that apply a model to the user's files: enhance, watch, check, view and adapt."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from emdiffuse.cli.app import START, TOOLS, Overwrite, app
+from emdiffuse.cli.app import START, TOOLS, Overwrite, app, source_argument, source_option
 from emdiffuse.cli.groups import with_options
-from emdiffuse.cli.options import RESTORING, enhancement_options
-from emdiffuse.config.sources import source_text
+from emdiffuse.cli.options import RESTORING, PairRoles, enhancement_options, viewing_options, volume_options
+from emdiffuse.cli.values import as_option, parse_roles
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.mentions import respell, warn_no_effect
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.writers import VolumeFormat
 
 if TYPE_CHECKING:
-    from emdiffuse.enhance.one_file import Enhancement
+    from emdiffuse.enhance.settings import Enhancement
 
+LOOPBACK = "127.0.0.1"
 EXAMPLES = """\b
 emdiffuse enhance sbf.tif --instrument sbf-sem   makes the voxels cubic
 emdiffuse enhance scan.png                       denoises, into scan_restored.png
@@ -31,26 +34,19 @@ emdiffuse enhance a.tif b.tif --frames           combines repeated scans
 def enhance(
     source: Annotated[
         str,
-        typer.Argument(
-            metavar="INPUT",
-            parser=source_text,
-            help="A file, a folder of numbered slices, or a store; several with --out or --frames.",
+        source_argument(
+            "INPUT", "A file, a folder of numbered slices, or a store; several with --out or --frames."
         ),
     ],
     output: Annotated[
         str | None,
-        typer.Argument(
-            metavar="OUTPUT",
-            parser=source_text,
-            help="A .tif, .png, .ome.zarr, .mrc, .h5 or .precomputed, or a folder for TIFF slices; "
+        source_argument(
+            "OUTPUT",
+            "A .tif, .png, .ome.zarr, .mrc, .h5 or .precomputed, or a folder for TIFF slices; "
             "INPUT_restored by default.",
-            show_default=False,
         ),
     ] = None,
-    more: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="INPUT", parser=source_text, hidden=True),
-    ] = None,
+    more: Annotated[list[str] | None, source_argument("INPUT", hidden=True)] = None,
     *,
     settings: "Enhancement",
     out: Annotated[
@@ -81,7 +77,6 @@ def enhance(
     """Denoise or enlarge images, or fill in the missing slices of a volume."""
     from emdiffuse.enhance.many_files import assign_paths, enhance_several
     from emdiffuse.enhance.one_file import enhance as run
-    from emdiffuse.runtime.allocator import keep_freed_memory
     from emdiffuse.writers.stamps import history_in, split_methods
 
     keep_freed_memory()
@@ -122,7 +117,6 @@ def watch(
 ) -> None:
     """Restore each image that arrives in a folder, until Ctrl-C."""
     from emdiffuse.enhance.watch import watch as run
-    from emdiffuse.runtime.allocator import keep_freed_memory
 
     if not settings.model.name:
         raise ConfigError(
@@ -130,3 +124,84 @@ def watch(
         )
     keep_freed_memory()
     run(folder, out, settings, once, settle, patience)
+
+
+@app.command(rich_help_panel=START)
+@with_options(settings=enhancement_options)
+def check(
+    *,
+    source: Annotated[str, source_argument("INPUT", "A file, a folder of numbered slices, or a store.")],
+    more: Annotated[list[str] | None, source_argument("INPUT", "More files.")] = None,
+    settings: "Enhancement",
+    out: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="PNG|FOLDER", help="Where to write the picture; by default INPUT.check.png, beside it."
+        ),
+    ] = None,
+    second_scan: Annotated[
+        str | None,
+        source_option(
+            "FILE", "A second scan of the same field, aligned to INPUT, for a more reliable answer."
+        ),
+    ] = None,
+    json: Annotated[
+        Path | None, typer.Option(help="Also write the measurements to this file, or into this folder.")
+    ] = None,
+    overwrite: Overwrite = False,
+) -> None:
+    """Test whether a model helps on your data; needs no ground truth."""
+    from emdiffuse.enhance.check_files import check_files
+
+    def report(answer: str) -> None:
+        print(respell(answer, lambda mention: as_option(mention, {"strength"})))
+
+    keep_freed_memory()
+    check_files([source, *(more or [])], settings, report, out, json, overwrite, second_scan)
+
+
+@app.command(rich_help_panel=START)
+@with_options(settings=viewing_options)
+def view(
+    path: Annotated[str, source_argument("PATH", "An OME-Zarr volume, or any file that `enhance` takes.")],
+    settings: "Enhancement",
+    host: Annotated[str, typer.Option(help="Address to listen on; by default only this machine.")] = LOOPBACK,
+    port: Annotated[int, typer.Option(help="Port; 0 for a free one.")] = 0,
+    napari: Annotated[bool, typer.Option("--napari", help="Use napari instead of the browser.")] = False,
+) -> None:
+    """Show a volume in the browser or in napari; with --instrument or --model, restore it too."""
+    from emdiffuse import viewing
+
+    keep_freed_memory()
+    if napari:
+        chosen = {"host": host != LOOPBACK, "port": port != 0}
+        warn_no_effect(filter(chosen.get, chosen), "napari needs no server")
+        viewing.view_in_napari(path, settings)
+    else:
+        viewing.view(path, host, port, settings)
+
+
+@app.command(rich_help_panel=TOOLS)
+@with_options(settings=volume_options)
+def adapt(
+    *,
+    volume: Annotated[
+        str, source_argument("DATA", "A folder of noisy (or coarse) and clean images, or a volume.")
+    ],
+    out: Annotated[Path, typer.Option(metavar="MODEL", help="Folder for the adapted model.")],
+    settings: "Enhancement",
+    minutes: Annotated[
+        float, typer.Option(min=0.01, help="Training time; a restart resumes with the remaining time.")
+    ] = 10,
+    seed: Annotated[int, typer.Option(min=0, help="Random seed of the training.")] = 0,
+    roles: PairRoles = None,
+    overwrite: Overwrite = False,
+) -> None:
+    """Fine-tune a model on your own image pairs, or on a volume without ground truth.
+
+    The starting model is kept unless the new one is clearly better on a held-out part of the data.
+    """
+    from emdiffuse.enhance.adapt import adapt as run
+
+    keep_freed_memory()
+    run(volume, out, settings, minutes, seed, overwrite, parse_roles(roles))

@@ -208,8 +208,7 @@ def verify(
     from emdiffuse.restoration.output.verify import plan_of, verify_restoration
     from emdiffuse.stores.verification import verify_store
 
-    plan = plan_of(store)
-    if plan is not None:
+    if (plan := plan_of(store)) is not None:
         verify_restoration(plan, repair, parse_share(worker))
     else:
         verify_store(store, repair, parse_share(worker))
@@ -230,6 +229,23 @@ def calibrate(
     from emdiffuse.evaluation.calibration import calibrate as run
 
     run(restored, dataset, truth, out, parse(Calibration, settings, "calibration"), second_scan)
+
+
+@app.command(rich_help_panel=STAGES)
+def check_dataset(
+    dataset: Store,
+    model: ModelFolder,
+    out: Path,
+    settings: Settings,
+    device: Device = "auto",
+    tissue_mask: TissueMask = None,
+    denoiser: Denoiser = None,
+) -> None:
+    """Test a model on a dataset that it restores without ground truth."""
+    from emdiffuse.enhance.check_files import check_dataset as run
+
+    keep_freed_memory()
+    run(dataset, model, parse(Restoration, settings), out, device, tissue_mask, denoiser)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -257,8 +273,7 @@ def evaluate(
     truth: Store,
     out: Path,
     baselines: Annotated[
-        Path | None,
-        typer.Option(help="Output of `emdiffuse baselines`; measured here by default."),
+        Path | None, typer.Option(help="Output of `emdiffuse baselines`; measured here by default.")
     ] = None,
     lpips: Lpips = None,
     beside: Annotated[list[Path] | None, typer.Option(hidden=True)] = None,

@@ -6,11 +6,9 @@ import math
 import re
 from collections.abc import Collection
 from fractions import Fraction
-from pathlib import Path
 from typing import Any
 
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.mentions import Mention
 from emdiffuse.runtime.progress import logger
 
@@ -125,9 +123,3 @@ def warn_obsolete(option: str, value: object) -> None:
     """Warn that an option of earlier versions is accepted, but no longer needed."""
     if value:
         logger.warning("%s has no effect any more; remove it", option)
-
-
-def write_flag(path: Path | None, content: str) -> None:
-    """Write the file that `--done` names, if any."""
-    if path is not None:
-        write_atomically(path, f"{content}\n")
