@@ -194,9 +194,7 @@ def check(
         source = source.scan
     restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
     with python_wording():
-        return check(
-            restored, None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
-        )
+        return check(restored, second_scan)
 
 
 def register_network(name: str) -> Callable[[Registered], Registered]:

@@ -33,9 +33,10 @@ from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance.adapt_settings import (
+    Limits,
     distils,
+    limits_of,
     settings_for,
     settings_for_pairs,
     settings_for_planes,
@@ -100,13 +101,12 @@ def adapt(
     require("tensorboard", "workflow", "Training")
     resolve_device(settings.device)  # check before the work begins
     reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_KEYS})
+    limits = limits_of(minutes, seed)
     if pairs := pairs_in(Path(source), roles, reading):
         _warn_of_volume_options(settings, stacks=pairs.pairs[0].page is not None)
-        _adapt_to_pairs(
-            Path(source), pairs, out, replace(settings, reading=reading), minutes, seed, overwrite
-        )
+        _adapt_to_pairs(Path(source), pairs, out, replace(settings, reading=reading), limits, overwrite)
     else:
-        _adapt_to_volume(source, out, settings, minutes, seed, overwrite)
+        _adapt_to_volume(source, out, settings, limits, overwrite)
     logger.info("%s: use it with `--model %s`", out, out)
 
 
@@ -120,13 +120,7 @@ def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
 
 
 def _adapt_to_pairs(
-    folder: Path,
-    pairs: PairListing,
-    out: Path,
-    requested: Enhancement,
-    minutes: float,
-    seed: int,
-    overwrite: bool,
+    folder: Path, pairs: PairListing, out: Path, requested: Enhancement, limits: Limits, overwrite: bool
 ) -> None:
     """Register pairs, and fine-tune the model of their task on them."""
     require_torchvision("Registering image pairs")
@@ -136,7 +130,7 @@ def _adapt_to_pairs(
     if not requested.model_named:
         requested = replace(requested, model=model_folder(task))
     settings = resumed_adaptation(requested, out)
-    model = settings_for_pairs(task, settings, min(target.shape), minutes, seed)
+    model = settings_for_pairs(task, settings, min(target.shape), limits)
     if model.augmentation.scan_noise and _began_without("other_noise", out):
         model = model.model_copy(update={"augmentation": Augmentation(transposition=False)})
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
@@ -161,7 +155,7 @@ def _adapt_to_pairs(
 
 
 def _adapt_to_volume(
-    source: Path | str, out: Path, settings: Enhancement, minutes: float, seed: int, overwrite: bool
+    source: Path | str, out: Path, settings: Enhancement, limits: Limits, overwrite: bool
 ) -> None:
     """Fine-tune a model on a volume alone."""
     requested = _with_default_model(source, settings)
@@ -179,11 +173,11 @@ def _adapt_to_volume(
             f"{source}: a denoiser learns from neighbouring slices, and needs {FEWEST_SLICES} or more; "
             "for separate images, train a model (`task: emdiffuse-n` in a configuration)"
         )
-    factor = anisotropy_factor(data.size, str(source)) if TASKS[description.task].volumetric else None
+    factor = anisotropy_factor(data.size, str(source)) if description.fills_gaps else None
     if factor and type(description.network) is NativeSpec and not _began_without("restored_planes", out):
-        model = settings_for_planes(data.source.voxels, factor, settings, minutes, seed)
+        model = settings_for_planes(data.source.voxels, factor, settings, limits)
     else:
-        model = settings_for(description, factor, data.source.shape, settings, minutes, seed)
+        model = settings_for(description, factor, data.source.shape, settings, limits)
     with _adapting(out, record, model, settings.device, overwrite) as job:
         volume = job.store.with_name("input.ome.zarr")
         with with_user_paths({volume: str(source)}):
@@ -213,16 +207,13 @@ def _adapting(
         yield TrainingJob(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", device
         )
-        if (
-            not overwrite
-            and (out / DESCRIPTION_FILE).exists()
-            and _data_of(out) != _data_of(work / "model" / "best")
-        ):
+        best = work / "model" / "best"
+        if not overwrite and (out / DESCRIPTION_FILE).exists() and _data_of(out) != _data_of(best):
             set_aside(out)
         if out.exists():
             remove(work / "earlier")  # of a run killed below
             move(out, work / "earlier", output=out)
-        move(work / "model" / "best", out)
+        move(best, out)
 
 
 def _data_of(model: Path) -> list[str]:
@@ -260,10 +251,8 @@ def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
 def _with_default_model(source: Path | str, settings: Enhancement) -> Enhancement:
     """Choose the network that restores most of a volume, unless the user has named one."""
     data = OpenedInput(source, settings if settings.model_named else replace(settings, model=Path()))
-    model, factor = (
-        read_description(data.decision.model),
-        Fraction(data.survey.factor).limit_denominator(1000),
-    )
+    model = read_description(data.decision.model)
+    factor = Fraction(data.survey.factor).limit_denominator(1000)
     if model.fills_gaps and not model.only_interpolates(factor, settings.sampler):
         return replace(settings, model=data.decision.model)
     if not settings.model_named:
@@ -317,13 +306,8 @@ def _require_adaptable(folder: Path, description: Description) -> None:
             f"--model {folder}: models of this early version restore, but train no further; start from a "
             "shipped model, or train a new one"
         )
-    if (
-        TASKS[description.task].volumetric
-        or description.learned_from == "hidden pixels"
-        or distils(description)
-    ):
-        return
-    raise ConfigError(
-        f"--model {folder}: {description.task} cannot be adapted without ground truth; give a folder of "
-        "image pairs"
-    )
+    if not (description.fills_gaps or description.learned_from == "hidden pixels" or distils(description)):
+        raise ConfigError(
+            f"--model {folder}: {description.task} cannot be adapted without ground truth; give a folder of "
+            "image pairs"
+        )

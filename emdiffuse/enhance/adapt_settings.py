@@ -7,31 +7,15 @@ from fractions import Fraction
 from math import ceil
 from typing import Any
 
-from emdiffuse.config import (
-    Augmentation,
-    Model,
-    Network,
-    Patches,
-    Training,
-)
+from emdiffuse.config import Augmentation, Model, Network, Patches, Training
 from emdiffuse.config.datasets import training_factors
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.slabs import window
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.models.description import (
-    Description,
-    read_description,
-)
+from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.models.specs import (
-    FILTERS,
-    NativeSpec,
-    NetworkSpec,
-    PluginSpec,
-    Unet3dSpec,
-    UnetSpec,
-)
+from emdiffuse.models.specs import FILTERS, NativeSpec, NetworkSpec, PluginSpec, Unet3dSpec, UnetSpec
 from emdiffuse.patches.gaps import left_out_factor
 from emdiffuse.patches.origins import training_length
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -42,26 +26,31 @@ SIDES = (64, 48, 32, 16)
 PATCHES = 4000
 """Maximum number of patches: more than one core uses in ten minutes."""
 MAX_STEPS = 100_000
+Limits = dict[str, Any]
 
 
-def settings_for_pairs(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> Model:
+def limits_of(minutes: float, seed: int) -> Limits:
+    """Return the keys of a training that only the user's time ends."""
+    return {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
+
+
+def settings_for_pairs(task: str, settings: Enhancement, side: int, limits: Limits) -> Model:
     """Return the recipe for fine-tuning on pairs whose clean images are at least `side` pixels wide."""
     description = read_description(settings.model)
     spec = description.network
     if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
         raise ConfigError(f"--model {settings.model}: it cannot learn from these pairs; use `--model {task}`")
-    return parse(Model, {**_fine_tuning(task, settings, side, minutes, seed), "datasets": ("pairs",)})
+    return parse(Model, {**_fine_tuning(task, settings, side, limits), "datasets": ("pairs",)})
 
 
-def settings_for_planes(
-    volume: Voxels, factor: Fraction, settings: Enhancement, minutes: float, seed: int = 0
-) -> Model:
+def settings_for_planes(volume: Voxels, factor: Fraction, settings: Enhancement, limits: Limits) -> Model:
     """Return the recipe for fine-tuning a native model on the restored lateral planes of a volume."""
-    keys = _fine_tuning("vemdiffuse-a", settings, min(volume.shape[1:]), minutes, seed)
+    keys = _fine_tuning("vemdiffuse-a", settings, min(volume.shape[1:]), limits)
     patches, factors = keys["patches"], training_factors([factor])
-    length = 3 * max(factors) + ceil(window(max(factors), settings.thickness))
     held_out = patches.get("validation", Patches().validation)
-    patches["size"] = min(patches["size"], _patch_size(volume.shape, length, max(factors), held_out))
+    patches["size"] = min(
+        patches["size"], _patch_size(volume.shape, max(factors), settings.thickness, held_out)
+    )
     keys["augmentation"]["disturbances"] = disturbances_of(volume, settings.thickness > 0)
     return parse(Model, {**keys, "datasets": ("volume",), "factor": factors, "thickness": settings.thickness})
 
@@ -71,8 +60,7 @@ def settings_for(
     factor: Fraction | None,
     shape: tuple[int, int, int],
     settings: Enhancement,
-    minutes: float,
-    seed: int = 0,
+    limits: Limits,
 ) -> Model:
     """Return the settings for learning from noisy images, or from interpolated lateral planes.
 
@@ -81,7 +69,7 @@ def settings_for(
     spec = description.network
     assert not isinstance(spec, PluginSpec)
     if factor is None:
-        patches = Patches(size=_patch_size(shape, 1, 16), limit=PATCHES, context=description.context)
+        patches = Patches(size=_patch_size(shape), limit=PATCHES, context=description.context)
         keys = {"task": "emdiffuse-n", "patches": patches}
         learning = {"blind_spot": getattr(spec, "blind_spot", None)}
         if distils(description):
@@ -96,16 +84,13 @@ def settings_for(
         keys["augmentation"] = Augmentation(gain=0.3, brightness_jump=0.03, disturbances=disturbances)
         learning = {"mean_share": 0.75}
     training = Training(
-        steps=MAX_STEPS,
-        minutes=minutes,
         learning_rate=3e-4,
         warmup=50,
         ema=0.99,
         validate_every=50,
         checkpoint_minutes=0.5,
-        patience=None,  # the user sets the time
         init_from=str(settings.model),
-        seed=seed,
+        **limits,
         **learning,
     )
     return parse(
@@ -125,13 +110,12 @@ def distils(description: Description) -> bool:
     return description.denoises_images and description.learned_from != "hidden pixels"
 
 
-def _fine_tuning(task: str, settings: Enhancement, side: int, minutes: float, seed: int) -> dict[str, Any]:
+def _fine_tuning(task: str, settings: Enhancement, side: int, limits: Limits) -> dict[str, Any]:
     """Return the keys that `init` proposes for fine-tuning a native model, with a limit on the time alone."""
     spec, gpu = read_description(settings.model).network, resolve_device(settings.device).startswith("cuda")
     assert isinstance(spec, NativeSpec)
     sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
-    training = sections["training"]
-    training |= {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
+    sections["training"] |= limits
     return {**sections, "task": task, "network": _network_like(spec)}
 
 
@@ -150,24 +134,18 @@ def _gap_settings(
     spec: NetworkSpec, factor: Fraction, shape: tuple[int, int, int], thickness: float
 ) -> dict[str, Any]:
     """Return the settings that a volume of some anisotropy factor needs."""
-    factors = training_factors([factor])
-    if not isinstance(spec, NativeSpec):
-        factors = training_factors([round(factor)])
-    length = 3 * max(factors) + ceil(window(max(factors), thickness))
+    factors = training_factors([factor if isinstance(spec, NativeSpec) else round(factor)])
     twice = left_out_factor(float(factor))
     in_range = isinstance(spec, NativeSpec) and twice is not None and twice <= spec.factors[1]
     thin = window(float(factor), thickness) == 1
-    return {
-        "factor": tuple(factors),
-        "thickness": thickness,
-        "patches": Patches(
-            size=_patch_size(shape, length, max(factors)), limit=PATCHES, left_out_slices=in_range and thin
-        ),
-    }
+    size = _patch_size(shape, max(factors), thickness)
+    patches = Patches(size=size, limit=PATCHES, left_out_slices=in_range and thin)
+    return {"factor": factors, "thickness": thickness, "patches": patches}
 
 
-def _patch_size(shape: Sequence[int], length: int, largest: int, held_out: float = 0.125) -> int:
-    """Return the largest patch size that fits beside the held-out part."""
+def _patch_size(shape: Sequence[int], factor: int = 0, thickness: float = 0, held_out: float = 0.125) -> int:
+    """Return the largest patch size that fits beside the held-out part; images have no `factor`."""
+    length, largest = (3 * factor + ceil(window(factor, thickness)), factor) if factor else (1, 16)
     _, height, width = shape
     for size in SIDES:
         end, _ = training_length(height, held_out, max(length, size), largest)

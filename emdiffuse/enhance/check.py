@@ -15,14 +15,9 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import LARGEST_FACTOR, Sampler
-from emdiffuse.config.datasets import anisotropy_factor
+from emdiffuse.config import LARGEST_FACTOR, Sampler, anisotropy_factor
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import (
-    model_folder,
-    name_of,
-    shipped_model_for,
-)
+from emdiffuse.config.shipped import model_folder, name_of, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
@@ -65,8 +60,9 @@ MAX_MEASURED = 2**28
 Result = TypeVar("Result")
 
 
-def check(restored: Restored, second: Restored | None = None) -> GapCheck | NoiseCheck:
+def check(restored: Restored, second_scan: Any = None) -> GapCheck | NoiseCheck:
     """Test a restoration on the data that it restores; see `check_volume`."""
+    second = None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
     volume = replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
     restored.log_hint(partial(command_line, "check", [restored.given]))
     again = None if second is None else _measured(second)
@@ -93,8 +89,9 @@ def check_volume(
     """Test a model on the data that it is to restore; a denoiser may be given a `second` scan of them."""
     description = read_description(settings.model)
     task = TASKS[description.task]
-    # the regions lie within the mask of the volume, and are aligned already
+    # the regions lie within the mask of the volume, are aligned already, and are restored as bare arrays
     settings = replace(settings, tissue_mask=None, align=False)
+    settings = replace(settings, factor=None, voxel_size=None, place=None, override=False)
     if task.volumetric and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
     fillable = task.volumetric and (_has_gaps(volume) or settings.denoiser)
@@ -125,23 +122,25 @@ def check_interpolation(volume: Volume, settings: Enhancement, name: str) -> Noi
     denoiser = settings.denoiser or model_folder(read_description(settings.model).denoiser)
     sampler = Sampler(neighbours=bool(settings.sampler.neighbours), strength=settings.sampler.strength)
     result = check_noise(volume, replace(settings, model=denoiser, denoiser=None, sampler=sampler), name)
-    return replace(result, interpolator=_shipped_name(settings) or settings.model_name)
+    return replace(result, interpolator=_name(settings))
 
 
-def _nothing_to_test(volume: Volume, name: str, slices: str) -> str:
-    """Return why no region was found for a test."""
+def _windows(volume: Volume, usable: list[int], count: int, name: str, slices: str) -> list[Window]:
+    """Return the regions to test, or say why there are none."""
+    if windows := spread_windows(volume, usable, SIDE, count):
+        return windows
     if volume.tissue_link is None:
-        return f"{name}: there is nothing to test on: all {slices} are empty or damaged"
-    return (
+        raise DataError(f"{name}: there is nothing to test on: all {slices} are empty or damaged")
+    raise DataError(
         f"{name}: the tissue mask {volume.tissue_link.name} leaves no square of {SMALLEST} pixels a side to "
         "test on; enlarge or omit it"
     )
 
 
-def _shipped_name(settings: Enhancement) -> str | None:
-    """Return the name of a shipped model, also for a project's copy of it; None for any other model."""
+def _name(settings: Enhancement) -> str:
+    """Return the name of a model; a project's copy of a shipped one goes by the name of its original."""
     version = shipped_version(settings.model)
-    return version and name_of(model_folder(version))
+    return name_of(model_folder(version)) if version else settings.model_name
 
 
 def _with_shipped_model(settings: Enhancement, task: str, **switches: bool) -> Enhancement:
@@ -157,27 +156,24 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
         sizes = (" x ".join(map(str, scan.array.shape)) for scan in (second, volume))
         raise DataError(f"{second.path}: a second scan of {' voxels does not match '.join(sizes)} voxels")
     usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
-    windows = spread_windows(volume, usable, SIDE, IMAGES)
-    if not windows:
-        raise DataError(_nothing_to_test(volume, name, "images"))
+    windows = _windows(volume, usable, IMAGES, name, "images")
 
-    def test(settings: Enhancement, model: str) -> NoiseCheck:
+    def test(settings: Enhancement) -> NoiseCheck:
         with _quiet():
             measured = on_all_cores(partial(_measure, volume, second, settings), windows)
             removals = tuple(progress(measured, len(windows), "check", "region"))
         neighbours, strength = bool(settings.sampler.neighbours), settings.sampler.strength
-        return NoiseCheck(name, model, removals, None, neighbours, strength, volume.voxel_size[2])
+        return NoiseCheck(name, _name(settings), removals, None, neighbours, strength, volume.voxel_size[2])
 
-    shipped_name = _shipped_name(settings)
-    result = test(settings, shipped_name or settings.model_name)
+    result = test(settings)
     if second is not None and (distance := displacement(result.second_scans)) > ALIGNED:
         raise DataError(
             f"{second.path}: this scan is displaced by {distance:.1f} pixels from the first; align it with "
             "`emdiffuse align SECOND FIRST ALIGNED`"
         )
-    if shipped_name is None:
+    if shipped_version(settings.model) is None:
         shipped = _with_shipped_model(settings, "emdiffuse-n", neighbours=len(usable) > 1)
-        result = replace(result, shipped=test(shipped, shipped.model_name))
+        result = replace(result, shipped=test(shipped))
     return result
 
 
@@ -190,7 +186,7 @@ def _measure(volume: Volume, second: Volume | None, settings: Enhancement, windo
     elif context:
         slices = list(context_slices(window.z, count, missing))
     index, reading = slices.index(window.z), Reading(data_bar=0, odd_slices="keep")
-    settings = replace(settings, factor=None, voxel_size=None, place=None, reading=reading, override=False)
+    settings = replace(settings, reading=reading)
     reference = Enhancement(model_folder(REFERENCE), reading=reading, device=settings.device)
 
     def restore(stack: list[Image], z: int, model: Enhancement = settings) -> Image:
@@ -202,11 +198,8 @@ def _measure(volume: Volume, second: Volume | None, settings: Enhancement, windo
         return restore([*stack[:index], image, *stack[index + 1 :]], index)
 
     def denoise_alone(field: Image) -> Image:  # neighbours would lend it real structure
-        return (
-            restore([random_field(field, 1), field, random_field(field, 2)], 1)
-            if context
-            else restore([field], 0)
-        )
+        stack = [random_field(field, 1), field, random_field(field, 2)] if context else [field]
+        return restore(stack, len(stack) // 2)
 
     image = _read(window, volume)
     removal = measure_removal(window, image, partial(denoise, volume), lambda y: restore([y], 0, reference))
@@ -249,27 +242,25 @@ def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
             f"{count}; give a volume with three or more"
         )
     usable = [z for z in range(1, count - 1) if not {z - 1, z, z + 1} & missing]
-    windows = spread_windows(volume, usable, SIDE, WINDOWS)
-    if not windows:
-        raise DataError(_nothing_to_test(volume, name, "slices"))
+    windows = _windows(volume, usable, WINDOWS, name, "slices")
     if volume.facts.positions:
         logger.warning("%s: this test assumes evenly spaced slices, so its result is approximate", name)
     factor = volume.voxel_size[0] / volume.voxel_size[2]
 
     def restore(settings: Enhancement, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
-        return restored_slices(kept, _settings(grid, settings), zs, volume.intensity.invert)
+        settings = replace(settings, factor=grid.factor, thickness=float(grid.thickness), repair=True)
+        settings = replace(settings, reading=Reading(odd_slices="keep"))
+        return restored_slices(kept, settings, zs, volume.intensity.invert)
 
-    def test(settings: Enhancement, model: str) -> GapCheck:
+    def test(settings: Enhancement) -> GapCheck:
         compare = partial(compare_with_interpolation, volume, factor, partial(restore, settings))
         compared = tuple(progress(on_all_cores(compare, windows), len(windows), "check", "region"))
-        return GapCheck(name, model, factor, compared, pixel_size=volume.voxel_size[2])
+        return GapCheck(name, _name(settings), factor, compared, pixel_size=volume.voxel_size[2])
 
     with _quiet():
-        shipped_name = _shipped_name(settings)
-        result = test(settings, shipped_name or settings.model_name)
-        if shipped_name is None:
-            shipped = _with_shipped_model(settings, "vemdiffuse-i")
-            result = replace(result, shipped=test(shipped, shipped.model_name))
+        result = test(settings)
+        if shipped_version(settings.model) is None:
+            result = replace(result, shipped=test(_with_shipped_model(settings, "vemdiffuse-i")))
         if not _has_gaps(volume):
             return result
         exact = anisotropy_factor(volume.voxel_size)
@@ -307,11 +298,3 @@ def on_all_cores(test: Callable[[Window], Result], windows: list[Window]) -> Ite
     count = thread_count(8)
     with ThreadPoolExecutor(count) as pool:
         yield from in_order(pool, test, windows[1:], count)
-
-
-def _settings(grid: SliceGrid, settings: Enhancement) -> Enhancement:
-    """Return how the kept slices are restored."""
-    settings = replace(
-        settings, factor=grid.factor, voxel_size=None, thickness=float(grid.thickness), place=None
-    )
-    return replace(settings, reading=Reading(odd_slices="keep"), override=False, align=False, repair=True)

@@ -68,9 +68,7 @@ def check_files(
     def check_one(file: str) -> None:
         picture, json = outputs[file]
         source = tuple(files) if len(files) > 1 and not several else file
-        result = check(
-            Restored(source, settings), Restored(second_scan, settings, quiet=True) if second_scan else None
-        )
+        result = check(Restored(source, settings), second_scan or None)
         if picture.exists() and not (overwrite or names_its_input(picture)):
             set_aside(picture)
         result.save(picture)

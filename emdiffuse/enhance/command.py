@@ -17,20 +17,8 @@ from emdiffuse.enhance.results import beside
 from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.runtime.system import shell_command
 
-WITH_OPTION = (
-    "factor",
-    "voxel_size",
-    "override",
-    "thickness",
-    "repair",
-    "align",
-    "tissue_mask",
-    "device",
-    "precision",
-)
-"""Fields of `Enhancement` that have an option of the same name."""
-WITHOUT_OPTION = {"name"}
-"""Keys of the sampler that only Python and configurations can set."""
+OF_THE_INPUT = ("factor", "voxel_size", "override", "thickness", "repair", "align", "tissue_mask")
+"""Fields of `Enhancement` that describe the input, and have an option of the same name."""
 
 
 def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) -> str | None:
@@ -48,9 +36,10 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
 def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: str) -> str | None:
     """Return a command with paths, the options for some settings, and `more` words, if there is one."""
     changes = _changes(settings)
-    if not all(isinstance(path, str | Path) for path in paths) or WITHOUT_OPTION & changes.keys():
+    if not all(isinstance(path, str | Path) for path in paths):
         return None
-    if any(isinstance(value, ArrayName) for value in changes.values()):
+    # only Python can give arrays, and the `name` of the sampler
+    if "name" in changes or any(isinstance(value, ArrayName) for value in changes.values()):
         return None
     if changes.pop("uncertainty", False) and name == "enhance":  # whose option names a file
         changes["uncertainty"] = f"{plain_name(Path(paths[0]).stem, 'image')}.uncertainty.tif"
@@ -66,7 +55,7 @@ def _changes(settings: Enhancement) -> dict[str, Any]:
     for key, model in (("model", settings.model_named and settings.model), ("denoiser", settings.denoiser)):
         if model:
             changes[key] = as_typed(model)
-    for key in WITH_OPTION:
+    for key in (*OF_THE_INPUT, "device", "precision"):
         if getattr(settings, key) != getattr(default, key):
             changes[key] = getattr(settings, key)
     changes |= _changed_keys(settings.reading) | _changed_keys(settings.sampler)

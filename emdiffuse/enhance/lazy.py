@@ -63,7 +63,35 @@ def identity_of(source: Source) -> Link:
     return made_by("source", source.name, {"files": files, "shape": list(source.shape)})
 
 
-class Scan(LazyArray):
+class _Opened(LazyArray):
+    """An array that is made from a path, a URL or another array (`given`), with some `settings`."""
+
+    given: Any
+    settings: Enhancement
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the state for another process, which opens the data when it reads them.
+
+        Opening them while unpickling could fail, which makes `multiprocessing.Pool` hang.
+        """
+        opened = ("source", "_data", "volume", "_preview")
+        return {name: value for name, value in vars(self).items() if name not in opened}
+
+    def _token(self, source: Source) -> Any:
+        """Return a dask token that is equal in all processes for equal data and settings."""
+        from dask.base import tokenize
+
+        identity = identity_of(source).hash if isinstance(self.given, str | Path) else tokenize(self.given)
+        return identity, repr(replace(self.settings, device="auto")), _mask_identity(self.settings)
+
+    def _describe_size(self) -> str:
+        shape = " x ".join(map(str, self.shape))
+        label = "pixels" if self.ndim == 2 else "voxels"
+        size = " x ".join(f"{side:g}" for side in self.voxel_size or ())
+        return f"{shape} {label}{f' of {size} nm' if size else ''}, {self.dtype}"
+
+
+class Scan(_Opened):
     """An image or a volume that is read lazily; see `emdiffuse.open`."""
 
     def __init__(self, given: Any, settings: Enhancement, source: Source | None = None) -> None:
@@ -92,27 +120,21 @@ class Scan(LazyArray):
     def _read(self, box: Box) -> NDArray[Any]:
         return self.source.read(box[0].start, box[0].stop, *box[1:])
 
-    def __getstate__(self) -> dict[str, Any]:
-        return _picklable_state(self, "source")
-
     def __dask_tokenize__(self) -> Any:
-        return _token(self.given, self.settings, self.source)
+        return self._token(self.source)
 
     def __repr__(self) -> str:
-        return f"<{self.source.name}: {_describe_size(self)}>"
+        return f"<{self.source.name}: {self._describe_size()}>"
 
 
-class Restored(LazyArray):
+class Restored(_Opened):
     """A restoration that is computed lazily, region by region; see `emdiffuse.restore`."""
 
-    def __init__(
-        self, given: Any, settings: Enhancement, output: str = "restored", quiet: bool = False
-    ) -> None:
-        self.given, self.settings, self.output = given, settings, output
+    def __init__(self, given: Any, settings: Enhancement, quiet: bool = False) -> None:
+        self.given, self.settings, self.output = given, settings, "restored"
         if not quiet:
             log_steps(self._data)
-        plan, header = self.volume.plan, self.volume.source.header
-        self.dtype = np.dtype(np.float32) if output == "uncertainty" else header.array.dtype
+        plan, self.dtype = self.volume.plan, self.volume.source.header.array.dtype
         self.shape = plan.shape[1:] if _is_flat(self._data.source) else plan.shape
 
     @classmethod
@@ -279,16 +301,13 @@ class Restored(LazyArray):
             image = OutputImage(voxels, (z, y, x), origin, name=self.output, history=history)
             write(path, replace(image, placement=plan.facts.placement), overwrite=overwrite)
 
-    def __getstate__(self) -> dict[str, Any]:
-        return _picklable_state(self, "_data", "volume", "_preview")
-
     def __dask_tokenize__(self) -> Any:
-        return (_token(self.given, self.settings, self._data.source), self.output)
+        return self._token(self._data.source), self.output
 
     def __repr__(self) -> str:
         facts = self.volume.plan.facts
         label = facts.estimator if self.output == "restored" else f"{self.output}, {facts.estimator}"
-        return f"<{self._data.source.name} restored by {facts.model}: {_describe_size(self)}; {label}>"
+        return f"<{self._data.source.name} restored by {facts.model}: {self._describe_size()}; {label}>"
 
     def _repr_png_(self) -> bytes:
         """Return a picture of the middle region for a notebook."""
@@ -310,14 +329,6 @@ GAPS, TILES = 4, 4
 SCREEN = 2048**2
 """Pixels of a slice above which a viewer prefers a quick first view to the least total work."""
 _SHARED: WeakValueDictionary[str, RestoredVolume] = WeakValueDictionary()
-
-
-def _picklable_state(array: LazyArray, *opened: str) -> dict[str, Any]:
-    """Return the state of an array for another process, which opens its data when it reads them.
-
-    Opening them while unpickling could fail, which makes `multiprocessing.Pool` hang.
-    """
-    return {name: value for name, value in vars(array).items() if name not in opened}
 
 
 def _snapshot_of(source: Any) -> Any:
@@ -360,22 +371,6 @@ def _is_flat(source: Source) -> bool:
     return source.shape[0] == 1 if source.flat is None else source.flat
 
 
-def _token(given: Any, settings: Enhancement, source: Source) -> Any:
-    """Return a dask token that is equal in all processes for equal data and settings."""
-    from dask.base import tokenize
-
-    identity = identity_of(source).hash if isinstance(given, str | Path) else tokenize(given)
-    return identity, repr(replace(settings, device="auto")), _mask_identity(settings)
-
-
 def _mask_identity(settings: Enhancement) -> str | None:
     """Return a fingerprint of the tissue mask, whose file may have been edited since the last call."""
     return settings.tissue_mask and tissue_links(settings.tissue_mask)[1].hash
-
-
-def _describe_size(array: LazyArray) -> str:
-    """Return the size of an array in words."""
-    shape = " x ".join(map(str, array.shape))
-    label = "pixels" if array.ndim == 2 else "voxels"
-    size = " x ".join(f"{side:g}" for side in array.voxel_size or ())
-    return f"{shape} {label}{f' of {size} nm' if size else ''}, {array.dtype}"

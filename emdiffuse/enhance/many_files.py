@@ -6,7 +6,7 @@ their names. JPEG becomes PNG, and formats that emdiffuse cannot write become TI
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -120,18 +120,14 @@ def without_results(files: Sequence[str]) -> list[str]:
     return [file for file in files if file not in results]
 
 
-def _expand_folder(source: str, settings: Enhancement) -> Iterator[str]:
-    """Yield the images of a folder, if the model restores images; otherwise the source itself."""
+def _expand_folder(source: str, settings: Enhancement) -> list[str]:
+    """Return the images of a folder, if the model restores images; otherwise the source itself."""
     location = parse_source(source)
     folder = Path(location.path)
-    if location.remote or location.kind != "image" or not folder.is_dir():
-        yield source
-        return
-    if (
-        settings.instrument or settings.reading.frames or read_description(settings.model).fills_gaps
-    ):  # the folder is one stack
-        yield source
-        return
+    is_folder = not location.remote and location.kind == "image" and folder.is_dir()
+    is_stack = settings.instrument or settings.reading.frames
+    if not is_folder or is_stack or read_description(settings.model).fills_gaps:
+        return [source]
     images = [
         path
         for path in sorted(folder.iterdir())
@@ -139,4 +135,4 @@ def _expand_folder(source: str, settings: Enhancement) -> Iterator[str]:
     ]
     if not images:
         raise DataError(f"{source}: there are no images in this folder")
-    yield from map(str, without_own_files(images))
+    return list(map(str, without_own_files(images)))

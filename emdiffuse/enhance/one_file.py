@@ -26,12 +26,7 @@ from emdiffuse.enhance.resuming import SETTINGS, ResolvedSettings, resumed_reque
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.restoration.output.stitch import describe_origin, pyramid, stitch
-from emdiffuse.restoration.planning.plan import (
-    WORK_PREFIX,
-    Plan,
-    restored_origin,
-    restored_voxel_size,
-)
+from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, restored_origin, restored_voxel_size
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.runtime.errors import ConfigError

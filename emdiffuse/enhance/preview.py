@@ -28,7 +28,7 @@ def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> byt
     nearest = plan.grid.z.nearest(z)
     image = scan[tuple(sides)] if scan.ndim == 2 else scan[(nearest, *sides)]
     pixel = None if restored.voxel_size is None else restored.voxel_size[-1]
-    return _draw({"scan": image, title: result}, pixel)
+    return _draw(image, result, title, pixel)
 
 
 def _central_tile(starts: tuple[int, ...], tile: int, length: int) -> slice:
@@ -38,16 +38,16 @@ def _central_tile(starts: tuple[int, ...], tile: int, length: int) -> slice:
     return slice(begin, min(begin + SIDE, length))
 
 
-def _draw(images: dict[str, NDArray[Any]], pixel: float | None) -> bytes:
-    """Return images of the same region as a PNG; pixels of the last have this size in nanometers."""
+def _draw(scan: NDArray[Any], result: NDArray[Any], title: str, pixel: float | None) -> bytes:
+    """Return a region before and after as a PNG; pixels of the result have this size in nanometers."""
     from matplotlib.figure import Figure
 
-    *_, result = images.values()
     height, width = result.shape
-    figure = Figure((INCHES * len(images), INCHES * height / width + 0.3), dpi=DPI, layout="constrained")
-    limits = display_range(next(iter(images.values())))
-    for axis, (name, image) in zip(figure.subplots(1, len(images)), images.items(), strict=True):
-        style: dict[str, Any] = {"cmap": "magma"} if name == "uncertainty" else {"limits": limits}
+    figure = Figure((2 * INCHES, INCHES * height / width + 0.3), dpi=DPI, layout="constrained")
+    for axis, name, image in zip(figure.subplots(1, 2), ("scan", title), (scan, result), strict=True):
+        style: dict[str, Any] = (
+            {"cmap": "magma"} if name == "uncertainty" else {"limits": display_range(scan)}
+        )
         draw_panel(axis, image, name, extent=(0, width, height, 0), **style)
     draw_scale_bar(axis, width, pixel)
     file = io.BytesIO()

@@ -116,15 +116,12 @@ def _request_of_plan(request: Enhancement, data: OpenedInput, plan: Plan, output
     model = model_with_hash(request.model, plan.restored_by.inputs[1].hash, output)
     request, volume = replace(request, model=model), open_volume(plan.folder / "input.ome.zarr")
     for defaults in earlier_defaults(request.tiling):
-        earlier = decide(
-            replace(request, default_switches=defaults.switches, tiling=defaults.tiling), data.survey
-        )
+        earlier = replace(request, default_switches=defaults.switches, tiling=defaults.tiling)
+        decision = decide(earlier, data.survey)
         with filtered(lambda record: False):  # planning repeats its warnings
-            if (
-                prepare(volume, model, earlier.restoration(data.name), None, earlier.denoiser).hash
-                == plan.hash
-            ):
-                return earlier.request
+            planned = prepare(volume, model, decision.restoration(data.name), None, decision.denoiser)
+        if planned.hash == plan.hash:
+            return earlier
     return request
 
 

@@ -8,6 +8,7 @@ import math
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from enum import StrEnum
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -51,16 +52,10 @@ def _thickness(value: Any) -> Any:
     return value if isinstance(value, int) else thickness  # resumed work has recorded it as it was given
 
 
-def _precision(value: Any) -> str:
-    if value not in list(Precision):
-        raise ConfigError(f"`precision` is {value!r}, but must be one of {', '.join(Precision)}")
-    return str(value)
-
-
-def _instrument(value: Any) -> Instrument:
-    if str(value).lower() not in list(Instrument):
-        raise ConfigError(f"`instrument` is {value!r}, but must be one of {', '.join(Instrument)}")
-    return Instrument(value)
+def _choice(name: str, choices: type[StrEnum], value: Any) -> StrEnum:
+    with contextlib.suppress(ValueError):
+        return choices(value)
+    raise ConfigError(f"`{name}` is {value!r}, but must be one of {', '.join(choices)}")
 
 
 def defaults_of(instrument: Instrument | None) -> Enhancement:
@@ -83,8 +78,8 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "factor": lambda value: Fraction(*_numbers("factor", value)).limit_denominator(10**6),
     "memory": lambda value: int(*_numbers("memory", value)),
     "place": lambda value: (0.0, *_numbers("place", value, 2, 3))[-3:],
-    "precision": _precision,
-    "instrument": _instrument,
+    "precision": lambda value: str(_choice("precision", Precision, value)),
+    "instrument": lambda value: _choice("instrument", Instrument, value),
     "tissue_mask": _mask,
     "tile": lambda value: parse(Tiling, {"tile": value}, "settings"),
     "thickness": _thickness,

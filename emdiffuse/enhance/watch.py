@@ -21,6 +21,7 @@ import stat
 import time
 import traceback
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -177,22 +178,20 @@ def failure_of(out: Path, name: str) -> Path:
     return out / "failed" / f"{short(name)}.txt"
 
 
+@dataclass
 class _Watcher:
     """Polls a folder, and restores or sets aside each image."""
 
-    def __init__(
-        self, folder: Path, out: Path, settings: Enhancement, settle: float, patience: float
-    ) -> None:
-        self.folder, self.out, self.settings, self.settle, self.patience = (
-            folder,
-            out,
-            settings,
-            settle,
-            patience,
-        )
+    folder: Path
+    out: Path
+    settings: Enhancement
+    settle: float
+    patience: float
+
+    def __post_init__(self) -> None:
         self.restored = self.set_aside = 0
-        self._model_hash = model_link(settings.model).hash
-        self._model = settings.load_model()
+        self._model_hash = model_link(self.settings.model).hash
+        self._model = self.settings.load_model()
         self._first_seen: dict[FolderEntry, float] = {}
         self._handled: dict[str, FolderEntry] = {}
         self._blocked: dict[str, FolderEntry] = {}
@@ -267,11 +266,10 @@ class _Watcher:
     def _restore(self, path: Path, image: FolderEntry) -> None:
         """Write the outputs of an image atomically, with the image's modification time."""
         restored = self.out / output_name(image.name)
-        targets = {f"result{restored.suffix}": restored}
+        targets = {}
         if self.settings.sampler.has_map:  # moved first, since the restored image marks completion
-            targets = {
-                f"result.uncertainty{restored.suffix}": self.out / "uncertainty" / restored.name
-            } | targets
+            targets[f"result.uncertainty{restored.suffix}"] = self.out / "uncertainty" / restored.name
+        targets[f"result{restored.suffix}"] = restored
         for target in targets.values():
             require_free(target, [path], overwrite=None)
         if names_its_input(restored):
