@@ -85,7 +85,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
     _warn_of_ignored(options, datasets)
     few = sum(data.kind == "volume" for data in datasets) <= MAX_CHECKED
-    datasets = [_with_alignment(data, few) if data.kind == "volume" else data for data in datasets]
+    datasets = [_with_alignment(data, few) for data in datasets]
     proposal = propose(datasets, options.model or (None if options.train else shipped_for(datasets)))
     gpus = _gpu_count()
     proposal = with_recipe(proposal, _training_device(options.cluster, gpus))
@@ -134,15 +134,15 @@ def _require_extras(cluster: Cluster) -> None:
 
 def _with_alignment(data: RawData, check: bool) -> RawData:
     """Return a volume with the alignment that keeps the workflow from stopping at displaced slices."""
-    if data.instrument or not check or data.stretched or parse_source(data.typed_path).remote:
-        return data if data.instrument else replace(data, alignment=IF_NEEDED)
+    if data.kind != "volume" or data.instrument:
+        return data
+    if not check or data.stretched or parse_source(data.typed_path).remote:
+        return replace(data, alignment=IF_NEEDED)
     from emdiffuse.registration.stacks.quick_check import check_stack  # loads SciPy
 
     source = open_source(data.typed_path)
     source.look_for_data_bar()
-    if not check_stack(source, data.ratio).needs_alignment:
-        return data
-    return replace(data, alignment="elastic")
+    return replace(data, alignment="elastic") if check_stack(source, data.ratio).needs_alignment else data
 
 
 def _log_hint(folder: Path, options: InitOptions, proposal: Proposal) -> None:

@@ -34,6 +34,8 @@ PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
 HELD_OUT_FRACTION, MAX_HELD_OUT = 1 / 8, 5
 """Fraction and largest number of the specimens or fields of pairs that are held out."""
+THINNING = 6
+"""Factor by which an isotropic volume is thinned for an evaluation."""
 
 
 @dataclass(frozen=True)
@@ -64,15 +66,14 @@ class ModelToTrain:
 class Proposal:
     """A proposed configuration.
 
-    `training` data are not restored. `thinned` volumes are reduced to every `factor`-th slice, restored, and
-    compared with the original. `reason` explains the choice in one sentence.
+    `training` data are not restored. `thinned` volumes are reduced to every `THINNING`-th slice, restored,
+    and compared with the original. `reason` explains the choice in one sentence.
     """
 
     model: GivenModel | ModelToTrain
     restored: tuple[RawData, ...]
     training: tuple[RawData, ...] = ()
     thinned: tuple[RawData, ...] = ()
-    factor: int = 0
     reason: str = ""
 
     @property
@@ -119,10 +120,10 @@ def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     return replace(proposal, model=replace(model, settings=settings))
 
 
-def propose(datasets: Sequence[RawData], given: GivenModel | None = None, factor: int = 6) -> Proposal:
+def propose(datasets: Sequence[RawData], given: GivenModel | None) -> Proposal:
     """Choose a model, and the data that it restores.
 
-    Volumes must have a voxel size. If all are isotropic, the last is thinned by `factor` for evaluation.
+    Volumes must have a voxel size. If all are isotropic, the last is thinned for evaluation.
     """
     if given is None or TASKS[given.task].volumetric:
         _require_supported_ratios(datasets)
@@ -130,25 +131,25 @@ def propose(datasets: Sequence[RawData], given: GivenModel | None = None, factor
         return _with_given_model(datasets, given)
     pairs = tuple(data for data in datasets if data.kind == "pairs")
     images = tuple(data for data in datasets if data.kind == "images")
-    anisotropic = tuple(data for data in datasets if data.kind == "volume" and not data.isotropic)
+    anisotropic = tuple(data for data in datasets if data.anisotropic)
     isotropic = tuple(data for data in datasets if data.kind == "volume" and data.isotropic)
     if pairs:
         return _from_pairs(pairs, images or anisotropic or isotropic)
     if anisotropic:
         return _for_gaps(anisotropic, isotropic)
     if len(isotropic) > 1:
-        model = _supervised("gaps", "vemdiffuse-i", isotropic[:-1], (factor,))
+        model = _supervised("gaps", "vemdiffuse-i", isotropic[:-1], (THINNING,))
         reason = (
-            f"{isotropic[-1].name} is thinned to every {factor}th slice, restored, and compared with itself "
-            "(to denoise the volumes instead, use --model emdiffuse-n)"
+            f"{isotropic[-1].name} is thinned to every {THINNING}th slice, restored, and compared with "
+            "itself (to denoise the volumes instead, use --model emdiffuse-n)"
         )
-        return Proposal(model, (), isotropic[:-1], isotropic[-1:], factor, reason)
+        return Proposal(model, (), isotropic[:-1], isotropic[-1:], reason)
     return _from_noisy(isotropic + images)
 
 
 def _require_supported_ratios(datasets: Sequence[RawData]) -> None:
-    for volume in (data for data in datasets if data.kind == "volume"):
-        if not volume.isotropic and not 1 < volume.ratio <= LARGEST_FACTOR:
+    for volume in datasets:
+        if volume.anisotropic and not 1 < volume.ratio <= LARGEST_FACTOR:
             raise ConfigError(
                 f"{volume.typed_path}: voxels are {volume.ratio:g} times as long as wide, but gaps can only "
                 f"be filled at 1 to {LARGEST_FACTOR} times; correct --voxel-size, or denoise the "
@@ -168,19 +169,15 @@ def shipped_for(datasets: Sequence[RawData]) -> GivenModel | None:
     return GivenModel(name, SHIPPED[name])
 
 
-def _trainable(images: Sequence[RawData]) -> tuple[RawData, ...]:
-    """Return the images that are large enough for training patches and separate validation patches."""
-    min_height = 2 * PATCH + MARGIN
-    return tuple(
-        data
-        for data in images
-        if data.shape[2] >= PATCH and data.shape[1] >= (PATCH if data.shape[0] > 1 else min_height)
-    )
+def _is_trainable(images: RawData) -> bool:
+    """Return whether images are large enough for training patches and separate validation patches."""
+    count, height, width = images.shape
+    return width >= PATCH and height >= (PATCH if count > 1 else 2 * PATCH + MARGIN)
 
 
 def _from_noisy(images: tuple[RawData, ...]) -> Proposal:
     """Propose a denoiser that learns from noisy images alone."""
-    training = _trainable(images)
+    training = list(filter(_is_trainable, images))
     if not training:
         _, height, width = images[0].shape
         raise ConfigError(
@@ -197,12 +194,8 @@ def _from_noisy(images: tuple[RawData, ...]) -> Proposal:
 def _with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposal:
     """Propose to restore all data that the given model can restore."""
     volumetric = TASKS[given.task].volumetric
-    suitable = tuple(
-        data
-        for data in datasets
-        if (data.kind == "volume" and not (volumetric and data.isotropic))
-        or (data.kind == "images" and not volumetric)
-    )
+    usable = (data for data in datasets if data.kind != "pairs")
+    suitable = tuple(data for data in usable if not volumetric or data.anisotropic)
     if not suitable:
         supported = "an anisotropic volume" if volumetric else "images or a volume"
         raise ConfigError(
@@ -230,14 +223,10 @@ def _from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> Pr
 def _for_gaps(anisotropic: tuple[RawData, ...], isotropic: tuple[RawData, ...]) -> Proposal:
     """Propose to fill the gaps of anisotropic volumes, learned from isotropic ones or their own planes."""
     factors = training_factors(data.ratio for data in anisotropic)
-    if isotropic:
-        model = _supervised("gaps", "vemdiffuse-i", isotropic, factors)
-        return Proposal(
-            model, anisotropic, isotropic, reason="a model learns to fill gaps from isotropic volumes"
-        )
-    model = _supervised("gaps", "vemdiffuse-a", anisotropic, factors)
-    return Proposal(
-        model,
-        anisotropic,
-        reason="there is no isotropic volume, so a model learns from the xy planes of the volumes themselves",
+    model = _supervised(
+        "gaps", "vemdiffuse-i" if isotropic else "vemdiffuse-a", isotropic or anisotropic, factors
     )
+    reason = "there is no isotropic volume, so a model learns from the xy planes of the volumes themselves"
+    if isotropic:
+        reason = "a model learns to fill gaps from isotropic volumes"
+    return Proposal(model, anisotropic, isotropic, reason=reason)

@@ -57,6 +57,7 @@ class RawData:
     `alignment` is the method for the configuration, if the default would not do.
     """
 
+    typed_path: str
     name: str
     source: str
     kind: Kind
@@ -65,7 +66,6 @@ class RawData:
     size: Size = UNKNOWN
     scale: int = 1
     stretched: bool = False
-    typed_path: str = ""
     thickness: float | None = None
     sized: bool = True
     groups: tuple[tuple[str, ...], ...] = ()
@@ -92,6 +92,11 @@ class RawData:
     def isotropic(self) -> bool:
         """Whether voxels are cubes, or nearly so."""
         return 1 / ISOTROPIC <= self.ratio <= ISOTROPIC
+
+    @property
+    def anisotropic(self) -> bool:
+        """Whether this is a volume whose voxels are no cubes."""
+        return self.kind == "volume" and not self.isotropic
 
     def __str__(self) -> str:
         z, y, x = self.shape
@@ -167,10 +172,7 @@ def _inspect_source(path: str, folder: Path) -> RawData:
     source = open_source(path)
     size = source.voxel_size or UNKNOWN
     kind: Kind = "images" if source.shape[0] == 1 else "volume"
-    z, y, x = source.shape
-    return RawData(
-        _name(path), as_given(path, folder), kind, (z, y, x), source.dtype.name, size, typed_path=path
-    )
+    return RawData(path, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size)
 
 
 def _inspect_pairs(directory: Path, folder: Path, roles: Roles | None) -> RawData | None:
@@ -185,11 +187,9 @@ def _inspect_pairs(directory: Path, folder: Path, roles: Roles | None) -> RawDat
     log_partners(str(directory), listing.pairs)
     _, target = typical.at_scale(typical.scale, None)
     shape, size = (len(listing.pairs), *target.shape), typical.sources[1].voxel_size or UNKNOWN
-    name, source = _name(str(directory)), as_given(str(directory), folder)
-    data = RawData(name, source, "pairs", shape, target.dtype.name, size, typical.scale)
-    return replace(
-        data, typed_path=str(directory), groups=_independent_groups(listing.pairs), roles=listing.roles
-    )
+    path = str(directory)
+    data = RawData(path, _name(path), as_given(path, folder), "pairs", shape, target.dtype.name, size)
+    return replace(data, scale=typical.scale, groups=_independent_groups(listing.pairs), roles=listing.roles)
 
 
 def _independent_groups(pairs: Sequence[Pair]) -> tuple[tuple[str, ...], ...]:

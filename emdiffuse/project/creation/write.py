@@ -18,7 +18,7 @@ import yaml
 from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.entries import Entry
-from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, held_out
+from emdiffuse.project.creation.proposal import THINNING, GivenModel, ModelToTrain, Proposal, held_out
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_GPU_THREADS, MAX_MINUTES
 from emdiffuse.runtime.errors import ConfigError
@@ -95,7 +95,7 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
         ],
         shipped=shipped,
         shipped_task=SHIPPED[shipped],
-        factor=proposal.factor,
+        factor=THINNING,
         model=model,
         model_name=proposal.model_name,
         title=TASKS[model.task].title,

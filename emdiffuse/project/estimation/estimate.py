@@ -23,7 +23,7 @@ from emdiffuse.config.registry import import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.slice_grid import CONDITION_OFFSETS, ImageStack, SliceGrid
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.models.description import Description, read_description
@@ -95,11 +95,6 @@ class RestorationCost:
         return max(round(self.computed * self.grid.z.gaps * self.grid.y.count * self.grid.x.count), 1)
 
     @property
-    def assembled(self) -> float:
-        """Share of the voxels that are not blank canvas; around a mask there may be resin."""
-        return 1.0 if self.masked else self.computed
-
-    @property
     def evaluations(self) -> int:
         """Number of network evaluations, each of one tile; using neighbouring slices takes one more."""
         sampler = self.item.sampler
@@ -116,9 +111,9 @@ class RestorationCost:
         return prod(self.grid.volume)
 
     @property
-    def quantities(self) -> int:
-        """Number of quantities stored per voxel during restoration."""
-        return 1 + self.item.sampler.has_map
+    def outputs(self) -> tuple[int, int]:
+        """Number of outputs in the type of the input, which includes intervals, and of those in float32."""
+        return 1 + 2 * (self.item.calibration is not None), int(self.item.sampler.has_map)
 
     @property
     def shards(self) -> int:
@@ -127,25 +122,14 @@ class RestorationCost:
         return prod(ceil(length / side) for length, side in zip(shape, shard_shape(shape), strict=True))
 
     @property
-    def voxel_bytes(self) -> tuple[int, int]:
-        """Bytes per voxel of the outputs in the type of the input, and of the uncertainty."""
-        images = 1 + 2 * (self.item.calibration is not None)
-        return images * self.extent.source.dtype.itemsize, 4 * self.item.sampler.has_map
-
-    @property
     def pyramid(self) -> float:
         """Size of all levels relative to the finest; images and thick slices are only halved laterally."""
-        return 8 / 7 if TASKS[self.description.task].volumetric else 4 / 3
-
-    @property
-    def files(self) -> int:
-        """Approximate number of files of the result."""
-        return ceil(self.shards * self.pyramid) * (self.quantities + 2 * (self.item.calibration is not None))
+        return 8 / 7 if self.description.fills_gaps else 4 / 3
 
     @property
     def memory(self) -> dict[str, int]:
         """Memory of a worker in MB, by stage."""
-        return memory_mb(self.grid, self.quantities, self.description)
+        return memory_mb(self.grid, 1 + self.item.sampler.has_map, self.description)
 
 
 @dataclass(frozen=True)
@@ -163,24 +147,12 @@ class TrainingCost:
         return max(self.model.factors) - 1 or 1
 
     @property
-    def pixels(self) -> int:
-        """Pixels of the patches of all steps."""
-        return sum(self.model.training.rounds) * self.model.training.batch * self.model.patches.size**2
-
-    @property
     def patches(self) -> int:
         """Approximate number of patches."""
         settings = self.model.patches
-        orientations = len(settings.axes) if TASKS[self.model.task].volumetric else 1
+        orientations = len(settings.axes) if self.description.fills_gaps else 1
         step = max(settings.size * (1 - settings.overlap), 1)
         return min(ceil(orientations * self.voxels / step**2), settings.limit)
-
-    @property
-    def patch_bytes(self) -> int:
-        """Size of the patches in bytes, in half precision."""
-        volumetric = TASKS[self.model.task].volumetric
-        planes = len(CONDITION_OFFSETS) + max(self.model.factors) - 1 if volumetric else 2
-        return self.patches * planes * self.model.patches.size**2 * 2
 
 
 @dataclass(frozen=True)
@@ -198,16 +170,9 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
 
     For archived raw data, the converted store in the working directory or in `folders` is used.
     """
-    from emdiffuse.training.state import network_spec
-
     import_plugins(file for model in config.models.values() for file in model.plugins)
     extents = {name: _extent(config, name, folders) for name in config.datasets}
-    descriptions = {
-        name: _description(model) if model.weights else Description(
-            task=model.task, factors=model.factors, network=network_spec(model, 1.0), zoom=config.zoom(model)
-        )
-        for name, model in config.models.items()
-    }  # fmt: skip
+    descriptions = {name: _description(config, model) for name, model in config.models.items()}
     restorations = tuple(
         _restoration(config, item, descriptions[item.model], extents[item.dataset], folders)
         for item in config.restorations
@@ -222,9 +187,13 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     return Estimate(config, extents, restorations, training_runs)
 
 
-def _description(model: Model) -> Description:
-    """Return the description of an existing model: of its folder, or of the published network."""
-    assert model.weights is not None
+def _description(config: Config, model: Model) -> Description:
+    """Return the description of a model: as it will be trained, of its folder, or as it was published."""
+    from emdiffuse.training.state import network_spec
+
+    if not model.weights:
+        network = network_spec(model, 1.0)
+        return Description(task=model.task, factors=model.factors, network=network, zoom=config.zoom(model))
     folder = model_folder(model.weights)
     if folder.is_dir():
         return read_description(folder)
@@ -274,11 +243,10 @@ def _restoration(
 ) -> RestorationCost:
     """Return the work of a restoration, with the tiles that `restoration.planning.planner` will choose."""
     slices, height, width = extent.shape
-    task = TASKS[description.task]
     sides = (height * description.scale, width * description.scale)
     tiling = fit_tiling(item.tiling, sides, description.network)
     z: SliceGrid | ImageStack = ImageStack(slices)
-    if task.volumetric:
+    if description.fills_gaps:
         if extent.size is None:
             raise ConfigError(
                 f"datasets.{item.dataset}: neither the configuration nor the data state the voxel size; add "

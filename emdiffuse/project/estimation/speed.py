@@ -24,7 +24,6 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.boxes import central_slice, shape_of
 from emdiffuse.core.process import Draws
@@ -134,14 +133,14 @@ def _like_a_worker() -> Iterator[None]:
 
 def _restoration_speed(cost: RestorationCost, target: torch.device) -> Speed:
     """Time the tiles of a restoration, with all their evaluations and filters."""
-    task, scale = TASKS[cost.description.task], cost.description.scale
+    scale = cost.description.scale
     values = _sample(cost.extent, cost.grid.y.tile // scale, cost.grid.x.tile // scale)
     if values.min() == values.max():
         values = np.random.default_rng(0).integers(256, size=values.shape, dtype=np.uint8)
     source = ArraySource(values, reading=Reading(axes="zyx"))
     source.odd_slices = "keep"
     size, provenance = cost.extent.size or (1.0, 1.0, 1.0), made_by("trial", "", {})
-    lazy = SourceVolume(source, size, provenance, not task.volumetric, cost.extent.thickness)
+    lazy = SourceVolume(source, size, provenance, not cost.description.fills_gaps, cost.extent.thickness)
     item = cost.item.model_copy(update={"tiling": cost.tiling, "real_slices": None})
     stopwatch = _Stopwatch(target)
     with tempfile.TemporaryDirectory() as temporary, _like_a_worker():
@@ -205,7 +204,7 @@ def _training_speed(cost: TrainingCost, target: torch.device) -> Speed:
 def _patches(cost: TrainingCost, count: int) -> Batch:
     """Return a batch of random gaps or images."""
     patches = cost.model.patches
-    if not TASKS[cost.description.task].volumetric:
+    if not cost.description.fills_gaps:
         return Batch.of_images(torch.randn(count, 1 + 2 * patches.context, patches.size, patches.size))
     condition = torch.randn(count, len(CONDITION_OFFSETS), patches.size, patches.size)
     return Batch.of_gaps(condition, torch.arange(1, cost.slices + 1) / (cost.slices + 1), cost.slices + 1.0)

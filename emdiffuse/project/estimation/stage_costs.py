@@ -12,6 +12,7 @@ from pathlib import Path
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import SHIPPED, model_folder
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
 from emdiffuse.project.estimation.speed import Trials
@@ -130,9 +131,12 @@ def _import_work(weights: str) -> Work:
 
 
 def _training_work(cost: TrainingCost, trials: Trials) -> Iterator[Work]:
-    yield Work("patches", RATES["patches"].slice * cost.patches, bytes=cost.patch_bytes * FLOAT_COMPRESSION)
-    speed, limit = trials.training(cost), 60 * (cost.model.training.minutes or inf)
-    seconds = cost.pixels * speed.seconds
+    training, pixels = cost.model.training, cost.model.patches.size**2
+    planes = len(CONDITION_OFFSETS) + max(cost.model.factors) - 1 if cost.description.fills_gaps else 2
+    size = cost.patches * planes * pixels * 2  # in half precision
+    yield Work("patches", RATES["patches"].slice * cost.patches, bytes=size * FLOAT_COMPRESSION)
+    speed, limit = trials.training(cost), 60 * (training.minutes or inf)
+    seconds = sum(training.rounds) * training.batch * pixels * speed.seconds
     if speed.on_gpu:
         yield Work("train", min(seconds, limit), gpu_seconds=min(seconds, limit), bytes=speed.state_bytes)
     else:
@@ -141,10 +145,12 @@ def _training_work(cost: TrainingCost, trials: Trials) -> Iterator[Work]:
 
 
 def _restoration_work(config: Config, cost: RestorationCost, trials: Trials, workers: int) -> Iterator[Work]:
-    speed, voxels, shape = trials.restoration(cost), cost.voxels * cost.assembled, cost.grid.volume
-    effort = max(cost.assembled, BLANK_EFFORT)
-    exact, floats = cost.voxel_bytes
-    size = voxels * (exact * trials.ratio(cost.extent) + floats * FLOAT_COMPRESSION)
+    assembled = 1.0 if cost.masked else cost.computed  # not blank canvas; around a mask there may be resin
+    speed, voxels, shape = trials.restoration(cost), cost.voxels * assembled, cost.grid.volume
+    effort = max(assembled, BLANK_EFFORT)
+    images, maps = cost.outputs
+    exact = images * cost.extent.source.dtype.itemsize
+    size = voxels * (exact * trials.ratio(cost.extent) + 4 * maps * FLOAT_COMPRESSION)
     network = cost.pixels * speed.seconds
     checkpoints = _checkpoint_bytes(cost, network, workers)
     temporary = max(STRIPS * size, checkpoints)
@@ -169,7 +175,7 @@ def _checkpoint_bytes(cost: RestorationCost, seconds: float, workers: int) -> fl
     if seconds * len(tiles_in(cost.grid, first_shard)) <= CHECKPOINT_SECONDS * cost.tiles:
         return 0.0
     voxels = min(workers * held_voxels(cost.grid), cost.voxels)
-    return voxels * (cost.extent.source.dtype.itemsize + PACKED_SEAMS + 4 * (cost.quantities - 1))
+    return voxels * (cost.extent.source.dtype.itemsize + PACKED_SEAMS + 4 * cost.item.sampler.has_map)
 
 
 def _sampled_work(stage: str, cost: RestorationCost) -> Work:

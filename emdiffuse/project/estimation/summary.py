@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import astuple
+from math import ceil
 
 from tqdm import tqdm
 
@@ -54,10 +55,11 @@ def _describe(cost: RestorationCost | TrainingCost) -> list[str]:
             f"{cost.model.patches.size} x {cost.model.patches.size} pixels{limit}",
         ]
     skipped = f" (about {100 * (1 - cost.computed):.3g} % are skipped)" if cost.computed < 1 else ""
+    files = ceil(cost.shards * cost.pyramid) * sum(cost.outputs)
     memory = ", ".join(f"{stage} {mb / 1000:.1f} GB" for stage, mb in cost.memory.items())
     return [
         f"restore {cost.item.dataset} by {cost.item.model}: {' x '.join(map(str, cost.grid.volume))} voxels, "
         f"{cost.tiles} tiles{skipped}, {cost.evaluations} network evaluations",
-        f"  workers that can share it: {cost.tiles}; files of the result: about {cost.files}",
+        f"  workers that can share it: {cost.tiles}; files of the result: about {files}",
         f"  memory per worker: {memory}",
     ]

@@ -175,11 +175,8 @@ class JobRecord:
             return path
 
         job = Job(**{key.name: values[key.name] for key in fields(Job) if key.name in values})
-        job.log, job.outputs, job.needs = (
-            located(job.log),
-            [*map(located, job.outputs)],
-            [*map(located, job.needs)],
-        )
+        job.log = located(job.log)
+        job.outputs, job.needs = list(map(located, job.outputs)), list(map(located, job.needs))
         return job
 
     def _write(self, mode: str, events: Iterable[dict[str, Any]]) -> None:

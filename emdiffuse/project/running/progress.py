@@ -125,10 +125,8 @@ def _job_state(job: Job, queued: Queued | None, active: bool) -> Stage:
     """Return the state of a job; `active` says whether the run's main process lives."""
     stage, status = Stage(job.name, job.rule, "done", log=job.log), job.status()
     if job.state == "done":
-        temporary = job.rule in PARTS
-        return (
-            stage if temporary or all(map(os.path.exists, job.outputs)) else replace(stage, state="deleted")
-        )
+        is_kept = job.rule in PARTS or all(map(os.path.exists, job.outputs))  # parts leave no outputs
+        return stage if is_kept else replace(stage, state="deleted")
     if job.has_finished() and (job.rule, job.state) != ("report", "waiting"):  # else it is a partial report
         return stage
     if job.state == "waiting":
