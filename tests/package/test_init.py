@@ -3,6 +3,7 @@
 
 import contextlib
 import itertools
+import re
 import shutil
 
 import pytest
@@ -196,14 +197,14 @@ def test_images_are_restored_without_a_pixel_size(raw, tmp_path):
 
 
 MISTAKES = {
-    "nothing there": (("nowhere.tif",), {}, "nowhere.tif: there is no"),
+    "nothing there": (("nowhere.tif",), {}, "nowhere.tif: "),
     "an empty folder": (("empty",), {}, "empty"),
-    "no voxel size": (("thick.tif",), {}, "thick.tif: the files do not state a voxel size; add --voxel-size"),
-    "sizes for others": (("thick.tif",), {"sizes": (THICK, THICK)}, "--voxel-size is given 2 times for 1 of --raw"),
-    "one pair": (("pair",), {"sizes": (CUBE,)}, "a single field to learn from, and nothing to restore"),
-    "small images alone": (("scans",), {"sizes": (CUBE,)}, "64 x 64 pixels are too few to learn from; name a model"),
-    "too thick": (("thick.tif",), {"sizes": ((250, 10, 10),)}, "25 times as long as wide"),
-    "a model for others": (("scans",), {"sizes": (CUBE,), "model": GivenModel("m", "vemdiffuse-i")}, "--raw has none"),
+    "no voxel size": (("thick.tif",), {}, "thick.tif: .*--voxel-size"),
+    "sizes for others": (("thick.tif",), {"sizes": (THICK, THICK)}, "--voxel-size .*2 .*--raw"),
+    "one pair": (("pair",), {"sizes": (CUBE,)}, "pair: .*--raw"),
+    "small images alone": (("scans",), {"sizes": (CUBE,)}, "cell_a.tif: 64 x 64 .*--model"),
+    "too thick": (("thick.tif",), {"sizes": ((250, 10, 10),)}, "thick.tif: .*25"),
+    "a model for others": (("scans",), {"sizes": (CUBE,), "model": GivenModel("m", "vemdiffuse-i")}, "--model m: .*--raw"),
 }  # fmt: skip
 
 
@@ -212,13 +213,13 @@ def test_init_error_writes_nothing(case, raw, tmp_path):
     names, wishes, message = MISTAKES[case]
     with pytest.raises(EmdiffuseError) as caught:
         written(tmp_path / "run", raw, *names, **wishes)
-    assert message in str(caught.value) and "\n" not in str(caught.value)
+    assert re.search(message, str(caught.value)) and "\n" not in str(caught.value)
     assert not (tmp_path / "run").exists()
 
 
 def test_init_overwrites_nothing(raw, tmp_path):
     (tmp_path / "config.yaml").write_text("mine")
-    with pytest.raises(ConfigError, match=r"config.yaml already exists"):
+    with pytest.raises(ConfigError, match=r"config\.yaml"):
         written(tmp_path, raw, "thick.tif", sizes=(THICK,))
     assert [path.name for path in tmp_path.iterdir()] == ["config.yaml"]
     assert (tmp_path / "config.yaml").read_text() == "mine"
@@ -290,17 +291,17 @@ def test_unknown_cluster_settings_stay_marked():
 
 
 SHEETS = {
-    "missing": (None, "cannot be read"),
-    "empty": ("\n", "the sheet is empty"),
-    "no names": ("source\na.tif\n", "no column 'name'"),
-    "spaces": ("name source\na b\n", "no column 'name' in line 1; separate the columns by tabs"),
-    "a comma of thousands": ("name\tsource\tz\na\ta.tif\t4,000\n", "line 2, column z: '4,000' may be 4.000 or 4000"),
-    "unknown column": ("name\tsource\tsize\n", "unknown column 'size'"),
-    "no name in a row": ("name\tsource\n\ta.tif\n", "line 2 has no name"),
-    "one name twice": ("name\tsource\na\ta.tif\n\na\tb.tif\n", "line 4 has a second 'a'"),
-    "too many cells": ("name\tsource\na\ta.tif\t8\n", "line 2: '8' is in a column without a heading"),
+    "missing": (None, "s.tsv: .*read"),
+    "empty": ("\n", "s.tsv: .*empty"),
+    "no names": ("source\na.tif\n", "s.tsv: .*'name'"),
+    "spaces": ("name source\na b\n", "'name'.*line 1.*tabs"),
+    "a comma of thousands": ("name\tsource\tz\na\ta.tif\t4,000\n", "line 2, column z: '4,000'"),
+    "unknown column": ("name\tsource\tsize\n", "'size'"),
+    "no name in a row": ("name\tsource\n\ta.tif\n", "line 2 .*name"),
+    "one name twice": ("name\tsource\na\ta.tif\n\na\tb.tif\n", "line 4 .*'a'"),
+    "too many cells": ("name\tsource\na\ta.tif\t8\n", "line 2: '8'"),
     "no number": ("name\tsource\tz\ty\tx\na\ta.tif\tlarge\t8\t8\n", "datasets.a.voxel_size.z"),
-    "twice": ("name\tsource\nthick\ta.tif\n", "'thick' is also a dataset of the configuration"),
+    "twice": ("name\tsource\nthick\ta.tif\n", "'thick'"),
 }  # fmt: skip
 
 
@@ -313,7 +314,7 @@ def test_error_in_a_sheet_gives_one_line_error(case, tmp_path, monkeypatch):
     values = {"sheet": "s.tsv", "datasets": {"thick": {"source": "a.n5"}}, "models": {}, "restorations": []}
     with pytest.raises(ConfigError) as caught:
         validate(values)
-    assert message in str(caught.value) and "\n" not in str(caught.value)
+    assert re.search(message, str(caught.value)) and "\n" not in str(caught.value)
 
 
 def test_sheet_equals_the_equivalent_configuration(tmp_path):

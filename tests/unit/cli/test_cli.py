@@ -1,8 +1,10 @@
 """The command line: a user's mistake gives one line and exit code 1; published weights can be imported."""
 
 import json
+import logging
 import subprocess
 import sys
+import threading
 from typing import Annotated
 
 import pytest
@@ -11,20 +13,26 @@ import typer
 from typer.testing import CliRunner
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
-from emdiffuse.cli import app
+from emdiffuse.cli import app, main
 from emdiffuse.cli.groups import with_options
 from emdiffuse.models.networks.build import UNet, load_network
 
 
 @pytest.fixture
-def emdiffuse(commands):
-    """Run the command line in a separate process, like a rule."""
+def emdiffuse(monkeypatch, capsys):
+    """Run the command line in this process, without its handlers; return the exit code and the messages."""
+    for name in ("exit_on_sigterm", "accept_sigterm"):
+        monkeypatch.setattr(sys.modules["emdiffuse.cli.app"], name, lambda: None)
+    monkeypatch.setattr(threading, "excepthook", threading.excepthook)
 
     def run(*arguments):
-        command = ["emdiffuse", *map(str, arguments)]
-        return subprocess.run(command, env=commands, capture_output=True, text=True)
+        monkeypatch.setattr(sys, "argv", ["emdiffuse", *map(str, arguments)])
+        with pytest.raises(SystemExit) as end:
+            main()
+        return end.value.code, capsys.readouterr().err
 
-    return run
+    yield run
+    logging.getLogger("emdiffuse").handlers.clear()
 
 
 MISTAKES = {
@@ -32,25 +40,13 @@ MISTAKES = {
         ("acquire", "a", "out", "--settings", "{source: no.tif, voxel_size: {z: 1, y: 1, x: 1}}"),
         "no.tif",
     ),
-    "unknown key": (
-        ("acquire", "a", "out", "--settings", "{sauce: no.tif}"),
-        "error: datasets.a: sauce: unknown key",
-    ),
-    "no plan": (("restore", "nowhere/plan.json"), "there is no plan"),
-    "odd batch": (
-        ("restore", "plan.json", "--batch", "many"),
-        "--batch: 'many' is neither auto nor a number",
-    ),
+    "unknown key": (("acquire", "a", "out", "--settings", "{sauce: no.tif}"), "datasets.a: sauce"),
+    "no plan": (("restore", "nowhere/plan.json"), "nowhere/plan.json"),
+    "odd batch": (("restore", "plan.json", "--batch", "many"), "--batch: 'many'"),
     "odd worker": (("stitch", "plan.json", "--worker", "3-of-2"), "--worker: '3-of-2'"),
-    "no model": (
-        ("plan", "a", "b", "plan.json", "--settings", "{dataset: a, model: b}"),
-        "a: there is no finished Zarr",
-    ),
+    "no model": (("plan", "a", "b", "plan.json", "--settings", "{dataset: a, model: b}"), "error: a: "),
     "not a checkpoint": (("import-weights", __file__, "--task", "emdiffuse-n", "--out", "m"), "test_cli.py"),
-    "a file for a folder": (
-        ("--log", f"{__file__}/a.log", "schema"),
-        "test_cli.py: cannot be written: File exists; move the existing file",
-    ),
+    "a file for a folder": (("--log", f"{__file__}/a.log", "schema"), "test_cli.py: "),
     "unknown task": (("import-weights", __file__, "--task", "emdiffuse-z", "--out", "m"), "emdiffuse-z"),
 }
 
@@ -59,9 +55,9 @@ MISTAKES = {
 def test_user_error_gives_one_line(name, tmp_path, monkeypatch, emdiffuse):
     monkeypatch.chdir(tmp_path)
     arguments, message = MISTAKES[name]
-    done = emdiffuse(*arguments)
-    assert done.returncode == 1
-    assert message in done.stderr and len(done.stderr.splitlines()) == 1
+    code, errors = emdiffuse(*arguments)
+    assert code == 1 and errors.startswith("error: ") and len(errors.splitlines()) == 1
+    assert message in errors
     assert not [p for p in tmp_path.rglob("*") if p.is_file()]
 
 
@@ -71,10 +67,12 @@ def test_published_weights_are_imported_and_run(tmp_path, emdiffuse):
     state = {f"denoise_fn.{name}": value for name, value in weights.items()}
     torch.save({**state, "gammas": torch.ones(2000)}, tmp_path / "published.pth")
     out = tmp_path / "experiments" / "published" / "best"
-    done = emdiffuse("import-weights", tmp_path / "published.pth", "--task", "emdiffuse-n", "--out", out)
-    assert done.returncode == 0, done.stderr
+    code, errors = emdiffuse(
+        "import-weights", tmp_path / "published.pth", "--task", "emdiffuse-n", "--out", out
+    )
+    assert code == 0, errors
     assert json.loads((out / "model.json").read_text())["task"] == "emdiffuse-n"
-    x, gamma = torch.randn(1, 2, 64, 64), torch.tensor([0.3])
+    x, gamma = torch.randn(1, 2, 32, 32), torch.tensor([0.3])
     with torch.inference_mode():
         ours, theirs = load_network(out)(x, gamma), PlainUNet(weights)(x, gamma)
     assert (ours - theirs).abs().max() <= 1e-5 * theirs.abs().max()

@@ -1,7 +1,6 @@
 """A command that lacks an extra says so before it starts any work."""
 
 import logging
-import shutil
 import subprocess
 import sys
 
@@ -13,14 +12,18 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.extras import EXTRAS
+from emdiffuse.writers import write
+from emdiffuse.writers.output_image import OutputImage
 
 
 @pytest.fixture
-def folder(samples, tmp_path, monkeypatch):
-    for name in ("sbf.tif", "scan.tif", "slow_scan.tif"):
-        shutil.copy(samples / name, tmp_path)
-    shutil.copytree(samples / "pairs", tmp_path / "pairs")
-    mrcfile.write(tmp_path / "sbf.mrc", tifffile.imread(samples / "sbf.tif").astype("uint16"))
+def folder(specimen, tmp_path, monkeypatch):
+    stack = specimen[:24:6, :64, :64]
+    write(tmp_path / "sbf.tif", OutputImage(stack, (60, 10, 10)))
+    mrcfile.write(tmp_path / "sbf.mrc", stack.astype("uint16"))
+    for name in ("scan", "slow_scan", "pairs/noisy/0", "pairs/clean/0", "pairs/noisy/1", "pairs/clean/1"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        tifffile.imwrite(tmp_path / f"{name}.tif", specimen[30 * name.endswith("1"), :128, :128])
     monkeypatch.chdir(tmp_path)
     yield tmp_path
     logging.getLogger("emdiffuse").handlers.clear()

@@ -378,6 +378,7 @@ def test_commands_and_functions_give_the_same_results(spelling, run):
         np.testing.assert_array_equal(voxels[name], values, name)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(
     "arguments",
     ["enhance a.tif {}", "enhance a.tif --out {}", "export a.tif {}", "align a.tif {}", "--log {} schema"],

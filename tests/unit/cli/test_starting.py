@@ -1,6 +1,7 @@
 """Imports of the stages: those without a network start without torch, and none imports unused packages.
 
-Each stage runs as in the workflow, on a toy volume, in a separate process.
+Each stage runs as in the workflow, on a toy volume. A stage shares its process only with earlier ones that
+may import no more than it does.
 """
 
 import json
@@ -19,10 +20,13 @@ RUN = """
 import json, sys
 from pathlib import Path
 from emdiffuse.cli import app
-app(sys.argv[2:], standalone_mode=False)
-loaded = sorted({name.partition(".")[0] for name in sys.modules})
-peak = next(line for line in Path("/proc/self/status").read_text().splitlines() if line.startswith("VmHWM"))
-json.dump([loaded, int(peak.split()[1]) / 1024], open(sys.argv[1], "w"))
+result = {}
+for stage, *arguments in json.loads(sys.argv[1]):
+    app(["--threads", "1", stage, *arguments], standalone_mode=False)
+    loaded = sorted({name.partition(".")[0] for name in sys.modules})
+    peak = Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0]
+    result[stage] = loaded, int(peak) / 1024
+Path("loaded.json").write_text(json.dumps(result))
 """
 HEAVY = {
     "cv2", "dask", "matplotlib", "ome_zarr", "pandas", "scipy", "skimage", "snakemake", "submitit",
@@ -48,7 +52,7 @@ LIGHT = [stage for stage, used in USED.items() if not used or stage == "acquire"
 
 
 @pytest.fixture(scope="module")
-def started(specimen, small_model, tmp_path_factory) -> dict[str, tuple[set[str], float]]:
+def started(specimen, small_model, tmp_path_factory) -> dict[str, tuple[list[str], float]]:
     """The packages that each stage loaded, and its peak memory in MiB."""
     folder = tmp_path_factory.mktemp("chain")
     tifffile.imwrite(folder / "raw.tif", specimen[:25, :64, :64])
@@ -68,41 +72,46 @@ def started(specimen, small_model, tmp_path_factory) -> dict[str, tuple[set[str]
     whole, thin = registered.format("whole"), registered.format("thin")
     place = "results/restored/thin/small"
     restoration = Config.model_validate(config).restorations[0].canonical()
-    result: dict[str, tuple[set[str], float]] = {}
+    tifffile.imwrite(folder / "scan.tif", specimen[0, :64, :64])
+    plan = f"{place}/plan.json"
 
-    def run(stage: str, *arguments: str) -> None:
-        command = [sys.executable, "-c", RUN, "loaded.json", "--threads", "1", stage, *arguments]
+    def register(name: str) -> list[str]:
+        quality = (f"results/registered/{name}.quality.json", f"results/registered/{name}.quality.png")
+        return ["register", acquired.format(name), registered.format(name), *quality, "--settings", "{}"]
+
+    def run(*commands: list[str]) -> dict[str, tuple[list[str], float]]:
+        command = [sys.executable, "-c", RUN, json.dumps(commands)]
         done = subprocess.run(command, cwd=folder, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
-        loaded, peak = json.loads((folder / "loaded.json").read_text())
-        result[stage] = (set(loaded), peak)
+        return json.loads((folder / "loaded.json").read_text())
 
-    def register(name: str) -> None:
-        quality = (f"results/registered/{name}.quality.json", f"results/registered/{name}.quality.png")
-        run("register", acquired.format(name), registered.format(name), *quality, "--settings", "{}")
-
-    run("acquire", "whole", acquired.format("whole"), "--settings", dataset)
-    run("keep-every", acquired.format("whole"), "6", "thin", acquired.format("thin"))
-    register("whole")
-    register("thin")
-    run("patches", whole, "--out", "results/patches.zarr", "--settings", json.dumps(learned))
-    run("plan", thin, str(small_model), f"{place}/plan.json", "--settings", restoration)
-    run("restore", f"{place}/plan.json", "--device", "cpu")
-    run("stitch", f"{place}/plan.json")
-    run("pyramid", f"{place}/plan.json")
-    run("verify", f"{place}/plan.json")
-    run("progress", "results")
-    run("baselines", thin, whole, "results/baselines.json", "--task", "vemdiffuse-i")
-    run("evaluate", f"{place}/restored.ome.zarr", thin, whole, "results/evaluation/thin/small.json")
-    run("report", "results", "experiments", "results/report.html", "--settings", json.dumps(config))
-    tifffile.imwrite(folder / "scan.tif", specimen[0])
-    run("enhance", "scan.tif")
+    result = run(["acquire", "whole", acquired.format("whole"), "--settings", dataset])
+    result |= run(
+        ["keep-every", acquired.format("whole"), "6", "thin", acquired.format("thin")],
+        register("whole"),
+        register("thin"),
+    )
+    result |= run(
+        ["patches", whole, "--out", "results/patches.zarr", "--settings", json.dumps(learned)],
+        ["plan", thin, str(small_model), plan, "--settings", restoration],
+        ["restore", plan, "--device", "cpu"],
+        ["enhance", "scan.tif"],
+    )
+    result |= run(
+        ["stitch", plan],
+        ["pyramid", plan],
+        ["verify", plan],
+        ["progress", "results"],
+        ["baselines", thin, whole, "results/baselines.json", "--task", "vemdiffuse-i"],
+        ["evaluate", f"{place}/restored.ome.zarr", thin, whole, "results/evaluation/thin/small.json"],
+        ["report", "results", "experiments", "results/report.html", "--settings", json.dumps(config)],
+    )
     return result
 
 
 @pytest.mark.parametrize("stage", USED)
 def test_stage_imports_only_what_it_uses(started, stage):
-    assert started[stage][0] & HEAVY <= USED[stage]
+    assert HEAVY.intersection(started[stage][0]) <= USED[stage]
 
 
 @pytest.mark.parametrize("stage", LIGHT)

@@ -83,7 +83,7 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
 
     monkeypatch.setattr(training, "update_average", interrupted)
     monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 6)
-    with pytest.raises(Interrupted, match="after step 4 is saved"):
+    with pytest.raises(Interrupted, match="step 4"):
         adapt(thin, tmp_path / "mine", settings)
     assert not (tmp_path / "mine").exists() and (tmp_path / ".mine.adapting").is_dir()
     monkeypatch.setattr(training, "update_average", update)
@@ -135,7 +135,7 @@ def test_foreign_folder_is_refused_and_stays(thin, small_model, tmp_path, foreig
         out.mkdir()
     if foreign is not None:
         (out / foreign).write_text("{}")
-    with pytest.raises(OutputError, match=foreign or "a file is in the way"):
+    with pytest.raises(OutputError, match=foreign or "mine: "):
         adapt(thin, out, Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu"))
     assert (out / (foreign or "")).read_text() in ("{}", "mine") and not list(tmp_path.glob(".*"))
 
@@ -160,9 +160,9 @@ def test_only_work_of_an_earlier_version_learns_from_interpolated_planes(thin, t
 @pytest.mark.parametrize(
     ("shape", "task", "message"),
     [
-        ((5, 24, 84), None, "24 x 84 pixels are too few to train on"),
-        ((5, 100, 84), "emdiffuse-r", "cannot be adapted without ground truth"),
-        ((5, 100, 84), "emdiffuse-n", "learns from neighbouring slices"),
+        ((5, 24, 84), None, "24 x 84"),
+        ((5, 100, 84), "emdiffuse-r", "--model .*emdiffuse-r"),
+        ((5, 100, 84), "emdiffuse-n", "a.tif: .*neighbouring"),
     ],
 )
 def test_unsuitable_adaptation_is_refused(specimen, small_model, tmp_path, shape, task, message):

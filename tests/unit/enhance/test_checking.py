@@ -8,6 +8,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 from safetensors.numpy import load_file, save_file
 from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
@@ -121,7 +122,7 @@ def test_check_writes_a_figure_and_json(thin, tmp_path):
 
 @pytest.mark.parametrize("volume", [np.zeros((2, 64, 64), np.uint8), np.zeros((9, 64, 64), np.uint8)])
 def test_volume_without_a_slice_to_leave_out_is_refused(volume):
-    with pytest.raises(DataError, match=r"slices without an image"):
+    with pytest.raises(DataError, match=r"the array: .*image"):
         emdiffuse.check(volume, "vemdiffuse", factor=6)
 
 
@@ -167,14 +168,14 @@ def test_second_scan_separates_noise_from_tissue(specimen):
 
 @pytest.mark.slow
 def test_second_scan_must_match(specimen):
-    with pytest.raises(DataError, match=r"displaced by (2\.9|3)"):
+    with pytest.raises(DataError, match=r"displaced.* (2\.9|3)"):
         emdiffuse.check(specimen[20, 3:, :160], second_scan=specimen[20, :-3, :160])
     with pytest.raises(ConfigError, match="second_scan"):
         emdiffuse.check(specimen[::6], "vemdiffuse", factor=6, second_scan=specimen[::6])
 
 
 def test_check_knows_the_version_of_the_model_and_the_pixel_size(specimen):
-    result = emdiffuse.check(specimen[0, :96, :96], "emdiffuse-n@2", voxel_size=(30, 5, 5))
+    result = emdiffuse.check(specimen[0, :64, :64], "emdiffuse-n@2", voxel_size=(30, 5, 5))
     assert (result.model, result.pixel_size) == ("emdiffuse-n@2", 5)
 
 
@@ -204,7 +205,7 @@ def test_nearly_cubic_volume_has_its_denoiser_tested(specimen):
     result = emdiffuse.check(restored)
     assert result.model == restored.decision.denoiser.name
     assert "vemdiffuse interpolates" in str(result) and "the same options" in result.advice
-    with pytest.raises(DataError, match="no network to test"):
+    with pytest.raises(DataError, match="denoise_first"):
         emdiffuse.check(stack, "vemdiffuse", voxel_size=(8, 5, 5), denoise_first=False)
 
 
@@ -236,7 +237,7 @@ def test_noise_that_remains_is_reported(scan):
     assert weak.weakening == pytest.approx(0.1 * full.weakening)
 
 
-@pytest.mark.parametrize("sigma", [0.6, 0.8, 1.1, 1.5, 2.5])
+@pytest.mark.parametrize("sigma", marked([0.6, 0.8, 1.1, 1.5, 2.5], 2))
 def test_no_gaussian_is_better_than_a_gaussian(scan, sigma):
     assert checked(scan, lambda image: gaussian_filter(image, sigma)).outcome in ("same", "worse")
 

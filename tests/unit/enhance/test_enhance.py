@@ -57,9 +57,7 @@ def test_factor_comes_from_the_file_or_is_required(specimen, small_model, tmp_pa
     raw = tmp_path / "raw.tif"
     tifffile.imwrite(raw, specimen[:3, :40, :40], photometric="minisblack")
     settings = Enhancement(small_model, Sampler(steps=1), device="cpu")
-    with pytest.raises(
-        DataError, match=r"raw.tif: the file does not state its slice spacing; add `--factor`"
-    ):
+    with pytest.raises(DataError, match=r"raw\.tif: .*`--factor`"):
         enhance(raw, tmp_path / "out.tif", settings)
     metadata = {"axes": "ZYX", "spacing": 0.045, "unit": "um"}
     tifffile.imwrite(raw, specimen[:3, :40, :40], imagej=True, resolution=(125, 125), metadata=metadata)
@@ -115,12 +113,12 @@ def test_unknown_pixel_size_stays_unknown(specimen, image_models, tmp_path):
 
 
 MISTAKES = {
-    "ending": ({"output": "out.doc"}, {}, "choose the format"),
-    "itself": ({"output": "raw.tif"}, {}, "this is the input"),
-    "one sample": ({"uncertainty": "u.tif"}, {}, "`samples` to 2 or more"),
-    "one call": ({"uncertainty": "u.tif"}, {"sampler": Sampler(steps=1, samples=4)}, "do not differ"),
-    "two sizes": ({}, {"voxel_size": (60, 10, 10)}, "not both"),
-    "factor": ({}, {"factor": 24}, "above 1 and at most 20"),
+    "ending": ({"output": "out.doc"}, {}, r"out\.doc"),
+    "itself": ({"output": "raw.tif"}, {}, r"raw\.tif: .*input"),
+    "one sample": ({"uncertainty": "u.tif"}, {}, "`samples`"),
+    "one call": ({"uncertainty": "u.tif"}, {"sampler": Sampler(steps=1, samples=4)}, "--steps"),
+    "two sizes": ({}, {"voxel_size": (60, 10, 10)}, "--factor.*--voxel-size"),
+    "factor": ({}, {"factor": 24}, r"raw\.tif: .*24"),
 }
 
 

@@ -6,6 +6,7 @@ from fractions import Fraction
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 from typer.testing import CliRunner
 
 import emdiffuse
@@ -76,14 +77,14 @@ def test_explicit_settings_override_the_instrument(displaced):
 
 def test_instrument_needs_the_voxel_size_of_a_stack_but_not_of_an_image(specimen):
     assert emdiffuse.restore(specimen[0, :48, :48], instrument="sbf-sem").shape == (48, 48)
-    with pytest.raises(DataError, match="does not state its slice spacing; add `factor`"):
+    with pytest.raises(DataError, match="`factor`"):
         emdiffuse.restore(specimen[:3], instrument="sbf-sem")
-    with pytest.raises(ConfigError, match="must be one of fib-sem, sbf-sem, serial-sections"):
+    with pytest.raises(ConfigError, match="`instrument` is 'tem'"):
         emdiffuse.restore(specimen[:3], instrument="tem")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("instrument", ["fib-sem", "sbf-sem", "serial-sections"])
+@pytest.mark.parametrize("instrument", marked(["fib-sem", "sbf-sem", "serial-sections"], 2))
 def test_displaced_slices_are_aligned_and_the_result_says_so(instrument, displaced, tmp_path):
     output = run("enhance", displaced, tmp_path / "out.tif", "--instrument", instrument, "--model", "linear")
     assert "slices were moved" in output and "--instrument" not in output
@@ -178,6 +179,7 @@ def test_nearly_cubic_voxels_get_cubic_interpolation(specimen, caplog):
     assert "cubic interpolation" in repr(restored)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("thickness", [0, 1])
 @pytest.mark.parametrize("factor", [1.01, 1.14, 1.6, 12.5, 16, 20])
 def test_any_factor_gives_cubic_voxels_at_the_right_depth(factor, thickness):

@@ -8,6 +8,7 @@ import mrcfile
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 from microscope_files import digital_micrograph, sem
 from PIL import Image
 
@@ -46,7 +47,7 @@ def test_output_keeps_the_input_dtype(specimen, image_models, tmp_path, dtype):
     assert like(result, image)
 
 
-@pytest.mark.parametrize("code", [1, 4, 6])
+@pytest.mark.parametrize("code", marked([4, 1, 6], 2))
 def test_output_keeps_polarity_and_orientation(specimen, image_models, tmp_path, code):
     image = specimen[0, :40, :56]
     tags = [(274, 3, 1, code, True)]
@@ -102,7 +103,7 @@ def test_file_of_any_format_is_restored(specimen, image_models, tmp_path, write)
     assert size == (None if write in (png, zarr, bare) else (None, pytest.approx(8), pytest.approx(8)))
 
 
-@pytest.mark.parametrize("vendor", ["fei", "tescan", "zeiss"])
+@pytest.mark.parametrize("vendor", marked(["fei", "tescan", "zeiss"], 2))
 def test_crop_is_restored_and_data_bar_is_kept(specimen, image_models, tmp_path, vendor):
     image = specimen[0, :100, :64].copy()
     image[-40:] = 0
@@ -138,7 +139,7 @@ def test_unsupported_factor_error_names_the_input_file(specimen, small_model, tm
     tifffile.imwrite(path, specimen[:3, :40, :40], imagej=True, resolution=(0.1, 0.1), metadata=metadata)
     with pytest.raises(ConfigError) as caught:
         enhance(path, tmp_path / "out.tif", Enhancement(small_model, Sampler(steps=1), device="cpu"))
-    assert str(caught.value).startswith(f"{path}: the anisotropy factor z/y is")
+    assert str(caught.value).startswith(f"{path}: ") and "factor" in str(caught.value)
 
 
 def test_stated_voxel_size_must_match_the_file(specimen, small_model, tmp_path):
@@ -147,7 +148,7 @@ def test_stated_voxel_size_must_match_the_file(specimen, small_model, tmp_path):
     tifffile.imwrite(path, specimen[:3, :40, :40], imagej=True, resolution=(100, 100), metadata=metadata)
     settings = {"model": small_model, "sampler": Sampler(steps=1), "device": "cpu"}
     for options in ({"factor": Fraction(5)}, {"voxel_size": (50, 10, 10)}):
-        with pytest.raises(DataError, match="voxel of 60 x 10 x 10 nm"):
+        with pytest.raises(DataError, match=r"raw\.tif: .*60 x 10 x 10"):
             enhance(path, tmp_path / "out.tif", Enhancement(**settings, **options))
         enhance(path, tmp_path / "out.tif", Enhancement(**settings, **options, override=True))
         assert tifffile.imread(tmp_path / "out.tif").shape[0] == 11

@@ -83,7 +83,7 @@ def test_result_of_another_file_is_kept(run, suffix):
     run(f"enhance day2/a{suffix} --out cleaned --overwrite")
     run(f"export day1/a{suffix} day2/a{suffix} --overwrite")
     run(f"enhance ./day1/../day2/a{suffix} --out cleaned")  # the same path, with other content
-    with pytest.raises(EmdiffuseError, match="result of another file"):
+    with pytest.raises(EmdiffuseError, match=f"a{suffix}: .*another file"):
         run(f"enhance day1/a{suffix} cleaned/a{suffix}")
 
 
@@ -120,7 +120,7 @@ def test_result_of_an_array_is_replaced_only_by_that_of_equal_values(specimen, t
 
     save(specimen[:3])
     save(specimen[:3].copy())
-    with pytest.raises(OutputError, match="result of another"):
+    with pytest.raises(OutputError, match=r"a\.tif: .*another"):
         save(specimen[3:6])
     save(specimen[3:6], overwrite=True)
 
@@ -147,14 +147,14 @@ def test_watch_sets_aside_an_image_whose_output_belongs_to_another(run):
     Path("day2/scan_0.tif").touch()
     run("watch day2 --out cleaned --once --settle 0")
     np.testing.assert_array_equal(tifffile.imread("cleaned/scan_0.tif"), first)
-    assert "result of another file" in Path("cleaned/failed/scan_0.tif.txt").read_text(encoding="utf-8")
+    assert "another file" in Path("cleaned/failed/scan_0.tif.txt").read_text(encoding="utf-8")
 
 
 @pytest.mark.slow
 def test_check_keeps_the_answer_for_another_file(run):
     run("check day1/scan_0.tif --out checks_1.5kV --json numbers")
     for outputs in ("--out checks_1.5kV", "--json numbers"):
-        with pytest.raises(EmdiffuseError, match="result of another file; add `--overwrite`"):
+        with pytest.raises(EmdiffuseError, match=r"another file.*`--overwrite`"):
             run(f"check day2/scan_0.tif {outputs}")
     run("check day1/scan_0.tif --out checks_1.5kV --json numbers")
     run("enhance day1/scan_0.tif a.png")

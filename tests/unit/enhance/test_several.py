@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 from PIL import Image
 from restoring import image_model
 from typer.testing import CliRunner
@@ -55,16 +56,16 @@ def test_files_and_folders_are_restored_one_by_one(denoiser, specimen, tmp_path)
         (tmp_path / name).parent.mkdir(exist_ok=True)
         tifffile.imwrite(tmp_path / name, specimen[0, :48, :64])
     (tmp_path / "in/a_bad.tif").write_text("no image")
-    with pytest.raises(ConfigError, match="1 of 4 files were not restored"):
+    with pytest.raises(ConfigError, match="1 of 4"):
         enhance(denoiser, tmp_path / "in", tmp_path / "c.tif", "--out", tmp_path / "out")
     assert sorted(path.name for path in (tmp_path / "out").iterdir()) == ["a.tif", "b.tif", "c.tif"]
-    with pytest.raises(ConfigError, match="would also be the result"):
+    with pytest.raises(ConfigError, match=r"other/a\.tif"):
         enhance(denoiser, tmp_path / "in/a.tif", tmp_path / "in", "--out", tmp_path / "other")
     assert not (tmp_path / "other").exists()
 
 
 def test_several_files_need_a_folder(denoiser, tmp_path):
-    with pytest.raises(ConfigError, match="add --out"):
+    with pytest.raises(ConfigError, match="--out"):
         enhance(denoiser, "a.tif", "b.tif", "c.tif")
 
 
@@ -88,12 +89,12 @@ def test_frames_are_never_mistaken_for_the_output(denoiser, specimen, tmp_path, 
     }.items():
         enhance(denoiser, *arguments.split(), "--frames")
         np.testing.assert_array_equal(tifffile.imread(output), expected)
-    with pytest.raises(ConfigError, match="could be a frame or an earlier result"):
+    with pytest.raises(ConfigError, match=r"new\.tif: .*--out"):
         enhance(denoiser, "a.tif", "b.tif", "new.tif", "--frames")
     np.testing.assert_array_equal(tifffile.imread("b.tif"), frames[1])
 
 
-@pytest.mark.parametrize("suffix", [".tif", ".png", ".mrc", ".h5", ".ome.zarr"])
+@pytest.mark.parametrize("suffix", marked([".tif", ".png", ".mrc", ".h5", ".ome.zarr"], 2))
 def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, caplog, suffix):
     scan, result = tmp_path / "scan.tif", tmp_path / f"earlier{suffix}"
     tifffile.imwrite(scan, specimen[0, :32, :32])

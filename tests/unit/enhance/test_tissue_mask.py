@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-import simulated
 import tifffile
 from helpers import write_volume
 
@@ -24,16 +23,14 @@ def lies_within(z, y, x, depth, side):
 
 
 @pytest.fixture(scope="module")
-def volume(tmp_path_factory):
-    return write_volume(
-        tmp_path_factory.mktemp("a") / "a.zarr", simulated.tissue((48, 160, 160)), (10, 10, 10)
-    )
+def volume(specimen, tmp_path_factory):
+    return write_volume(tmp_path_factory.mktemp("a") / "a.zarr", specimen[:48, :160, :160], (10, 10, 10))
 
 
 @pytest.mark.slow
-def test_lazy_array_and_file_agree_and_follow_an_edited_mask(small_model, tmp_path):
+def test_lazy_array_and_file_agree_and_follow_an_edited_mask(specimen, small_model, tmp_path):
     raw, mask = tmp_path / "raw.tif", tmp_path / "mask.tif"
-    tifffile.imwrite(raw, simulated.tissue((48, 160, 160))[:13:6], photometric="minisblack")
+    tifffile.imwrite(raw, specimen[:13:6, :160, :160], photometric="minisblack")
     results = []
     for drawn in (MASK[2], MASK[2].T):
         tifffile.imwrite(mask, drawn)
@@ -51,9 +48,9 @@ def test_windows_lie_within_the_mask_and_shrink_to_fit(volume):
     assert all(y.stop - y.start == 64 and lies_within(z, y.start, x.start, 1, 64) for z, y, x in windows)
 
 
-def test_check_looks_only_at_the_tissue(monkeypatch):
+def test_check_looks_only_at_the_tissue(specimen, monkeypatch):
     monkeypatch.setattr(check, "WINDOWS", 2)
-    result = emdiffuse.check(simulated.tissue((48, 160, 160))[::4], "linear", factor=4, tissue_mask=MASK)
+    result = emdiffuse.check(specimen[:48:4, :160, :160], "linear", factor=4, tissue_mask=MASK)
     windows = [each.window for each in result.compared]
     assert len(windows) == 2 and all(lies_within(4 * z, y.start, x.start, 1, 64) for z, y, x in windows)
 

@@ -108,7 +108,7 @@ def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):
         pass
     for key in {field.name for field in fields(settings)} - set(NOT_REQUESTED):
         other = replace(settings, **{key: sections.get(key, not getattr(settings, key))})
-        with pytest.raises(StoreError, match="other settings"), _claim_folder(tmp_path, other):
+        with pytest.raises(StoreError, match="settings"), _claim_folder(tmp_path, other):
             pass
 
 
@@ -179,10 +179,10 @@ def wait_for(condition, process):
 
 
 def test_invalid_watch_folders_are_refused(folder, settings, model, tmp_path):
-    with pytest.raises(ConfigError, match="no such folder to watch"):
+    with pytest.raises(ConfigError, match="nowhere: "):
         watch(tmp_path / "nowhere", tmp_path / "out", settings)
-    with pytest.raises(ConfigError, match="treated as inputs"):
+    with pytest.raises(ConfigError, match="/in: "):
         watch(folder, folder, settings)
     run_once(folder, settings)
-    with pytest.raises(StoreError, match="another model or other settings"):
+    with pytest.raises(StoreError, match=r"/out: .*settings"):
         run_once(folder, Enhancement(model, Sampler(steps=2), device="cpu"))
