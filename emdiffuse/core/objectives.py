@@ -18,7 +18,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Literal
+from typing import Literal, get_args
 
 import torch
 import torch.nn.functional as F
@@ -41,6 +41,7 @@ def as_denoiser(
 
     ``network(x, gamma)`` is already bound to its condition. `clip` limits x0; the published range is (-1, 1).
     """
+    _require_prediction(prediction)
 
     def denoise(x: Tensor, gamma: Tensor) -> Tensor:
         if prediction == "epsilon" and not bool(gamma.all()):
@@ -60,6 +61,7 @@ def as_denoiser(
 
 def training_target(prediction: Prediction, x0: Tensor, eps: Tensor, gamma: Level = 0.0) -> Tensor:
     """Return the target of a network for the input ``q_sample(x0, gamma, eps)``."""
+    _require_prediction(prediction)
     if prediction == "velocity":
         alpha, sigma = alpha_sigma(gamma, x0)
         return alpha * eps - sigma * x0
@@ -92,3 +94,8 @@ def difficulty_aware(target: Tensor, output: Tensor) -> Tensor:
     prediction, difficulty = split_difficulty(output)
     error = (target.float() - prediction.float()) / difficulty
     return torch.mean(error.square() + difficulty.log())
+
+
+def _require_prediction(prediction: str) -> None:
+    if prediction not in get_args(Prediction):
+        raise ValueError(f"a network predicts 'velocity', 'epsilon' or 'flow', not {prediction!r}")

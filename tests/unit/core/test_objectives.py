@@ -50,6 +50,13 @@ def test_epsilon_prediction_is_refused_at_pure_noise():
         as_denoiser(lambda x, level: x, "epsilon")(torch.zeros(1, 1), torch.zeros(1))
 
 
+def test_unknown_predictions_are_refused():
+    with pytest.raises(ValueError, match="'score'"):
+        as_denoiser(lambda x, level: x, "score")
+    with pytest.raises(ValueError, match="'score'"):
+        training_target("score", *example([0.5, 0.5, 0.5])[:2])
+
+
 def test_flow_is_the_velocity_of_the_straight_path():
     x0, eps, gamma = example([0.2, 0.5, 0.8])
     alpha, sigma = (level.sqrt().reshape(3, 1, 1, 1).float() for level in (gamma, 1 - gamma))
