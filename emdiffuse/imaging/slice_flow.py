@@ -31,8 +31,10 @@ class FlowInterpolator:
             return self.second if t else self.first
         forward, backward = (flow.transpose(2, 0, 1)[::-1] for flow in self._flows)
         positions = identity(self.first.shape)
-        first = warp(self.first, positions + t * (t * backward - (1 - t) * forward))
-        second = warp(self.second, positions + (1 - t) * ((1 - t) * forward - t * backward))
+        to_first = t * (t * backward - (1 - t) * forward)
+        to_second = (1 - t) * ((1 - t) * forward - t * backward)
+        first = warp(self.first, np.asarray(positions + to_first, np.float32))
+        second = warp(self.second, np.asarray(positions + to_second, np.float32))
         return np.asarray((1 - t) * first + t * second, np.float32)
 
 
