@@ -40,6 +40,7 @@ PROMISED = {
         "6ea184e2eac1359e473e43fddc8175a3",
         "36e546f9852d254ab4bd9a30ec5b5593",
         "648bbb2c869de6e1d3c7b6b3697a4916",
+        "2b57e59daa885fbe6ca01dc838f4e808",
     ),
     "vemdiffuse": (
         "c2e18481187cc8c46602bc367c86d456",

@@ -88,12 +88,16 @@ def test_default_model_denoises_an_image(tmp_path):
     assert errors[1] < 0.6 * errors[0]
 
 
-@pytest.mark.parametrize("sigma", [5, 20])
-def test_map_of_the_denoiser_holds_its_error_and_changes_no_voxel(specimen, sigma):
+@pytest.mark.parametrize(
+    ("earlier", "scale", "sigma"),
+    [("emdiffuse-n@6", 1, 5), ("emdiffuse-n@6", 1, 20), ("emdiffuse-r@3", 2, 8)],
+)
+def test_map_of_an_image_holds_its_error_and_changes_no_voxel(specimen, earlier, scale, sigma):
     clean = specimen[0, :96, :96].astype(np.float32)
-    scan = np.random.default_rng(0).normal(clean, sigma).astype(np.float32)
-    restored = emdiffuse.restore(scan, uncertainty=True)
-    np.testing.assert_array_equal(restored, emdiffuse.restore(scan, "emdiffuse-n@6"))
+    binned = clean.reshape(96 // scale, scale, -1, scale).mean((1, 3))
+    scan = np.random.default_rng(0).normal(binned, sigma).astype(np.float32)
+    restored = emdiffuse.restore(scan, earlier.partition("@")[0], uncertainty=True)
+    np.testing.assert_array_equal(restored, emdiffuse.restore(scan, earlier))
     assert (
         0.75 < np.mean(abs(np.asarray(restored) - clean) <= 1.645 * np.asarray(restored.uncertainty)) < 0.97
     )
