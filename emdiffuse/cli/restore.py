@@ -84,13 +84,11 @@ def enhance(
         raise ConfigError("--format: also name the output")
     paths = [source, *([output] if output else []), *(more or [])]
     if job := assign_paths(paths, out, settings.reading):
-        run(
-            job.source, job.output, settings, uncertainty, overwrite=overwrite, format=format, dry_run=dry_run
-        )
-        if not dry_run and split_methods(history_in(job.output))[1]:
-            logger.info(
-                "for a methods section, run: %s", shell_command(["emdiffuse", "provenance", str(job.output)])
-            )
+        given, result = job
+        run(given, result, settings, uncertainty, overwrite=overwrite, format=format, dry_run=dry_run)
+        if not dry_run and split_methods(history_in(result))[1]:
+            command = shell_command(["emdiffuse", "provenance", str(result)])
+            logger.info("for a methods section, run: %s", command)
     elif uncertainty or format:
         raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
     elif out:

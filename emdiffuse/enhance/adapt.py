@@ -49,15 +49,9 @@ from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.models.backups import FILES as MODEL_FILES
 from emdiffuse.models.card import CARD_FILE
-from emdiffuse.models.description import (
-    DESCRIPTION_FILE,
-    SOURCES_FILE,
-    WEIGHTS_FILE,
-    Description,
-    model_link,
-    read_description,
-)
+from emdiffuse.models.description import DESCRIPTION_FILE, Description, model_link, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import require_model_folder
@@ -80,8 +74,6 @@ from emdiffuse.training.launch import TrainingJob, train_locally
 
 STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
-FILES = (WEIGHTS_FILE, DESCRIPTION_FILE, "metrics.json", "batch.png", CARD_FILE)
-"""Files of the training that are kept: those of a model."""
 
 
 def adapt(
@@ -177,7 +169,7 @@ def _adapt_to_volume(
     if factor and type(description.network) is NativeSpec and not _began_without("restored_planes", out):
         model = settings_for_planes(data.source.voxels, factor, settings, limits)
     else:
-        model = settings_for(description, factor, data.source.shape, settings, limits)
+        model = settings_for(factor, data.source.shape, settings, limits)
     with _adapting(out, record, model, settings.device, overwrite) as job:
         volume = job.store.with_name("input.ome.zarr")
         with with_user_paths({volume: str(source)}):
@@ -285,7 +277,7 @@ def _require_free(out: Path, inputs: list[Path], overwrite: bool) -> None:
         raise OutputError(f"{out}: a file is in the way; move it, or choose another output")
     replaceable = overwrite or is_own_file(out / DESCRIPTION_FILE)
     for file in sorted(out.iterdir()) if out.exists() else []:
-        if not (replaceable and file.name in (*FILES, SOURCES_FILE)):
+        if not (replaceable and file.name in (*MODEL_FILES, CARD_FILE)):
             raise OutputError(
                 f"{file}: this file is not part of a model written by emdiffuse; move it, or choose another "
                 "output"

@@ -56,16 +56,13 @@ def settings_for_planes(volume: Voxels, factor: Fraction, settings: Enhancement,
 
 
 def settings_for(
-    description: Description,
-    factor: Fraction | None,
-    shape: tuple[int, int, int],
-    settings: Enhancement,
-    limits: Limits,
+    factor: Fraction | None, shape: Sequence[int], settings: Enhancement, limits: Limits
 ) -> Model:
     """Return the settings for learning from noisy images, or from interpolated lateral planes.
 
     `factor` and `shape` (z, y, x) are those of the data; images have no factor.
     """
+    description = read_description(settings.model)
     spec = description.network
     assert not isinstance(spec, PluginSpec)
     if factor is None:
@@ -131,7 +128,7 @@ def _network_like(spec: NativeSpec | UnetSpec | Unet3dSpec) -> Network:
 
 
 def _gap_settings(
-    spec: NetworkSpec, factor: Fraction, shape: tuple[int, int, int], thickness: float
+    spec: NetworkSpec, factor: Fraction, shape: Sequence[int], thickness: float
 ) -> dict[str, Any]:
     """Return the settings that a volume of some anisotropy factor needs."""
     factors = training_factors([factor if isinstance(spec, NativeSpec) else round(factor)])

@@ -41,6 +41,7 @@ from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
 from emdiffuse.stores.provenance import digest
+from emdiffuse.writers import VolumeFormat, require_writable
 from emdiffuse.writers.stamps import Stamp, require_replaceable, stamp
 
 
@@ -144,14 +145,16 @@ class OpenedInput:
         """Return the stamp by which an output names this input."""
         return stamp(self.given, output, self.settings.reading)
 
-    def require_earlier_result(self, output: Path) -> None:
-        """Refuse an output of emdiffuse that is not the result of this input and the model's task."""
-        require_replaceable(
-            output,
-            self.stamp_for(output),
-            read_description(self.decision.model).task,
-            lambda: (file.sha256 for file in checksums(self.raw, self.name)),
-        )
+    def require_output(self, output: Path, overwrite: bool, format: VolumeFormat | None = None) -> None:
+        """Refuse an output that cannot be written, or holds the result of another input or task."""
+        require_writable(output, self.inputs, overwrite, format)
+        if not overwrite:
+            require_replaceable(
+                output,
+                self.stamp_for(output),
+                read_description(self.decision.model).task,
+                lambda: (file.sha256 for file in checksums(self.raw, self.name)),
+            )
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""

@@ -51,7 +51,7 @@ from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import ORIGIN
-from emdiffuse.writers import require_writable, write
+from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import history_in
 
@@ -247,10 +247,7 @@ class Restored(_Opened):
     def uncertainty(self) -> Restored:
         """Standard deviation of the error or of the samples, float32 in the intensities of the data.
 
-        Raises
-        ------
-        ConfigError
-            If neither `uncertainty=True` nor two or more `samples` were asked for.
+        It needs `uncertainty=True`, or two or more `samples`.
         """
         if "uncertainty" not in self.volume.plan.outputs:
             raise ConfigError(
@@ -269,28 +266,17 @@ class Restored(_Opened):
     def save(self, path: str | Path, *, overwrite: bool = False) -> None:
         """Compute all voxels, and write them; a call that was interrupted resumes.
 
-        Parameters
-        ----------
-        path : path
-            File or folder, in the format of its extension: ``.ome.zarr``, ``.tif``, ``.mrc``, ``.h5``. Any
-            uncertainty is written too: in the OME-Zarr, or beside a file as
-            ``NAME.uncertainty.tif``.
-        overwrite : bool
-            Whether to replace a file that is not an earlier result of the same input and task.
-
-        Raises
-        ------
-        OutputError
-            If the path is an input, or another file that may not be replaced.
+        The extension gives the format: ``.ome.zarr``, ``.tif``, ``.mrc`` or ``.h5``. Any uncertainty is
+        written too: in the OME-Zarr, or beside a file as ``NAME.uncertainty.tif``. A file that is not an
+        earlier result of the same input and task raises an `OutputError`, unless `overwrite` is set. An
+        input is never replaced.
         """
         with python_wording():
             path = local_path(path)
             if self.output == "restored":
                 enhance(self.given, path, self.settings, overwrite=overwrite, computed=self.volume)
                 return
-            require_writable(path, self._data.inputs, overwrite)
-            if not overwrite:
-                self._data.require_earlier_result(path)
+            self._data.require_output(path, overwrite)
             size = self.voxel_size or (None,) * self.ndim
             z, y, x = size if self.ndim == 3 else (None, *size)
             voxels = self if self.ndim == 3 else np.asarray(self)[None]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
@@ -26,15 +25,10 @@ from emdiffuse.runtime.progress import fail, logger
 from emdiffuse.runtime.system import expand_wildcards
 
 
-class Job(NamedTuple):
-    """One restoration. A tuple as the source names the frames of one field."""
-
-    source: str | tuple[str, ...]
-    output: Path
-
-
-def assign_paths(paths: Sequence[str], out: Path | None, reading: Reading) -> Job | None:
-    """Return the job that the arguments of `enhance` describe, or None for a batch into the folder `out`."""
+def assign_paths(
+    paths: Sequence[str], out: Path | None, reading: Reading
+) -> tuple[str | tuple[str, ...], Path] | None:
+    """Return the source, or frames, and the output of `enhance`; None for a batch into the folder `out`."""
     first = paths[0]
     if out is None and len(paths) > 1 and (not reading.frames or _ends_with_output(paths)):
         paths, output = paths[:-1], local_path(paths[-1])
@@ -49,7 +43,7 @@ def assign_paths(paths: Sequence[str], out: Path | None, reading: Reading) -> Jo
     if len(paths) > 1 and not reading.frames:
         raise ConfigError("several files need a folder for the results; add --out, such as --out restored")
     frames = without_results(paths) if len(paths) > 1 else paths
-    return Job(tuple(frames) if len(frames) > 1 else frames[0], output)
+    return (tuple(frames) if len(frames) > 1 else frames[0]), output
 
 
 def _ends_with_output(paths: Sequence[str]) -> bool:

@@ -37,16 +37,7 @@ from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import duration, logger
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import ORIGIN, open_volume
-from emdiffuse.writers import (
-    VolumeFormat,
-    format_of,
-    outcome,
-    require_fitting,
-    require_library,
-    require_writable,
-    warn_of_lost_metadata,
-    write,
-)
+from emdiffuse.writers import VolumeFormat, format_of, outcome, require_fitting, warn_of_lost_metadata, write
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import Stamp, methods_entry
@@ -91,10 +82,7 @@ def enhance(
     earlier = resumed_request(asked, output)
     data = opened(earlier) if earlier else asked
     for path, kind in outputs.values():  # fail before the computation
-        require_library(path, kind)
-        require_writable(path, data.inputs, overwrite, kind)
-        if not overwrite:
-            data.require_earlier_result(path)
+        data.require_output(path, overwrite, kind)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
     paths, more = [source, _beside_isotropic(output)], ("--format", format) if format else ()
     if computed is None:
