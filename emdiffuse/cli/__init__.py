@@ -11,7 +11,7 @@ Conventions
 """
 
 # each module registers its commands
-from emdiffuse.cli import align, export, information, preparation, project, restore, stages  # noqa: F401
+from emdiffuse.cli import align, export, information, project, restore, stages  # noqa: F401
 from emdiffuse.cli.app import app, main, run_program
 
 __all__ = ["app", "main", "run_program"]

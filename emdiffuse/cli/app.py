@@ -20,7 +20,7 @@ from typing import Annotated, Any, TypeVar
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from emdiffuse.config.shipped import keeping_version, model_folder
+from emdiffuse.config.shipped import keeping_version
 from emdiffuse.config.sources import ENDINGS, source_text
 from emdiffuse.config.text import read_file
 from emdiffuse.runtime import system
@@ -187,25 +187,14 @@ def source_option(metavar: str, help: str, **options: Any) -> Any:
     return typer.Option(metavar=metavar, parser=source_text, help=help, **options)
 
 
-# Rules pass the zarr.json of a store and the model.json of a model; users name the folder.
-Store = Annotated[Path, typer.Argument(parser=folder)]
-Stores = Annotated[list[Path], typer.Argument(parser=folder)]
-ModelFolder = Annotated[Path, typer.Argument(parser=model_folder)]
-Settings = Annotated[
-    str, typer.Option(callback=text_or_file, help="Section of the configuration as JSON or YAML, or @FILE.")
-]
 DEVICES = "auto, cpu, a CUDA device such as cuda:0, or mps (Apple)."
 Device = Annotated[str, typer.Option(help=DEVICES)]
-Share = Annotated[
-    str, typer.Option(metavar="I-of-N", help="This worker's number, and the number of workers, e.g. 1-of-4.")
-]
 Overwrite = Annotated[
     bool,
     typer.Option(
         "--overwrite", help="Replace a file that is not an earlier result of the same input and task."
     ),
 ]
-Done = Annotated[Path | None, typer.Option(help="File to write when this worker's share is done.")]
 
 
 def _print_version(requested: bool) -> None:

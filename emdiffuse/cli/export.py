@@ -152,16 +152,7 @@ def export(
         raise ConfigError(f"--bits: {bits} is neither 8 nor 16")
     if span is not None and bits is None:
         raise ConfigError("--range: this sets the limits for `--bits`; add `--bits 8` or `--bits 16`")
-    export_volume(
-        source,
-        out,
-        None if format is None else VolumeFormat(format.value),
-        bits,
-        None if span is None else parse_range(span),
-        None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size"),
-        overwrite,
-        reading,
-        labels,
-        like,
-        drawn_on,
-    )
+    kind = None if format is None else VolumeFormat(format.value)
+    limits = None if span is None else parse_range(span)
+    size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
+    export_volume(source, out, kind, bits, limits, size, overwrite, reading, labels, like, drawn_on)

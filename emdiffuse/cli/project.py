@@ -9,7 +9,7 @@ import shlex
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -19,12 +19,8 @@ from emdiffuse.cli.options import InstrumentName, PairRoles
 from emdiffuse.cli.values import parse_roles
 from emdiffuse.config import read_config
 from emdiffuse.config.layout import RESULTS
-from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
-
-if TYPE_CHECKING:
-    from emdiffuse.project.creation.proposal import GivenModel
 
 WATCH_SECONDS, DISK_UPDATES = 5, 60
 """Time between the updates of `progress --watch`, and updates between its measurements of disk use."""
@@ -73,6 +69,7 @@ def init(
 ) -> None:
     """Write a workflow folder for your data: configuration, Snakefile, and profiles."""
     from emdiffuse.project.creation.initialise import InitOptions, initialise
+    from emdiffuse.project.creation.proposal import named_model
     from emdiffuse.project.creation.write import Cluster
     from emdiffuse.runtime import machine
 
@@ -80,8 +77,8 @@ def init(
         raw=tuple(raw),
         sizes=tuple(parse_voxel_size(text, "--voxel-size") for text in voxel_size or ()),
         images=images,
-        model=_named_model(model, folder),
-        denoiser=_named_model(denoiser, folder),
+        model=named_model(model, folder),
+        denoiser=named_model(denoiser, folder),
         train=train,
         roles=parse_roles(roles),
         sheet=sheet,
@@ -176,15 +173,3 @@ def progress(
 
 def _ask(question: str, default: str) -> str:
     return str(typer.prompt(question, default=default or None, err=True))
-
-
-def _named_model(model: str | None, folder: Path) -> GivenModel | None:
-    """Return the model that the user named, if any."""
-    from emdiffuse.models.description import read_description
-    from emdiffuse.project.creation.proposal import GivenModel
-    from emdiffuse.project.creation.survey import as_given
-
-    if model is None:
-        return None
-    location = model if model in SHIPPED else as_given(model, folder)
-    return GivenModel(location, read_description(model_folder(model)).task, model_folder(model))

@@ -21,11 +21,12 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
-from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.enhance.decision import default_model
 from emdiffuse.enhance.survey import Survey
-from emdiffuse.project.creation.survey import RawData
+from emdiffuse.models.description import read_description
+from emdiffuse.project.creation.survey import RawData, as_given
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.recipes import Device, disturbances_of, recipe
@@ -85,6 +86,14 @@ class Proposal:
     def model_name(self) -> str:
         """Name of the model in the configuration, and in the paths of the results, which scripts rely on."""
         return self.model.name if isinstance(self.model, ModelToTrain) else "restorer"
+
+
+def named_model(model: str | None, folder: Path) -> GivenModel | None:
+    """Return the model that the user named for the project in a `folder`, if any."""
+    if model is None:
+        return None
+    location = model if model in SHIPPED else as_given(model, folder)
+    return GivenModel(location, read_description(model_folder(model)).task, model_folder(model))
 
 
 def held_out(data: RawData) -> list[str]:
