@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -21,11 +22,13 @@ from emdiffuse.config.settings import Section, SectionType, path_keys
 from emdiffuse.config.shipped import SHIPPED, model_file, model_folder
 from emdiffuse.config.sources import SCHEMES, parse_source, source_text
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.paths import absolute
 
 Folders = Sequence[Path]
 NAMED_WEIGHTS = (("weights", "shipped"), ("weights", "torchvision"))
 """Values of the optical flow's `weights` that are no paths."""
+ALEXNET = "download.pytorch.org/models/alexnet-owt-7be5be79.pth"
 
 
 def converted(name: str, folders: Folders) -> Path | None:
@@ -142,3 +145,14 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
         )
     training = model.training.model_copy(update={"init_from": path})
     return model.model_copy(update={"training": training})
+
+
+def require_lpips(weights: Path, key: str) -> None:
+    """Raise a `ConfigError` naming `key` unless torchmetrics and the AlexNet weights are available."""
+    if find_spec("torchmetrics") is None:
+        raise ConfigError(f"{key}: LPIPS needs torchmetrics; {install_advice('lpips')}")
+    if not weights.is_file():
+        raise ConfigError(
+            f"{key}: there is no file '{weights}'; LPIPS needs the AlexNet weights, which are not "
+            f"downloaded automatically: download {ALEXNET} (244 MB), and give its path"
+        )

@@ -11,9 +11,8 @@ from pydantic import field_validator, model_validator
 
 from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
-from emdiffuse.config.lpips import require_lpips
 from emdiffuse.config.migrations import KEY, latest, migrate
-from emdiffuse.config.paths import existing_path, with_existing_paths
+from emdiffuse.config.paths import existing_path, require_lpips, with_existing_paths
 from emdiffuse.config.references import require_model_fits, require_names_differ, require_restoration_fits
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import expand

@@ -9,10 +9,11 @@ Conventions
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import zip_longest
 from pathlib import Path
+from typing import TypeVar
 
 from emdiffuse.acquisition.sizes import SQUARE
 from emdiffuse.config import Config, validate
@@ -45,6 +46,7 @@ from emdiffuse.training.recipes import Device, this_cpu
 
 Ask = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
+Answer = TypeVar("Answer")
 UNSTATED: Size = (1.0, 1.0, 1.0)
 """Size of the pixels of images that do not state it; `stores.placement.UNKNOWN_PIXEL`."""
 MAX_CHECKED = 4
@@ -202,7 +204,7 @@ def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
     elif data.kind == "volume" and ask is not None and data.size[0] is None and not options.instrument:
         question = f"{data.typed_path}: are these slices of one volume (v), or separate images (i)?"
         kinds: dict[str, Kind] = {"v": "volume", "volume": "volume", "i": "images", "images": "images"}
-        data = replace(data, kind=kinds[_ask_choice(ask, question, "v", kinds)])
+        data = replace(data, kind=_ask_choice(ask, question, kinds))
     if data.kind != "volume":
         pixel = data.size[1]  # separate images have no slice spacing
         if pixel is None:  # denoising does not need a pixel size
@@ -220,25 +222,20 @@ def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
     if data.isotropic or (options.model and not TASKS[options.model.task].volumetric):
         return data
     if ask is not None and options.thickness is None and not options.instrument:
-        return replace(data, thickness=_ask_thickness(data, ask))
+        question = (
+            f"{data.typed_path}: is each slice about as thick as the slice spacing, as in SBF-SEM and serial "
+            "sections (y), or much thinner, as in FIB-SEM with skipped slices (n)?"
+        )
+        thickness = _ask_choice(ask, question, {"y": 1.0, "yes": 1.0, "n": 0.0, "no": 0.0})
+        return replace(data, thickness=thickness)
     return replace(data, thickness=options.thickness)
 
 
-def _ask_thickness(data: RawData, ask: Ask) -> float:
-    """Ask for the slice thickness as a fraction of the spacing."""
-    question = (
-        f"{data.typed_path}: is each slice about as thick as the slice spacing, as in SBF-SEM and serial "
-        "sections (y), or much thinner, as in FIB-SEM with skipped slices (n)?"
-    )
-    answers = {"y": 1.0, "yes": 1.0, "n": 0.0, "no": 0.0}
-    return answers[_ask_choice(ask, question, "y", answers)]
-
-
-def _ask_choice(ask: Ask, question: str, default: str, answers: Collection[str]) -> str:
-    """Repeat a question until the answer is valid."""
-    while (answer := ask(question, default).strip().lower()) not in answers:
+def _ask_choice(ask: Ask, question: str, answers: Mapping[str, Answer]) -> Answer:
+    """Repeat a question until one of the `answers` is given; the first is the default."""
+    while (answer := ask(question, next(iter(answers))).strip().lower()) not in answers:
         logger.warning("please answer %s or %s", *[choice for choice in answers if len(choice) == 1])
-    return answer
+    return answers[answer]
 
 
 def _with_square_pixels(data: RawData) -> RawData:

@@ -125,7 +125,7 @@ def test_missing_lpips_weights_are_reported_early(tmp_path, monkeypatch, backbon
     assert validate({**SMALL, "lpips": str(backbone)})
     find_spec = importlib.util.find_spec
     monkeypatch.setattr(
-        "emdiffuse.config.lpips.find_spec",
+        "emdiffuse.config.paths.find_spec",
         lambda name: None if name == "torchmetrics" else find_spec(name),
     )
     with pytest.raises(ConfigError, match=r"torchmetrics.*\[lpips\]"):
