@@ -20,7 +20,7 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.enhance.adapt import FILES, adapt
+from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
@@ -120,7 +120,8 @@ def test_killed_adaptation_leaves_no_broken_model_and_resumes(
         assert not new or RestorationModel.load(out)
     adapt(thin, out, Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu"))
     assert read_description(out).task == "vemdiffuse-a" and RestorationModel.load(out)
-    assert sorted(path.name for path in out.iterdir()) == sorted(FILES)
+    files = {"model.safetensors", "model.json", "metrics.json", "batch.png", "README.md"}
+    assert {path.name for path in out.iterdir()} == files
     assert not list(tmp_path.glob(".mine*"))
 
 

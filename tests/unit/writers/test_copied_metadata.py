@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import tifffile
 
-from emdiffuse.cli.preparation import acquire
+from emdiffuse.cli.stages import acquire
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.files.outputs import is_own_file
