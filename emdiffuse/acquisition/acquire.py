@@ -11,7 +11,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from fractions import Fraction
 from functools import cache, partial
@@ -50,6 +49,7 @@ from emdiffuse.runtime.files.outputs import require_apart, require_own_folder
 from emdiffuse.runtime.journal import Journal, Share, partial_store
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
+from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeFacts
@@ -60,8 +60,6 @@ from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
 from emdiffuse.writers.from_source import display_of
 from emdiffuse.writers.mrc_metadata import read_mrc_metadata
-
-logger = logging.getLogger(__name__)
 
 
 def acquire(
@@ -208,10 +206,7 @@ def _convert(
     filtered = Destriped(corrected, artefacts) if destripe else corrected
     if conversion.brightness:
         filtered = Evened(filtered, threads, journal)
-
-    def read(box: Box) -> NDArray[Any]:
-        return filtered.read(box[0].start, box[0].stop, *box[1:])
-
+    read = filtered.voxels.read
     statistics = stream(array, read, source.valid, f"acquire {name}", journal, threads, filtered.block)
     statistics.extremes(source.name)
     missing = list(source.missing)
@@ -303,7 +298,6 @@ def keep_every(
     out: Path,
     name: str,
     thickness: float = 0.0,
-    workers: int | None = None,
     share: Share | None = None,
     disturbances: Disturbances | None = None,
 ) -> None:
@@ -336,7 +330,7 @@ def keep_every(
     with partial_store(out, "acquiring", digest(__version__, provenance.hash), share) as store:
         array = shared_array(store.path / "0", (kept, height, width), original.array.dtype, store.journal)
         read = partial(_read_thinned, original, factor, weights, disturbances)
-        threads, block = workers or default_workers(), (1, height, width) if disturbances else (1, 1, 1)
+        threads, block = default_workers(), (1, height, width) if disturbances else (1, 1, 1)
         statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
         if share:
             return

@@ -9,7 +9,6 @@
 from __future__ import annotations
 
 import hashlib
-import logging
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -30,7 +29,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
-from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import write_plane
 from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
@@ -43,8 +42,6 @@ MAX_NAMED = 20
 """Maximum number of images or pairs that a message names."""
 MEASURED = 9
 """Number of pairs from which the scale and the type are taken."""
-
-logger = logging.getLogger(__name__)
 
 
 def acquire_pairs(

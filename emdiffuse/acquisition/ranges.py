@@ -146,14 +146,13 @@ def ranges_of(
     `REACH` slices from its ends, provided that a `trusted` slice lies in between, and not among the outermost
     `COMPARED` ones.
     """
-    raw = raw_ranges(slices, typical is None)
+    raw = raw_ranges(slices, images=typical is None)
     ends = np.array([(s.lowest, s.highest) for s in slices]).T
     if typical is None:
         # a uniform image has nothing to scale, but needs a range that its digits can express
         padding = np.where(ends[0] == ends[1], np.maximum(0.5, 1e-6 * np.abs(ends[0])), 0.0)
         ranges = np.where(np.isnan(raw), ends + padding * [[-1], [1]], raw)
     else:
-        raw[:, sorted(missing)] = np.nan
         known = np.flatnonzero(trusted(slices, typical, missing))
         if not len(known):
             return np.repeat([[ends[0].min()], [ends[1].max()]], len(slices), axis=1)

@@ -14,7 +14,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Sequence
 from math import sqrt
 from typing import Any, Literal
@@ -27,6 +26,7 @@ from emdiffuse.imaging.fill import fill, without_padding
 from emdiffuse.imaging.sampling import CELL, Window, central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
+from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.intensity import cast_to
 
@@ -54,7 +54,6 @@ the highest PSNR for stripes of 12 grey levels on medulla, brain, liver and C. e
 
 Kind = Literal["vertical stripes", "horizontal stripes", "brightness bands", "line jitter"]
 Image = NDArray[Any]
-logger = logging.getLogger(__name__)
 
 
 def find_artefacts(source: Source) -> tuple[Artefact, ...]:

@@ -10,6 +10,7 @@ Conventions
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -119,19 +120,16 @@ def open_stack(
         raise DataError(
             f"{source}: not a file or a folder, but a pipe or a device; save the data to a file first"
         )
+    location = Location(source, as_posix(path), kind, name.inside, reading.raw, labels=labels, canvas=canvas)
     if kind == "image":
         files = image_files(path)
         if len(files) > 1 or (reading.step is not None and file.is_dir()):
             from emdiffuse.readers.series import open_series
 
-            return open_series(
-                source, files, reading, repair=repair, images=images, labels=labels, canvas=canvas
-            )
-        path, kind = str(files[0]), kind_of(files[0].name)
+            return open_series(location, files, reading, repair, images)
+        location = replace(location, path=files[0].as_posix(), kind=kind_of(files[0].name))
     else:
         require_source(source, name)
     if reading.step is not None:
         raise DataError(f"{source}: `step` is for numbered files, but this is a single one; remove it")
-    canvas = canvas and reading.series is None
-    location = Location(source, as_posix(path), kind, name.inside, reading.raw, labels=labels, canvas=canvas)
-    return open_location(location, reading)
+    return open_location(replace(location, canvas=canvas and reading.series is None), reading)

@@ -108,16 +108,10 @@ def _open(file: Path, reading: Reading, labels: bool, content: bytes | None = No
 
 
 def open_series(
-    source: str,
-    files: Sequence[Path],
-    reading: Reading,
-    *,
-    repair: bool,
-    images: bool,
-    labels: bool,
-    canvas: bool,
+    location: Location, files: Sequence[Path], reading: Reading, repair: bool, images: bool
 ) -> Source:
-    """Open a folder or pattern of files with one slice each; on a `canvas`, their sizes may differ."""
+    """Open a folder or pattern of files with one slice each; on a canvas, their sizes may differ."""
+    source, labels = location.name, location.labels
     first = _open(files[0], reading, labels)
     if len(first.files) > 1 and kind_of(files[0].name) == "image":  # an OME-TIFF, which states their order
         if {path.resolve() for path in first.files} != {path.resolve() for path in files}:
@@ -137,7 +131,7 @@ def open_series(
             raise DataError(
                 f"{file}: there are {image.shape[0]} pages, but a numbered stack has one slice per file"
             )
-        _require_same_format(image, first, canvas)
+        _require_same_format(image, first, location.canvas)
         shapes[file] = image.shape[1:]
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)

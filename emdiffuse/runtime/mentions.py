@@ -26,6 +26,7 @@ _MENTION = re.compile(
 )
 _RENAMED = {"slice_thickness": "thickness"}
 """Configuration keys whose option and keyword have another name."""
+logger = logging.getLogger("emdiffuse")
 
 
 class Mention(NamedTuple):
@@ -66,7 +67,7 @@ def rewritten(
         record.msg, record.args = rewrite(record.getMessage()), ()
         return keep(record)
 
-    handlers = [*logging.getLogger("emdiffuse").handlers, *logging.getLogger().handlers]
+    handlers = [*logger.handlers, *logging.getLogger().handlers]
     handlers += [logging.lastResort] if logging.lastResort else []
     for handler in handlers:
         handler.filters.insert(0, log_filter)
@@ -94,8 +95,7 @@ def forwarded(show: Callable[[str], object]) -> Iterator[None]:
             if record.levelno > logging.INFO or hasattr(record, "announcement"):
                 show(record.getMessage())
 
-    logger, handler = logging.getLogger("emdiffuse"), Forwarder()
-    level = logger.level
+    handler, level = Forwarder(), logger.level
     logger.setLevel(min(logger.getEffectiveLevel(), logging.INFO))  # which only the command line sets
     logger.addHandler(handler)
     try:
@@ -125,15 +125,13 @@ def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> Ab
 
 def announce(message: str, *values: object) -> None:
     """Log an automatic decision that changes the result, even where routine messages are hidden."""
-    logging.getLogger("emdiffuse").info(message, *values, extra={"announcement": True})
+    logger.info(message, *values, extra={"announcement": True})
 
 
 def warn_no_effect(keys: Iterable[str], reason: str) -> None:
     """Warn that each of some settings has no effect, because of `reason`."""
     for key in keys:
-        logging.getLogger("emdiffuse").warning(
-            "`--%s` has no effect, because %s", key.replace("_", "-"), reason
-        )
+        logger.warning("`--%s` has no effect, because %s", key.replace("_", "-"), reason)
 
 
 def python_wording() -> AbstractContextManager[None]:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 import threading
 from collections import OrderedDict, deque
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from itertools import repeat, takewhile
 from typing import Any, Generic, TypeVar
 
 from emdiffuse.runtime.errors import DataError
@@ -30,7 +31,7 @@ def thread_count(limit: int) -> int:
 
 def in_order(
     pool: Executor, work: Callable[[Item], Result], items: Iterable[Item], ahead: int
-) -> Iterator[Result]:
+) -> Generator[Result, None, None]:
     """Yield the results of `work` in the order of the items, running up to `ahead` in advance."""
     pending: deque[Future[Result]] = deque()
     try:
@@ -48,19 +49,10 @@ def in_order(
 @contextmanager
 def ahead(items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
     """Produce items in a thread, up to `depth` ahead of their use, and yield them in order."""
-    source = iter(items)
     with ThreadPoolExecutor(1) as pool:
-        waiting = deque(pool.submit(next, source, _END) for _ in range(depth))
-
-        def take() -> Iterator[Item]:
-            while (item := waiting.popleft().result()) is not _END:
-                waiting.append(pool.submit(next, source, _END))
-                yield item
-
-        try:
-            yield take()
-        finally:
-            pool.shutdown(cancel_futures=True)
+        results = in_order(pool, lambda source: next(source, _END), repeat(iter(items)), depth)
+        with closing(results):
+            yield takewhile(lambda item: item is not _END, results)
 
 
 @contextmanager

@@ -198,9 +198,8 @@ class Array:
         )
 
     def boxes(self) -> Iterator[Box]:
-        """Yield the boxes of all chunks (or shards), in the order of the grid."""
-        for index in np.ndindex(*self.grid):
-            yield self.box(index)
+        """Iterate over the boxes of all chunks (or shards), in the order of the grid."""
+        return map(self.box, np.ndindex(*self.grid))
 
     def exists(self, index: Sequence[int]) -> bool:
         """Return whether the chunk (or shard) at a grid position was written."""
@@ -389,11 +388,6 @@ def write_plane(path: Path, image: NDArray[Any], check: Check = None) -> None:
 def link(source: Path, target: Path) -> None:
     """Create an array from the chunks of another: hard links, or copies on another file system."""
     Array(source).require_whole()
-
-    def link_or_copy(origin: str, copy: str) -> None:
-        if Path(origin).name == "zarr.json":
-            shutil.copyfile(origin, copy)
-        else:
-            link_file(Path(origin), Path(copy))
-
-    shutil.copytree(source, target, ignore=shutil.ignore_patterns(TEMPORARY), copy_function=link_or_copy)
+    ignored = shutil.ignore_patterns(TEMPORARY, "zarr.json")
+    shutil.copytree(source, target, ignore=ignored, copy_function=link_file)
+    shutil.copyfile(source / "zarr.json", target / "zarr.json")

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -83,18 +83,16 @@ def report_losses(store: Path, lost: list[Loss], total: int, repair: bool) -> No
         )
 
 
-def _linked_stores(store: Path, lost: Iterable[Loss]) -> list[Path]:
+def _linked_stores(store: Path, lost: Sequence[Loss]) -> list[Path]:
     """Return the stores of other stages that share a lost chunk with a store, by hard links."""
-    stores = []
-    for other in sorted(store.absolute().parent.parent.glob(f"*/{store.name}")):
-        if other == store.absolute() or not (other / METADATA).exists():
-            continue
-        for loss in lost:
-            node = other / loss.node.relative_to(store)
-            if loss.index is not None and (node / METADATA).exists() and Array(node).loss(loss.index):
-                stores.append(other)
-                break
-    return stores
+
+    def shares(other: Path, loss: Loss) -> bool:
+        node = other / loss.node.relative_to(store)
+        return bool(loss.index is not None and (node / METADATA).exists() and Array(node).loss(loss.index))
+
+    stores = sorted(store.absolute().parent.parent.glob(f"*/{store.name}"))
+    others = [other for other in stores if other != store.absolute() and (other / METADATA).exists()]
+    return [other for other in others if any(shares(other, loss) for loss in lost)]
 
 
 def losses(

@@ -53,9 +53,9 @@ def pad_front(voxels: Voxels, widths: Sequence[int]) -> Voxels:
     return LazyVoxels(shape, voxels.dtype, read) if any(widths) else voxels
 
 
-def boxes_of(shape: Sequence[int], size: Sequence[int] = SHARD) -> list[Box]:
-    """Return boxes (z, y, x) that cover a shape."""
-    return [box for _, box in cells_in(tuple(slice(0, n) for n in shape), size, shape)]
+def boxes_of(shape: Sequence[int]) -> list[Box]:
+    """Return the shards (z, y, x) that cover a shape."""
+    return [box for _, box in cells_in(tuple(slice(0, n) for n in shape), SHARD, shape)]
 
 
 def write_levels(
