@@ -89,11 +89,15 @@ def test_default_model_denoises_an_image(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("earlier", "scale", "sigma"),
-    [("emdiffuse-n@6", 1, 5), ("emdiffuse-n@6", 1, 20), ("emdiffuse-r@3", 2, 8)],
+    ("tissue", "earlier", "scale", "sigma"),
+    [
+        ("specimen", "emdiffuse-n@6", 1, 5),
+        ("specimen", "emdiffuse-n@6", 1, 20),
+        ("real_medulla", "emdiffuse-r@3", 2, 8),
+    ],
 )
-def test_map_of_an_image_holds_its_error_and_changes_no_voxel(specimen, earlier, scale, sigma):
-    clean = specimen[0, :96, :96].astype(np.float32)
+def test_map_of_an_image_holds_its_error_and_changes_no_voxel(request, tissue, earlier, scale, sigma):
+    clean = request.getfixturevalue(tissue)[0, :96, :96].astype(np.float32)
     binned = clean.reshape(96 // scale, scale, -1, scale).mean((1, 3))
     scan = np.random.default_rng(0).normal(binned, sigma).astype(np.float32)
     restored = emdiffuse.restore(scan, earlier.partition("@")[0], uncertainty=True)
