@@ -27,8 +27,7 @@ from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.process import Process
 from emdiffuse.models.description import REVISION
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import build_network
-from emdiffuse.models.networks.growth import grow
+from emdiffuse.models.networks.build import build_network, grow
 from emdiffuse.models.networks.plugin import plugin_spec
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import load_weights

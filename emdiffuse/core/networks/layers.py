@@ -1,4 +1,4 @@
-"""Layers of the native network: residual blocks, head, and space-to-depth.
+"""Layers of the native network: residual blocks and their levels, head, and space-to-depth.
 
 Conventions
 -----------
@@ -9,9 +9,29 @@ Conventions
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TypeVar
+
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
+from torch.utils.checkpoint import checkpoint
+
+Layer = TypeVar("Layer", bound=nn.Module)
+
+
+def zeroed(layer: Layer) -> Layer:
+    """Set the weights of a layer to zero, so that a new residual branch adds nothing."""
+    for parameter in layer.parameters():
+        nn.init.zeros_(parameter)
+    return layer
+
+
+def run(layer: nn.Module, checkpointing: bool, *arguments: Tensor | None) -> Tensor:
+    """Call a layer; with `checkpointing`, the backward pass recomputes its activations (arXiv 1604.06174)."""
+    recompute = checkpointing and torch.is_grad_enabled()
+    out: Tensor = checkpoint(layer, *arguments, use_reentrant=False) if recompute else layer(*arguments)
+    return out
 
 
 def silu(x: Tensor) -> Tensor:
@@ -69,11 +89,9 @@ class NativeBlock(nn.Module):
         self.norm1, self.norm2 = PixelNorm(channels), PixelNorm(out_channels)
         self.conv1 = nn.Conv2d(channels, out_channels, 3, padding=1)
         self.conv2 = nn.Conv2d(out_channels, out_channels, 3, padding=1)
-        self.affine = nn.Linear(embedding, 2 * out_channels)
+        self.affine = zeroed(nn.Linear(embedding, 2 * out_channels))
         self.skip = nn.Conv2d(channels, out_channels, 1) if channels != out_channels else nn.Identity()
         nn.init.zeros_(self.conv2.weight)
-        nn.init.zeros_(self.affine.weight)
-        nn.init.zeros_(self.affine.bias)
 
     def forward(self, x: Tensor, embedding: Tensor) -> Tensor:
         """Map x (N, C, H, W) to (N, C', H, W)."""
@@ -81,6 +99,40 @@ class NativeBlock(nn.Module):
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
         h = self.conv2(silu(self.norm2(h, (scale, shift))))
         return add(h, self.skip(x))
+
+
+def build_levels(
+    widths: Sequence[int], depths: Sequence[int], embedding: int
+) -> tuple[nn.ModuleList, nn.ModuleList]:
+    """Return the way down and the way up of a U-Net, given the channels and blocks of each level."""
+    down, up = nn.ModuleList(), nn.ModuleList()
+    for level, width in enumerate(widths):
+        if level:
+            down.append(nn.Conv2d(widths[level - 1], width, 2, stride=2))
+        down.extend(NativeBlock(width, width, embedding) for _ in range(depths[level]))
+    for level, width in reversed(list(enumerate(widths))):
+        skip = width if level < len(widths) - 1 else 0
+        up.append(NativeBlock(width + skip, width, embedding))
+        up.extend(NativeBlock(width, width, embedding) for _ in range(depths[level] - 1))
+        if level:
+            up.append(nn.ConvTranspose2d(width, widths[level - 1], 2, stride=2))
+    return down, up
+
+
+def run_levels(
+    down: nn.ModuleList, up: nn.ModuleList, h: Tensor, embedding: Tensor, checkpointing: bool = False
+) -> Tensor:
+    """Run the layers of `build_levels` on features (N, C, H, W), which keep their shape."""
+    skips = []
+    for layer in (*down, *up):
+        if isinstance(layer, NativeBlock):
+            h = run(layer, checkpointing, h, embedding)
+        elif isinstance(layer, nn.Conv2d):  # one level down
+            skips.append(h)
+            h = layer(h)
+        else:  # one level up
+            h = torch.cat([layer(h), skips.pop()], 1)
+    return h
 
 
 class Bypass(nn.Module):
@@ -91,9 +143,10 @@ class Bypass(nn.Module):
 
     def __init__(self, images: int, channels: int, embedding: int) -> None:
         super().__init__()
-        self.gates, self.weights = nn.Conv2d(channels, images, 1), nn.Linear(embedding, images)
-        for parameter in self.parameters():
-            nn.init.zeros_(parameter)
+        self.gates, self.weights = (
+            zeroed(nn.Conv2d(channels, images, 1)),
+            zeroed(nn.Linear(embedding, images)),
+        )
 
     def forward(self, images: Tensor, features: Tensor, embedding: Tensor) -> Tensor:
         """Mix the first K images (N, K, H, W) into slices (N, D, H, W), given their embedding (N, D, E)."""
@@ -110,9 +163,7 @@ class Head(nn.Module):
         self.norm = PixelNorm(channels)
         self.affine = nn.Linear(embedding, 2 * channels)
         self.own = nn.Conv2d(4, channels, 3, padding=1, bias=False)
-        self.exit = nn.Conv2d(channels, 4, 1)
-        for parameter in self.exit.parameters():
-            nn.init.zeros_(parameter)
+        self.exit = zeroed(nn.Conv2d(channels, 4, 1))
 
     def forward(self, features: Tensor, noisy: Tensor | None, embedding: Tensor, gaps: Tensor) -> Tensor:
         """Return P slices (P, 4, H, W) from the features (N, C, H, W) of N gaps.

@@ -28,7 +28,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth
+from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth, zeroed
 from emdiffuse.core.networks.periodic import periodic_part
 
 INITIAL_GAIN = 0.1
@@ -90,8 +90,7 @@ class MeanNetwork(nn.Module):
         self.widen = nn.ModuleList(
             nn.ConvTranspose2d(coarse, fine, 2, 2, bias=False) for fine, coarse in steps
         )
-        self.exit = nn.Conv2d(widths[0], 4, 3, padding=1, bias=False)
-        nn.init.zeros_(self.exit.weight)
+        self.exit = zeroed(nn.Conv2d(widths[0], 4, 3, padding=1, bias=False))
         self.to(memory_format=torch.channels_last)
 
     def forward(self, image: Tensor) -> Tensor:

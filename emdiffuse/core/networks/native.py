@@ -2,10 +2,8 @@
 
 Conventions
 -----------
-* Images are scaled to [-1, 1]. Diffusion acts on the *residual* to a plain estimate, in units of
-  `residual_scale`, so that its variance is near one. The plain estimate of a slice in a gap is the linear
-  interpolation of the two real slices around it; that of an image is the input itself (upsampled, for
-  super-resolution), or a mean of the surrounding pixels, for a network that learned from hidden pixels.
+* Diffusion acts on the *residual* to the plain estimate (`core.batch`), in units of `residual_scale`, so that
+  its variance is near one. For super-resolution, the input is upsampled first.
 * A slice is identified only by its *position* in the gap: 0 at the centre of the real slice before it, 1 at
   that of the one after it, slightly outside at the ends of a volume of thick slices. Positions are a
   continuous condition: the condition passes through the trunk once, and one shared head derives each slice
@@ -25,12 +23,10 @@ Conventions
 * No convolution runs at full resolution: 2 x 2 pixels become channels at the input (space to depth).
 * Values that depend only on the condition and the positions are computed once for all evaluations of a
   sampler (`NativeNetwork.bind`). Absent slices cost nothing, except in training on a GPU.
-* The layout is channels last, which is fastest for convolutions and norms. Without autograd, activations are
-  overwritten.
 * A denoiser may have a second network for the posterior mean (`networks.mean`), which is then used at pure
   noise; this one draws the samples, unless `networks.uncertainty` does.
-* Normalisation is local, over the channels of a pixel (Ba et al. 2016, arXiv 1607.06450), and there is no
-  global attention, so a tile with enough halo gives the same result as the whole image.
+* Normalisation is local (`networks.layers`), and there is no global attention, so a tile with enough halo
+  gives the same result as the whole image.
 
 The set of noisy slices follows Zaheer et al. 2017 (arXiv 1703.06114), the modulation Perez et al. 2018 (arXiv
 1709.07871).
@@ -46,11 +42,21 @@ from typing import Any
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
-from torch.utils.checkpoint import checkpoint
 
 from emdiffuse.core.batch import POSITION_FEATURES, Reach, position_features
 from emdiffuse.core.devices import to_device
-from emdiffuse.core.networks.layers import Bypass, Head, NativeBlock, add, depth_to_space, space_to_depth
+from emdiffuse.core.networks.layers import (
+    Bypass,
+    Head,
+    NativeBlock,
+    add,
+    build_levels,
+    depth_to_space,
+    run,
+    run_levels,
+    space_to_depth,
+    zeroed,
+)
 from emdiffuse.core.networks.mean import MeanNetwork, binomial
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
@@ -94,7 +100,7 @@ class NativeNetwork(nn.Module):
     * mean: arguments of a separate `MeanNetwork`, for images.
     * uncertainty: whether it carries an `UncertaintyNetwork`, which `forward` does not use.
     * sees_removed: whether the condition of a gap may go on with what a denoiser removed from its slices.
-    * checkpointing: recompute activations in the backward pass (arXiv 1604.06174).
+    * checkpointing: recompute activations in the backward pass.
     """
 
     def __init__(
@@ -128,34 +134,16 @@ class NativeNetwork(nn.Module):
         mixed = MIXED if gap else 1
         self.mix = nn.Linear(width, mixed)
         widths = [channels * m for m in multipliers]
-        depths = blocks_per_level(blocks, len(widths))
         condition_channels, noisy_channels = 4 * (conditions + (1 if gap else 0)), 4 * mixed
         self.entry = nn.Conv2d(condition_channels, widths[0], 3, padding=1)
         self.noisy_entry = nn.Conv2d(noisy_channels, widths[0], 3, padding=1, bias=False)
-        self.down = nn.ModuleList()
-        self.up = nn.ModuleList()
-        current = widths[0]
-        for level, w in enumerate(widths):
-            if level:
-                self.down.append(nn.Conv2d(current, w, 2, stride=2))
-                current = w
-            self.down.extend(NativeBlock(current, w, width) for _ in range(depths[level]))
-        for level, w in reversed(list(enumerate(widths))):
-            for i in range(depths[level]):
-                self.up.append(
-                    NativeBlock(current + (w if i == 0 and level < len(widths) - 1 else 0), w, width)
-                )
-                current = w
-            if level:
-                self.up.append(nn.ConvTranspose2d(current, widths[level - 1], 2, stride=2))
-                current = widths[level - 1]
+        self.down, self.up = build_levels(widths, blocks_per_level(blocks, len(widths)), width)
         last = 3 * channels // 2
-        self.last = NativeBlock(current + condition_channels + noisy_channels, last, width)
+        self.last = NativeBlock(widths[0] + condition_channels + noisy_channels, last, width)
         self.head = Head(last, width)
         self.removed_entry = self.bypass = None
         if sees_removed:
-            self.removed_entry = nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False)
-            nn.init.zeros_(self.removed_entry.weight)
+            self.removed_entry = zeroed(nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False))
             self.bypass = Bypass(2 * conditions - 1, last, width)
         self.uncertainty = UncertaintyNetwork(images=not gap) if uncertainty else None
         self.to(memory_format=torch.channels_last)
@@ -249,40 +237,17 @@ class NativeNetwork(nn.Module):
             h = self.noisy_entry(mixed) + encoded if has_noise else encoded
             level = self.embed(self._features(gamma, factor, thickness))
             embedding = F.silu(level)
-            h = self._levels(h, embedding)
-            h = self._block(self.last, torch.cat([h, context, mixed], 1), embedding)
+            h = run_levels(self.down, self.up, h, embedding, self.checkpointing)
+            h = run(self.last, self.checkpointing, torch.cat([h, context, mixed], 1), embedding)
             slice_embedding = F.silu(level[gaps] + position_embedding[gaps, slices])
             noisy = space_to_depth(x[gaps, slices][:, None]) if has_noise else None
-            out = depth_to_space(self._block(self.head, h, noisy, slice_embedding, gaps))
+            out = depth_to_space(run(self.head, self.checkpointing, h, noisy, slice_embedding, gaps))
             out = torch.zeros_like(x).to(out.dtype).index_put((gaps, slices), out[:, 0])
             if self.bypass:
                 return add(out, self.bypass(detail, h, F.silu(level[:, None] + position_embedding)))
             return out
 
         return flow
-
-    def _levels(self, h: Tensor, embedding: Tensor) -> Tensor:
-        """Run the levels, down and up, on the output of the input layer."""
-        skips = []
-        for module in self.down:
-            if isinstance(module, NativeBlock):
-                h = self._block(module, h, embedding)
-            else:
-                skips.append(h)
-                h = module(h)
-        for module in self.up:
-            if isinstance(module, NativeBlock):
-                h = self._block(module, h, embedding)
-            else:
-                h = torch.cat([module(h), skips.pop()], 1)
-        return h
-
-    def _block(self, block: nn.Module, h: Tensor, *arguments: Tensor | None) -> Tensor:
-        if self.checkpointing and torch.is_grad_enabled():
-            out: Tensor = checkpoint(block, h, *arguments, use_reentrant=False)
-        else:
-            out = block(h, *arguments)
-        return out
 
     @staticmethod
     def _features(gamma: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:

@@ -18,7 +18,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from emdiffuse.core.batch import POSITION_FEATURES, Batch, plain_estimate, position_features
-from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth
+from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth, zeroed
 from emdiffuse.core.networks.mean import binomial, octaves
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
@@ -39,9 +39,7 @@ class DilatedNetwork(nn.Module):
         super().__init__()
         self.entry = nn.Conv2d(inputs, channels, 3, padding=1, padding_mode="replicate")
         self.layers = nn.ModuleList(nn.Conv2d(channels, channels, 3, 1, step, step) for step in dilations)
-        self.exit = nn.Conv2d(channels, outputs, 3, padding=1)
-        for parameter in self.exit.parameters():
-            nn.init.zeros_(parameter)
+        self.exit = zeroed(nn.Conv2d(channels, outputs, 3, padding=1))
 
     def forward(self, x: Tensor) -> Tensor:
         """Map x (N, inputs, H, W) to float32 (N, outputs, H, W)."""

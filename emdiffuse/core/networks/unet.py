@@ -1,41 +1,33 @@
 """The U-Net of EMDiffuse: one definition for the published 2-D networks and a joint 3-D one.
 
+The published networks (Lu et al., doi 10.1038/s41467-024-49125-z) are ``UNet(in_channels=2)``, 15,677,345
+weights, and ``UNet(in_channels=3, slice_index=True)``, 16,615,873. Their base is the U-Net of guided
+diffusion (arXiv 2105.05233) with the continuous noise level of arXiv 2009.00713.
+
 Conventions
 -----------
 * Inputs are (N, C, H, W), or (N, C, D, H, W) with ``dims=3``; the condition comes first and the noisy image
-  last.
-* Names and shapes of the weights are those of the published state dict, so that published checkpoints load
-  directly.
-* Without autograd the layout is channels last, in which convolutions on a CPU are fastest. With autograd it
-  is that of the weights.
-
-The published networks (Lu et al., doi 10.1038/s41467-024-49125-z) are ``UNet(in_channels=2)``, 15,677,345
-weights, and ``UNet(in_channels=3, slice_index=True)``, 16,615,873. Their base is the U-Net of arXiv
-2105.05233 with the continuous noise level of arXiv 2009.00713.
-
-* Images are (N, C, H, W), or (N, C, D, H, W) if a gap of D slices is restored jointly. Upsampling and
-  downsampling act only in the plane, so the number of slices does not change.
-* Names of submodules are those of the published state dict (guided diffusion, arXiv 2105.05233): the numbers
-  in ``in_layers.2`` are positions in an `nn.Sequential`, some of which have no weights.
-* Without autograd, activations are overwritten, and the scale and shift of one image are folded into the
-  group norm. With autograd, equivalent operations keep what the backward pass needs.
+  last. Upsampling and downsampling act only in the plane, so the number of slices does not change.
+* Names and shapes of the weights are those of the published checkpoints, which load directly. The numbers in
+  ``in_layers.2`` are positions in an `nn.Sequential`, some of which have no weights.
+* Without autograd, the layout is channels last, in which convolutions on a CPU are fastest; activations are
+  overwritten, and the scale and shift of one image are folded into the group norm. With autograd, the layout
+  is that of the weights, and equivalent operations keep what the backward pass needs.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Literal, TypeVar
+from typing import Literal
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
-from torch.utils.checkpoint import checkpoint
 
-from emdiffuse.core.networks.layers import silu
+from emdiffuse.core.networks.layers import run, silu, zeroed
 
 Resampling = Literal["none", "down", "up"]
-Layer = TypeVar("Layer", bound=nn.Module)
 
 
 class UNet(nn.Module):
@@ -76,9 +68,6 @@ class UNet(nn.Module):
             embedded = 2 * width if slice_index else width
             return ResidualBlock(dims, before, after, embedded, groups, dropout, resampling)
 
-        def attention(channels: int) -> AttentionBlock:
-            return AttentionBlock(channels, head_channels, groups)
-
         self.cond_embed = embedding()
         self.channel_embed = embedding() if slice_index else None
 
@@ -87,17 +76,15 @@ class UNet(nn.Module):
         self.input_blocks = nn.ModuleList([nn.ModuleList([convolution(dims, in_channels, channels, 3)])])
         for level, multiplier in enumerate(multipliers):
             for _ in range(blocks):
-                stage = nn.ModuleList([residual(channels, base_channels * multiplier)])
+                self.input_blocks.append(nn.ModuleList([residual(channels, base_channels * multiplier)]))
                 channels = base_channels * multiplier
-                self.input_blocks.append(stage)
                 skips.append(channels)
             if level < len(multipliers) - 1:
                 self.input_blocks.append(nn.ModuleList([residual(channels, channels, "down")]))
                 skips.append(channels)
 
-        self.middle_block = nn.ModuleList(
-            [residual(channels, channels), attention(channels), residual(channels, channels)]
-        )
+        first, attention = residual(channels, channels), AttentionBlock(channels, head_channels, groups)
+        self.middle_block = nn.ModuleList([first, attention, residual(channels, channels)])
 
         self.output_blocks = nn.ModuleList()
         for level, multiplier in reversed(list(enumerate(multipliers))):
@@ -152,10 +139,7 @@ class UNet(nn.Module):
     def _run(self, stage: nn.Module, h: Tensor, embedding: Tensor) -> Tensor:
         for layer in stage.children():
             arguments = (h, embedding) if isinstance(layer, ResidualBlock) else (h,)
-            if self.checkpointing and torch.is_grad_enabled():
-                h = checkpoint(layer, *arguments, use_reentrant=False)
-            else:
-                h = layer(*arguments)
+            h = run(layer, self.checkpointing, *arguments)
         return h
 
 
@@ -163,13 +147,6 @@ def convolution(dims: int, in_channels: int, out_channels: int, size: int) -> nn
     """Return a convolution of the given number of dimensions that keeps the image size."""
     kind = nn.Conv2d if dims == 2 else nn.Conv3d
     return kind(in_channels, out_channels, size, padding=size // 2)
-
-
-def zeroed(layer: Layer) -> Layer:
-    """Set the weights of a layer to zero, so that a new residual branch adds nothing."""
-    for parameter in layer.parameters():
-        nn.init.zeros_(parameter)
-    return layer
 
 
 def sinusoidal_embedding(value: Tensor, channels: int) -> Tensor:

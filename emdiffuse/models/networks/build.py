@@ -1,20 +1,19 @@
-"""Building networks, and loading them from models.
+"""Building networks, loading them from models, and deepening them.
 
-Conventions
------------
-* A *model* is a folder with ``model.safetensors`` and ``model.json`` (see `models.networks.weights`).
-* A network is called as ``network(x, gamma)``, some with more conditions; images are (N, C, ...), float32 and
-  scaled to [-1, 1], with the condition first and the noisy image last (see `emdiffuse.core` for gamma).
+A network is called as ``network(x, gamma)``, some with more conditions; images are (N, C, ...), float32 and
+scaled to [-1, 1], with the condition first and the noisy image last (see `emdiffuse.core` for gamma).
 """
 
 from __future__ import annotations
 
+from itertools import groupby
 from pathlib import Path
 
 import torch
 from torch import Tensor, nn
 
 from emdiffuse.config.registry import NETWORKS
+from emdiffuse.core.networks.layers import NativeBlock, zeroed
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
@@ -70,3 +69,27 @@ class NoDetail(nn.Module):
     def forward(self, x: Tensor, gamma: Tensor, *batch: Tensor) -> Tensor:
         """Return a flow of zero for the residual `x` (N, D, H, W)."""
         return x.new_zeros(()).expand_as(x)
+
+
+@torch.no_grad()
+def grow(small: NativeNetwork, large: NativeNetwork, with_mean: bool = True) -> None:
+    """Copy the weights of a network into one with more blocks per level, which then gives the same output.
+
+    Both must have the same channels and levels; `large` is modified in place. Their separate networks for the
+    mean must be alike too, unless these are left out. This is the identity transfer of Chen et al. 2016
+    (Net2Net, arXiv 1511.05641), with blocks whose residual is 0.
+    """
+    others = ("down.", "up.") if with_mean else ("down.", "up.", "mean.")
+    shared = {name: tensor for name, tensor in small.state_dict().items() if not name.startswith(others)}
+    large.load_state_dict(shared, strict=False)
+    for shallow, deep in ((small.down, large.down), (small.up, large.up)):
+        for stage, deeper in zip(_stages(shallow), _stages(deep), strict=True):
+            for source, target in zip(stage, deeper, strict=False):
+                target.load_state_dict(source.state_dict())
+            for added in deeper[len(stage) :]:
+                zeroed(added.get_submodule("conv2"))
+
+
+def _stages(path: nn.ModuleList) -> list[list[nn.Module]]:
+    """Return the blocks of each level, and between them the layers that change the resolution."""
+    return [list(modules) for _, modules in groupby(path, lambda module: isinstance(module, NativeBlock))]

@@ -1,10 +1,7 @@
 """The native network of models before version 1, kept for reading: they restore as before.
 
-Conventions
------------
-* Slices are spread over `slots` fixed positions in the gap (11, or 1 for images) by linear interpolation, the
-  network works on these, and its output is interpolated back. Everything else is as in `networks.native`:
-  what is diffused, the plain estimate, the local norms, and the layout.
+Slices are spread over `slots` fixed positions in the gap (11, or 1 for images) by linear interpolation, the
+network works on these, and its output is interpolated back. Everything else is as in `networks.native`.
 """
 
 from __future__ import annotations
@@ -15,7 +12,15 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.core.networks.layers import NativeBlock, PixelNorm, depth_to_space, silu, space_to_depth
+from emdiffuse.core.networks.layers import (
+    NativeBlock,
+    PixelNorm,
+    build_levels,
+    depth_to_space,
+    run_levels,
+    silu,
+    space_to_depth,
+)
 
 FREQUENCIES = 16
 SIZES = ("conditions", "slots", "channels", "multipliers", "blocks", "residual_scale")
@@ -44,23 +49,9 @@ class FirstNativeNetwork(nn.Module):
         widths = [channels * m for m in multipliers]
         in_channels = 4 * (conditions + (1 if conditions > 1 else 0) + slots)
         self.entry = nn.Conv2d(in_channels, widths[0], 3, padding=1)
-        self.down, self.up = nn.ModuleList(), nn.ModuleList()
-        current = widths[0]
-        for level, w in enumerate(widths):
-            if level:
-                self.down.append(nn.Conv2d(current, w, 2, stride=2))
-                current = w
-            self.down.extend(NativeBlock(current, w, width) for _ in range(blocks))
-        for level, w in reversed(list(enumerate(widths))):
-            for i in range(blocks):
-                skip_channels = w if i == 0 and level < len(widths) - 1 else 0
-                self.up.append(NativeBlock(current + skip_channels, w, width))
-                current = w
-            if level:
-                self.up.append(nn.ConvTranspose2d(current, widths[level - 1], 2, stride=2))
-                current = widths[level - 1]
+        self.down, self.up = build_levels(widths, [blocks] * len(widths), width)
         last = 3 * channels // 2
-        self.last = NativeBlock(current + in_channels, last, width)
+        self.last = NativeBlock(widths[0] + in_channels, last, width)
         self.norm = PixelNorm(last)
         self.exit = nn.Conv2d(last, 4 * slots, 3, padding=1)
         self.to(memory_format=torch.channels_last)
@@ -84,18 +75,7 @@ class FirstNativeNetwork(nn.Module):
         noisy = space_to_depth(torch.einsum("ndm,ndhw->nmhw", weights * visible, x))
         inputs = torch.cat([context, noisy], 1)
         embedding = self.embed(self._features(gamma, factor))
-        h, skips = self.entry(inputs), []
-        for module in self.down:
-            if isinstance(module, NativeBlock):
-                h = module(h, embedding)
-            else:
-                skips.append(h)
-                h = module(h)
-        for module in self.up:
-            if isinstance(module, NativeBlock):
-                h = module(h, embedding)
-            else:
-                h = torch.cat([module(h), skips.pop()], 1)
+        h = run_levels(self.down, self.up, self.entry(inputs), embedding)
         out = self.exit(silu(self.norm(self.last(torch.cat([h, inputs], 1), embedding))))
         return torch.einsum("ndm,nmhw->ndhw", weights, depth_to_space(out))
 

@@ -1,11 +1,7 @@
 """Reading and writing of model weights, and reading of published checkpoints.
 
-Conventions
------------
-* A model is a folder with ``model.safetensors`` (the weights) and ``model.json`` (`models.description`). Both
-  are written atomically, the description last, so that a folder with a description is complete.
-* Nothing that is read is executed: weights are safetensors, and checkpoints are read with
-  ``weights_only=True``.
+Nothing that is read is executed: weights are safetensors, and checkpoints are read with
+``weights_only=True``. See `models.description` for the files of a model.
 """
 
 from __future__ import annotations
@@ -51,7 +47,7 @@ SCHEDULE_BUFFERS = (
 
 
 def save_model(directory: Path | str, network: nn.Module, description: Description) -> None:
-    """Write a model atomically."""
+    """Write a model atomically, the description last, so that a folder with a description is complete."""
     directory = Path(directory)
     directory.mkdir(parents=True, exist_ok=True)
     # cloned, because safetensors refuses tied weights
