@@ -14,7 +14,7 @@ Conventions
   non-commercial use); ``nearest`` and ``cubic`` enlarge a coarse image to the pixels of the output.
 * A part equals the same part of the whole, except for ``flow``, ``nlm`` and ``bm3d``, which see only `MARGIN`
   pixels around it to estimate flow or noise.
-* Values are rounded and clipped to the dtype of the input like those of a restored volume (`volume.cast_to`).
+* Values are rounded and clipped to the dtype of the input like those of a restored volume (`cast_to`).
 """
 
 from __future__ import annotations

@@ -2,9 +2,7 @@
 
 Conventions
 -----------
-* An interval is the restored value plus and minus ``scale`` times the uncertainty (a standard
-  deviation), but at least ``floor``: 1/255 of the range of its slice. Bounds are rounded outwards and
-  clipped to the dtype.
+* An interval is the restored value plus and minus ``scale`` times the uncertainty (`output.intervals`).
 * The guarantee is that of risk-controlling prediction sets: with a confidence of 1 - delta over the choice of
   the held-out data, the expected fraction of voxels outside is at most alpha. Bates, Angelopoulos, Lei, Malik
   and Jordan 2021, doi 10.1145/3478535.

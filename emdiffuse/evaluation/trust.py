@@ -5,7 +5,7 @@ Conventions
 * Everything is measured on data that were not used for calibration: the restoration's own ground truth,
   voxels of generated slices only. More than `UNITS` calibration units are sampled, more than `VOXELS` voxels
   thinned evenly.
-* *Coverage* is the fraction of voxels whose true value is in the interval (`calibration.interval`). Its 95 %
+* *Coverage* is the fraction of voxels whose true value is in the interval (`output.intervals`). Its 95 %
   intervals are bootstrapped over calibration units; neighbours are merged if there are more than `GROUPS`.
 * *Sparsification*: voxels are removed in order of uncertainty, most uncertain first, and the root mean
   squared error of the rest is compared with that of an oracle that removes the largest errors first. AUSE is

@@ -42,6 +42,23 @@ def without_padding(image: NDArray[Any]) -> NDArray[Any]:
     return image[filled.mean(1) < 0.5][:, filled.mean(0) < 0.5]
 
 
+def inner_rectangle(
+    valid: NDArray[np.bool_], tolerance: float = 0.1, step: int = 1
+) -> tuple[tuple[int, int], tuple[int, int]]:
+    """Return start and stop along y and x, as multiples of `step`, of a rectangle in a mask; it may be empty.
+
+    The worst edge is trimmed until none has more than the fraction `tolerance` outside the mask.
+    """
+    edges = [0, valid.shape[0] // step * step, 0, valid.shape[1] // step * step]
+    while (part := valid[edges[0] : edges[1], edges[2] : edges[3]]).size:
+        outside = [1 - line.mean() for line in (part[0], part[-1], part[:, 0], part[:, -1])]
+        if max(outside) <= tolerance:
+            break
+        worst = int(np.argmax(outside))
+        edges[worst] += -step if worst % 2 else step
+    return (edges[0], edges[1]), (edges[2], edges[3])
+
+
 def open_canvas(plane: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask of pixels (y, x) without another value within `OPEN` pixels of them."""
     from scipy.ndimage import maximum_filter

@@ -10,7 +10,7 @@ Conventions
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from emdiffuse.models.description import DESCRIPTION_FILE, SOURCES_FILE, WEIGHTS_FILE
@@ -29,7 +29,7 @@ def keep_model(model: Path) -> None:
     """Copy a finished model of the workflow, unless its copy is up to date."""
     original, copy = model / DESCRIPTION_FILE, kept_model(model) / DESCRIPTION_FILE
     if model.name == "best" and not (copy.exists() and original.samefile(copy)):
-        _link_all(model, copy.parent)
+        link_files(model, copy.parent)
 
 
 def restore_backup(model: Path, is_current: Callable[[Path], bool]) -> bool:
@@ -37,7 +37,7 @@ def restore_backup(model: Path, is_current: Callable[[Path], bool]) -> bool:
     copy = kept_model(model)
     if (model / DESCRIPTION_FILE).exists() or not (copy / DESCRIPTION_FILE).exists() or not is_current(copy):
         return False
-    _link_all(copy, model)
+    link_files(copy, model)
     for name in FILES:  # newer than the inputs of the job, as Snakemake expects
         if (model / name).exists():
             (model / name).touch()
@@ -52,7 +52,7 @@ def keep_previous(model: Path, copy: Path) -> bool:
     if not (kept_model(model) / DESCRIPTION_FILE).exists():
         return False
     restore_backup(model, lambda backup: True)
-    _link_all(kept_model(model), copy)
+    link_files(kept_model(model), copy)
     return True
 
 
@@ -66,10 +66,11 @@ def discard_training(model: Path) -> None:
     (model / DESCRIPTION_FILE).unlink(missing_ok=True)
 
 
-def _link_all(source: Path, target: Path) -> None:
+def link_files(source: Path, target: Path, names: Sequence[str] = FILES) -> None:
+    """Replace files of a folder by links to those of another; the last name is absent until all are there."""
     target.mkdir(parents=True, exist_ok=True)
-    for name in reversed(FILES):
+    for name in reversed(names):
         (target / name).unlink(missing_ok=True)
-    for name in FILES:
+    for name in names:
         if (source / name).exists():
             link_file(source / name, target / name)

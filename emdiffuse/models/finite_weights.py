@@ -32,10 +32,15 @@ def require_finite_weights(path: Path, buffers: bool = False) -> None:
         header = json.loads(file.read(length))
         header.pop("__metadata__", None)
         for name, entry in header.items():
-            begin, end = entry["data_offsets"]
-            file.seek(8 + length + begin)
-            if not (buffers and entry["dtype"] in BUFFER_TYPES):
-                _require_finite(path, name, entry["dtype"], file.read(end - begin))
+            dtype, (begin, end) = entry["dtype"], entry["data_offsets"]
+            if dtype in EXPONENTS:
+                integer, exponent = EXPONENTS[dtype]
+                file.seek(8 + length + begin)
+                bits = np.frombuffer(file.read(end - begin), integer)
+                if count := np.count_nonzero(bits & exponent == exponent):
+                    raise invalid_weight(path, name, f"NaN or infinite in {count} of {len(bits)} values")
+            elif not (buffers and dtype in BUFFER_TYPES):
+                raise invalid_weight(path, name, f"of type {dtype}")
 
 
 @contextmanager
@@ -47,15 +52,6 @@ def read_errors(path: Path) -> Iterator[None]:
         raise ModelError(f"{path} cannot be read: {error.strerror or error}", path) from error
     except SafetensorError as error:
         raise ModelError(f"{path} is not a complete safetensors file: {error}", path) from error
-
-
-def _require_finite(path: Path, name: str, dtype: str, content: bytes) -> None:
-    if dtype not in EXPONENTS:
-        raise invalid_weight(path, name, f"of type {dtype}")
-    integer, exponent = EXPONENTS[dtype]
-    bits = np.frombuffer(content, integer)
-    if non_finite := int(np.count_nonzero(bits & exponent == exponent)):
-        raise invalid_weight(path, name, f"NaN or infinite in {non_finite} of {len(bits)} values")
 
 
 def invalid_weight(path: Path, name: str, problem: str) -> ModelError:

@@ -1,7 +1,4 @@
-"""Import of models trained elsewhere: published checkpoints, and model folders.
-
-Weights are checked against the network when read, and nothing is executed (see `networks.weights`).
-"""
+"""Import of models trained elsewhere: published checkpoints, and model folders."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from safetensors import SafetensorError, safe_open
 from emdiffuse.compat.model_versions import continued_model, version_used
 from emdiffuse.config.shipped import SHIPPED_FOLDER, model_file, versions
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.models.backups import FILES, keep_model, kept_model, restore_backup
+from emdiffuse.models.backups import FILES, keep_model, kept_model, link_files, restore_backup
 from emdiffuse.models.card import CARD_FILE, write_card
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
@@ -29,7 +26,6 @@ from emdiffuse.models.description import (
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, made_by, raw
@@ -77,16 +73,9 @@ def import_model(source: Path, task: str, out: Path, overwrite: bool = False) ->
 
 def _keep_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
     """Keep a copy of the model in a folder, unless it is damaged or may be replaced."""
-
-    def copy(folder: Path, aside: Path) -> None:
-        aside.mkdir()
-        for name in (CARD_FILE, *FILES):
-            if (folder / name).exists():
-                link_file(folder / name, aside / name)
-
     with suppress(ModelError, SafetensorError):
         if not replaceable():
-            set_aside(out, copy)
+            set_aside(out, partial(link_files, names=(CARD_FILE, *FILES)))
 
 
 def _for_task(description: Description, task: str) -> Description:

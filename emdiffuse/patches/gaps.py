@@ -36,8 +36,8 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
 from emdiffuse.core.boxes import Box, expand, shape_of
+from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.slabs import slab_weights, window
-from emdiffuse.patches.images import unmasked_bounds
 from emdiffuse.patches.origins import (
     BLANK,
     MAX_POSITIONS,
@@ -149,7 +149,7 @@ class GapSource(VolumeSource):
 
     def _without_margins(self, box: Box) -> Box:
         """Return a box without the padding along its sides, unless that leaves no room for a patch."""
-        ends = zip(box[1:], unmasked_bounds(padding(self.volume, box).sum(0) == 0), strict=True)
+        ends = zip(box[1:], inner_rectangle(padding(self.volume, box).sum(0) == 0), strict=True)
         sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
         return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.model.patches.size else box
 

@@ -32,6 +32,7 @@ from numpy.typing import NDArray
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.boxes import ceil_to
+from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.patches.origins import (
@@ -59,8 +60,6 @@ SAMPLE = 1024
 """Maximum side in pixels of the image part in which the noise correlation is measured."""
 OPEN_IMAGES = 4096
 """Number of images of a store of pairs that stay open, because opening takes longer than cutting a patch."""
-MASKED = 0.1
-"""Edge rows and columns of a field with a larger masked fraction are excluded from the grid."""
 FEWEST_POSITIONS = 2000
 """Number of candidate positions that a split keeps, however small its share of a large dataset is."""
 
@@ -198,7 +197,7 @@ class PairSource(FieldSource):
         height, width = np.minimum(self.scale * scan, clean).tolist()
         if not self.pairs.has_mask(self.fields[field]):
             return (0, height), (0, width)
-        return unmasked_bounds(self.image(field, "mask").array[:, :, :][0] > 0)
+        return inner_rectangle(self.image(field, "mask").array[:, :, :][0] > 0)
 
     def usable(self, origin: Origin) -> bool:
         """Return whether a patch has contrast and is inside the mask."""
@@ -272,17 +271,3 @@ class NoisySource(FieldSource, VolumeSource):
         condition = np.concatenate([self._read((slice(s, s + 1), *self.box(origin))) for s in slices])
         middle = len(slices) // 2
         return Cut(condition, condition[middle : middle + 1], np.array([0.5], np.float32))
-
-
-def unmasked_bounds(valid: NDArray[np.bool_]) -> tuple[tuple[int, int], tuple[int, int]]:
-    """Return start and stop of a mask along y and x, without edges masked by more than `MASKED`."""
-    (top, left), (bottom, right) = (0, 0), valid.shape
-    while top < bottom and left < right:
-        inner = valid[top:bottom, left:right]
-        masked = [1 - edge.mean() for edge in (inner[0], inner[-1], inner[:, 0], inner[:, -1])]
-        worst = int(np.argmax(masked))
-        if masked[worst] <= MASKED:
-            break
-        top, bottom = top + (worst == 0), bottom - (worst == 1)
-        left, right = left + (worst == 2), right - (worst == 3)
-    return (top, bottom), (left, right)

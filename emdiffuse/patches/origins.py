@@ -4,7 +4,7 @@ Conventions
 -----------
 * An *origin* records where a patch was cut; its first voxel is (z, y, x), in voxels of its dataset.
 * A cut consists of condition (C, H, W) and target (D, H, W), float32 in [-1, 1], and the positions (D,) of
-  the target's slices in their gap (`emdiffuse.models.processes`); absent slices come last, as NaN.
+  the target's slices in their gap (`core.batch`); absent slices come last, as NaN.
 """
 
 from __future__ import annotations

@@ -1,18 +1,34 @@
-"""The provenance that the register stage gives its results."""
+"""The provenance that the register stage gives its results, and the weights of the optical flow in it."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from emdiffuse.config import Alignment
-from emdiffuse.registration.pairs.flow_weights import link_of_weights
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import require_made
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.provenance import Link, made_by, raw_file
 from emdiffuse.stores.volume import open_volume
 
+SHIPPED = Path(__file__).parent / "weights" / "raft_small_em.safetensors"
 MAX_FLOW_SPACING = 2.0
 """Slice spacing in pixels up to which the method `warp` uses optical flow."""
+
+
+def file_of_weights(weights: str) -> Path:
+    """Return the existing file for `weights`, which is "shipped" or a path."""
+    path = SHIPPED if weights == "shipped" else Path(weights)
+    if not path.is_file():
+        raise DataError(f"{path}: no such weights; give 'shipped', 'torchvision' or a path")
+    return path
+
+
+def link_of_weights(weights: str) -> Link:
+    """Return the provenance of "shipped", "torchvision", or a weights file."""
+    if weights == "torchvision":
+        return made_by("raw", "raft_small of torchvision", {})
+    return raw_file(file_of_weights(weights))
 
 
 def is_widely_spaced(store: Path) -> bool:

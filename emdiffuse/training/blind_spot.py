@@ -24,7 +24,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.config import Training
-from emdiffuse.core.batch import Reach, cross, surroundings
+from emdiffuse.core.batch import Reach, cross, plain_estimate
 from emdiffuse.core.devices import to_device
 from emdiffuse.patches.correlation import reach
 from emdiffuse.patches.cut import PatchStore
@@ -137,7 +137,6 @@ def residual_scale(patches: PatchStore, spot: Reach) -> float:
     squares = []
     for row in rows:
         condition, target = map(torch.from_numpy, patches.read(np.array([row])))
-        middle = condition.shape[1] // 2
-        estimate = surroundings(condition[:, middle : middle + 1], spot)
+        estimate = plain_estimate(condition, torch.from_numpy(patches.positions[[row]]), spot)
         squares.append(float((target - estimate).square().mean()))
     return float(np.sqrt(np.mean(squares)))

@@ -186,9 +186,8 @@ def interpolation_scores(trials: Sequence[Trial]) -> Scores:
 
     def errors(trial: Trial, sigma: float) -> Errors:
         scale = trial.truth.shape[2] // trial.input.array.shape[2]
-        estimate = _interpolated(
-            gaussian_filter(trial.input.array[:, :, :][0].astype(float), sigma)[None], scale
-        )
+        smooth = gaussian_filter(trial.input.array[:, :, :][0].astype(float), sigma)
+        estimate = _interpolated(smooth[None], scale)
         return trial.in_blocks(np.square((estimate - trial.truth) / trial.input.intensity.span))
 
     return Scores(min((np.concatenate([errors(t, sigma) for t in trials]) for sigma in SIGMAS), key=np.mean))

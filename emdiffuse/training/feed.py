@@ -12,7 +12,7 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from math import prod
@@ -67,21 +67,7 @@ def batch_rows(patches: PatchStore, training: Training, step: int) -> NDArray[np
     return patches.training[rows]
 
 
-class ResidentPatches:
-    """The patches of a store, kept in the memory of a device."""
-
-    def __init__(self, patches: PatchStore, device: torch.device) -> None:
-        self.condition, self.target = (
-            _to_device(array, device) for array in (patches.condition, patches.target)
-        )
-
-    def read(self, rows: NDArray[np.int64]) -> tuple[Tensor, Tensor]:
-        """Return the condition and target of rows, (N, C, H, W) and (N, D, H, W), float32, on the device."""
-        numbers = upload(rows, self.condition.device)
-        return self.condition[numbers].float(), self.target[numbers].float()
-
-
-def _to_device(array: Array, device: torch.device) -> Tensor:
+def resident_copy(array: Array, device: torch.device) -> Tensor:
     """Return an array (N, C, H, W) on a device, in pieces, because it may exceed the machine's memory."""
     resident = torch.empty(array.shape, dtype=torch.float16, device=device)
     for begin in range(0, len(resident), TRANSFER_SIZE):
@@ -91,19 +77,22 @@ def _to_device(array: Array, device: torch.device) -> Tensor:
 
 
 def draw_batch(
-    patches: PatchStore,
-    model: Model,
-    step: int,
-    slots: NDArray[np.int64],
-    resident: ResidentPatches | None = None,
+    patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64], resident: Sequence[Tensor] = ()
 ) -> tuple[Batch, Tensor]:
-    """Return the augmented batch and target (N, D, H, W) of a step, for these `slots` of the whole batch."""
+    """Return the augmented batch and target (N, D, H, W) of a step, for these `slots` of the whole batch.
+
+    `resident` holds the conditions and the targets of the store, if they are kept on a device.
+    """
     training = model.training
     if model.examples:
         batch, target = draw_examples(patches, model, seed_of(training.seed, step, EXAMPLES), slots)
     else:
         rows = batch_rows(patches, training, step)[slots]
-        condition, target = resident.read(rows) if resident else map(torch.from_numpy, patches.read(rows))
+        if resident:
+            numbers = upload(rows, resident[0].device)
+            condition, target = (images[numbers].float() for images in resident)
+        else:
+            condition, target = map(torch.from_numpy, patches.read(rows))
         batch = _batch(patches, rows, condition)
     condition, shape, settings = batch.condition, batch.condition.shape[1:], model.augmentation
 
@@ -177,7 +166,7 @@ def batches(
     """Yield the examples of a process from a step on, prepared as set by `training.feed`."""
     target_device = torch.device(device)
     if not model.examples and _keep_on_device(patches, model.training, target_device):
-        resident = ResidentPatches(patches, target_device)
+        resident = [resident_copy(array, target_device) for array in (patches.condition, patches.target)]
         for number in count(step):
             yield draw_batch(patches, model, number, slots, resident)
 

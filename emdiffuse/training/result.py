@@ -247,7 +247,8 @@ def _description(
 ) -> Description:
     """Return the description of the trained weights."""
     native = isinstance(state.network, NativeNetwork)
-    zoom = patches.facts.zoom
+    zoom, init_from = patches.facts.zoom, model.training.init_from
+    start = read_description(model_folder(init_from)) if init_from else None
     objective = Objective(prediction="flow" if native else "epsilon")
     return Description(
         name=provenance.name,
@@ -265,11 +266,11 @@ def _description(
         augmentation=model.augmentation.model_dump(mode="json"),
         sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
         emdiffuse=__version__,
-        pixels=_pixel_range(patches, model),
+        pixels=_pixel_range(patches, model, start),
         zoom=zoom,
         input_noise=_input_noise(patches) if _is_specialised(model) else None,
         revision=state.revision,
-        **_slices_known(patches, model),
+        **_slices_known(patches, model, start),
     )
 
 
@@ -299,37 +300,27 @@ def _inputs(patches: PatchStore, channel: int) -> Iterator[NDArray[Any]]:
         yield patches.condition[row : row + 1, channel : channel + 1, :, :][0]
 
 
-def _pixel_range(patches: PatchStore, model: Model) -> tuple[float, float] | None:
+def _pixel_range(patches: PatchStore, model: Model, start: Description | None) -> tuple[float, float] | None:
     """Return the range of pixel sizes that the model is trained for, if known."""
-    init_from, own = model.training.init_from, patches.facts.pixels
+    own = patches.facts.pixels
     if own and UNKNOWN_PIXEL not in own and _is_specialised(model):
         return own
-    ranges = [own, *([read_description(model_folder(init_from)).pixels] if init_from else [])]
+    ranges = [own, start.pixels] if start else [own]
     ends = [end for pixels in ranges if pixels is not None for end in pixels]
     return None if None in ranges else (min(ends), max(ends))
 
 
-def _slices_known(patches: PatchStore, model: Model) -> dict[str, Any]:
+def _slices_known(patches: PatchStore, model: Model, start: Description | None) -> dict[str, Any]:
     """Return the keys that say on which slices a model, or its starting model, was trained."""
-    settings, init_from = model.augmentation, model.training.init_from
-    start = read_description(model_folder(init_from)) if init_from else None
-    if denoiser := settings.denoiser or (start and start.sees_removed and start.denoiser):
+    if denoiser := model.augmentation.denoiser or (start and start.sees_removed and start.denoiser):
         return CORRECTING | {"denoiser": denoiser}
-    if settings.disturbances or (start and start.corrects_slices):
+    if model.augmentation.disturbances or (start and start.corrects_slices):
         return CORRECTING
-    return {"noise": _noise_level(patches, model)}
-
-
-def _noise_level(patches: PatchStore, model: Model) -> float | None:
-    """Return the noise level of a volume model's training slices, including its starting model's."""
-    if not TASKS[model.task].volumetric:
-        return None
-    init_from = model.training.init_from
-    inherited = read_description(model_folder(init_from)).noise if init_from else 0.0
-    if inherited is None:
-        return None
+    inherited = start.noise if start else 0.0
+    if inherited is None or not TASKS[model.task].volumetric:
+        return {"noise": None}
     levels = np.concatenate([haar_noise_ratio(image) for image in _inputs(patches, 1)])
-    return max(inherited, float(np.quantile(levels, NOISE_QUANTILE)) if levels.size else 0.0)
+    return {"noise": max(inherited, float(np.quantile(levels, NOISE_QUANTILE)) if levels.size else 0.0)}
 
 
 def _inherited_sources(model: Model) -> tuple[SourceFile, ...]:

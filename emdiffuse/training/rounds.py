@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from emdiffuse.config import Model
+from emdiffuse.models.backups import link_files
 from emdiffuse.models.description import read_description
 from emdiffuse.runtime.errors import ModelError
-from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
 
@@ -27,7 +27,7 @@ FILES = ("best.pt", "state.pt")
 
 def keep_round(run: Path, number: int) -> None:
     """Keep the state with which a round ended."""
-    _link_state(run, run / f"round-{number}")
+    link_files(run, run / f"round-{number}", FILES)
 
 
 def latest_round(run: Path, identities: Sequence[str]) -> int:
@@ -36,21 +36,13 @@ def latest_round(run: Path, identities: Sequence[str]) -> int:
     for number in reversed(range(len(identities))):
         kept = run / f"round-{number}"
         if number < len(identities) - 1 and checkpoints.identity_of(kept / "state.pt") == identities[number]:
-            _link_state(kept, run)
+            link_files(kept, run, FILES)
             return number
         if current == identities[number]:
             return number
     if len(identities) > 1:
         logger.info("%s holds no state to continue from, so the training starts with its first round", run)
     return 0
-
-
-def _link_state(source: Path, target: Path) -> None:
-    target.mkdir(exist_ok=True)
-    for name in reversed(FILES):
-        (target / name).unlink(missing_ok=True)
-    for name in FILES:
-        link_file(source / name, target / name)
 
 
 def warn_of_raised_steps(model: Model, finished: Path) -> None:

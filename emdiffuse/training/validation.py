@@ -179,10 +179,7 @@ def batch_picture(batch: Batch, target: Tensor) -> Picture:
     return montage(rows[:PREVIEWS])
 
 
-def montage(rows: list[list[NDArray[np.float32]]], edge: int = 2) -> Picture:
+def montage(rows: list[list[Images]]) -> Picture:
     """Arrange images (H, W) in [-1, 1] in rows, separated by white edges."""
-    framed = [
-        np.concatenate([np.pad(image, edge, constant_values=1.0) for image in row], axis=1) for row in rows
-    ]
-    shades: Picture = np.rint((np.clip(np.concatenate(framed), -1, 1) + 1) * 127.5).astype(np.uint8)
-    return shades
+    framed = np.block([[np.pad(image, 2, constant_values=1.0) for image in row] for row in rows])
+    return np.asarray(np.rint((np.clip(framed, -1, 1) + 1) * 127.5), np.uint8)

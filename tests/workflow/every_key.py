@@ -26,7 +26,7 @@ from emdiffuse.config import Config
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.registration.pairs.flow_weights import SHIPPED
+from emdiffuse.registration.provenance import SHIPPED
 
 Values = dict[str, Any]
 

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, ratio
+from emdiffuse.imaging.resampling import block_means
 
 Image = NDArray[Any]
 Map = NDArray[np.float64]
@@ -151,9 +152,7 @@ def fsim(image: Image, truth: Image, data_range: float) -> float:
     Zhang, Zhang, Mou and Zhang 2011, doi 10.1109/TIP.2011.2109730.
     """
     step = max(1, round(min(truth.shape) / 256))
-    rows, columns = (n // step for n in truth.shape)
-    boxes = (rows, step, columns, step)
-    a, b = (v[: rows * step, : columns * step].reshape(boxes).mean(axis=(1, 3)) for v in (image, truth))
+    a, b = block_means(image, step), block_means(truth, step)
     top, bottom = fsim_pool(fsim_features(a, data_range), fsim_features(b, data_range))
     return top / bottom
 

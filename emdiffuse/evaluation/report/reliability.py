@@ -10,6 +10,7 @@ from typing import Any
 
 from emdiffuse.evaluation.report.charts import plot
 from emdiffuse.evaluation.verdict import percent
+from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.facts import CalibrationFacts, Reliability
 
 LISTED = 12
@@ -57,10 +58,7 @@ def _describe_scores(reliability: Reliability, unit: str) -> str:
         "their score, the 99th percentile of the standard deviation as a fraction of the intensity range, is "
         f"at most {threshold:g}. The largest score is {max(scores):.3f}."
     )
-    if not doubtful:
-        return text
-    more = f" and {len(doubtful) - LISTED} more" if len(doubtful) > LISTED else ""
-    return f"{text} Not reliable: {', '.join(doubtful[:LISTED])}{more}."
+    return f"{text} Not reliable: {first_few(doubtful, LISTED)}." if doubtful else text
 
 
 def _describe_guarantee(calibration: dict[str, Any]) -> str:

@@ -25,13 +25,12 @@ from emdiffuse.evaluation.report.captions import caveats
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import methods, references, trained_model
 from emdiffuse.evaluation.report.overview import summary
-from emdiffuse.evaluation.report.pipeline import pipeline
+from emdiffuse.evaluation.report.pipeline import pipeline, stage_times
 from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
 from emdiffuse.evaluation.report.restorations import CARDS, gather
 from emdiffuse.evaluation.report.settings import models_of, parameters, subjects_of, versions
 from emdiffuse.evaluation.report.shipped import gains_on_test_data
 from emdiffuse.evaluation.report.tables import heading, report_rows
-from emdiffuse.evaluation.report.times import stage_times
 from emdiffuse.evaluation.tables import as_csv
 from emdiffuse.evaluation.verdict import against_shipped, percent
 from emdiffuse.runtime.files.atomic import finite, write_atomically, write_json

@@ -23,7 +23,7 @@ from torch import Tensor
 
 from emdiffuse.imaging.warping import normalised
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.registration.pairs.flow_weights import file_of_weights
+from emdiffuse.registration.provenance import file_of_weights
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import require_torchvision
 

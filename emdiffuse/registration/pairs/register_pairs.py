@@ -22,7 +22,6 @@ from emdiffuse.config import Alignment
 from emdiffuse.imaging.resampling import block_means, enlarge
 from emdiffuse.imaging.warping import Map, identity, warp
 from emdiffuse.registration.figures import Colors, draw_field, draw_gallery, overlay
-from emdiffuse.registration.pairs.flow_weights import link_of_weights
 from emdiffuse.registration.pairs.pair import (
     Limits,
     NotRegistered,
@@ -31,6 +30,7 @@ from emdiffuse.registration.pairs.pair import (
     fit_intensity,
     register_pair,
 )
+from emdiffuse.registration.provenance import link_of_weights
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free

@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.config import Alignment
+from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.warping import identity, inside, resample
 from emdiffuse.registration.pairs.pair import NotRegistered, Registered, fit_intensity
 from emdiffuse.registration.pairs.register_pairs import averaged, registration_method
@@ -54,7 +55,9 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
             names.append(field)
             distances.append(distance)
             covered = covered & mask
-        if not names or (overlap := _inner_rectangle(covered, max(pairs.scale, 2))) is None:
+        rows, columns = inner_rectangle(covered, 0, max(pairs.scale, 2))  # in whole pixels of a coarser input
+        overlap = (*rows, *columns)
+        if not names or rows[0] == rows[1] or columns[0] == columns[1]:
             raise DataError(
                 f"{store}: these pairs cannot be registered, or have no region in common; check that the two "
                 "images of each pair show the same field"
@@ -102,21 +105,6 @@ def _enlarged_map(result: Registered, scale: int) -> NDArray[np.float32]:
         for part in result.displacement
     ]
     return np.asarray(identity(parts[0].shape) + scale * np.stack(parts), np.float32)
-
-
-def _inner_rectangle(mask: NDArray[np.bool_], step: int) -> tuple[int, int, int, int] | None:
-    """Return top, bottom, left and right of a rectangle within a mask, by trimming the worst edge each time.
-
-    All four are multiples of `step`, so that they are whole pixels of a coarser input.
-    """
-    edges = [0, mask.shape[0] // step * step, 0, mask.shape[1] // step * step]
-    while (part := mask[edges[0] : edges[1], edges[2] : edges[3]]).size:
-        valid = [line.mean() for line in (part[0], part[-1], part[:, 0], part[:, -1])]
-        if min(valid) == 1:
-            return edges[0], edges[1], edges[2], edges[3]
-        worst = int(np.argmin(valid))
-        edges[worst] += -step if worst % 2 else step
-    return None
 
 
 def _conclusion(

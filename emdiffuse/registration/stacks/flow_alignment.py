@@ -32,8 +32,8 @@ from emdiffuse.core.boxes import expand
 from emdiffuse.imaging.refinement import refined
 from emdiffuse.imaging.resampling import block_means
 from emdiffuse.imaging.warping import Image, Map, binning_for, identity, smoothed, warp
-from emdiffuse.registration.pairs.flow_weights import link_of_weights
 from emdiffuse.registration.pairs.homography import shift_of
+from emdiffuse.registration.provenance import link_of_weights
 from emdiffuse.registration.stacks.alignment_check import NotAligned, check_alignment, measure, report_of
 from emdiffuse.registration.stacks.register_volume import write_shards
 from emdiffuse.runtime.errors import DataError

@@ -319,23 +319,19 @@ def create_output(plan: Plan, name: str, dtype: np.dtype[Any]) -> None:
     create_image_array(path, plan.shape, stored_type, {"hash": plan.hash}, keep_chunks=True)
 
 
-def _hash_of(plan: Plan, path: Path) -> str:
-    """Return the hash that an array of a plan must have: that of the tiles, or of the restored volume."""
-    return (plan.restored_by if path == plan.tiles else plan.made).hash
-
-
 def matches_plan(plan: Plan, path: Path) -> bool:
     """Return whether an array exists and belongs to this plan."""
     try:
-        return bool(Array(path).attributes.get("hash") == _hash_of(plan, path))
+        open_array_of(plan, path)
     except StoreError:
         return False
+    return True
 
 
 def open_array_of(plan: Plan, path: Path) -> Array:
     """Open an array that `make_plan` created for this plan."""
-    array = Array(path)
-    if array.attributes.get("hash") != _hash_of(plan, path):
+    array, made = Array(path), plan.restored_by if path == plan.tiles else plan.made
+    if array.attributes.get("hash") != made.hash:
         raise StoreError(
             f"{path}: made with other settings than {plan.folder}/plan.json; run the stage `plan` again", path
         )

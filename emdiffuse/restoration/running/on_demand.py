@@ -78,7 +78,7 @@ class RestoredVolume:
         self.source, self.cache, header = source, MemoryCache(memory), source.header
         draft = masked(_draft_volume(header), tissue_mask)
         self.plan = prepare(draft, model, settings, calibration, denoiser)
-        self.tissue_mask = draft.tissue_mask
+        self.tissue_mask = tissue = draft.tissue_mask
         # neither refers back to this object, so the tiles are freed as soon as it is
         self._engine = Engine(
             partial(_load_model, model, self.plan.restored_by.inputs[1].hash, device, precision)
@@ -86,8 +86,8 @@ class RestoredVolume:
         annotations = None
         if settings.sampler.hide_annotations:
             annotations = Annotations(header.array, header.valid, str(header.path), self.plan.single_images)
-        trust = SliceTrust(self.plan, partial(_measured_at, source, self.tissue_mask))
-        self.around = lru_cache(64)(partial(_around, source, trust, annotations, self.tissue_mask))
+        trust = SliceTrust(self.plan, lambda z: replace(source.measured_around(z, z), tissue_mask=tissue))
+        self.around = lru_cache(64)(partial(_around, source, trust, annotations, tissue))
         self._is_computed: Memo[bool] = Memo(DECIDED_TILES)
         self._first_read = threading.Lock()
 
@@ -205,10 +205,6 @@ def _draft_volume(header: Header) -> Volume:
         intensity=Intensity(low=0.0, high=1.0),
     )
     return Volume(header.path, cast(Array, header.array), header.voxel_size, facts, header.translation)
-
-
-def _measured_at(source: LazyVolume, tissue: TissueMask | None, z: int) -> Volume:
-    return replace(source.measured_around(z, z), tissue_mask=tissue)
 
 
 def _around(

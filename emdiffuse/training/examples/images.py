@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 from scipy.fft import fft2, fftfreq, irfft2, rfft2, rfftfreq
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.resampling import block_means, enlarge
 
 Image = NDArray[np.floating[Any]]
 Pair = tuple[Image, Image]
@@ -238,8 +238,7 @@ class CoarseScans(Scans):
 
     def scan(self, clean: Image, amplitude: Image) -> Pair:
         """Blur and bin an image before noise is added."""
-        blurred = gaussian_filter(clean, self.random.uniform(0, 0.7))
-        coarse = blurred.reshape(self.side // 2, 2, self.side // 2, 2).mean((1, 3))
+        coarse = block_means(gaussian_filter(clean, self.random.uniform(0, 0.7)), 2)
         return _doubled(super().scan(np.tile(coarse, (2, 2)), amplitude)[0]), clean
 
 

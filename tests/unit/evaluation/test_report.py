@@ -36,11 +36,11 @@ from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, natu
 from emdiffuse.evaluation.report.charts import chart
 from emdiffuse.evaluation.report.overview import overview_row, summary
 from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
+from emdiffuse.evaluation.report.pipeline import stage_times
 from emdiffuse.evaluation.report.restorations import model_origin
 from emdiffuse.evaluation.report.settings import flatten, parameters
 from emdiffuse.evaluation.report.shipped import gain_of
 from emdiffuse.evaluation.report.tables import heading, metric_table, report_rows
-from emdiffuse.evaluation.report.times import stage_times
 from emdiffuse.evaluation.report.verdicts import gains_of, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
 from emdiffuse.evaluation.verdict import Gain, short_verdict

@@ -8,8 +8,8 @@ from safetensors.torch import load_file, save_file
 from torchvision.models.optical_flow import raft_large, raft_small
 
 from emdiffuse.imaging.warping import identity, normalised, warp
-from emdiffuse.registration.pairs.flow_weights import SHIPPED
 from emdiffuse.registration.pairs.raft import Flow, load
+from emdiffuse.registration.provenance import SHIPPED
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.training.raft_training import Micrographs, Recipe, read_sources, sample, train_raft
 

@@ -20,7 +20,7 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.array import Array
-from emdiffuse.training.feed import ResidentPatches, draw_batch
+from emdiffuse.training.feed import draw_batch, resident_copy
 from emdiffuse.training.train import train
 
 
@@ -267,7 +267,7 @@ def test_published_network_trains_by_its_own_process(store, noisy_store, tmp_pat
 def test_device_feed_equals_the_threaded_feed(store, noise):
     model = model_settings(batch=4).model_copy(update={"augmentation": Augmentation(noise=noise, blur=0.3)})
     patches, places = PatchStore(store), np.array([1, 3])
-    kept = ResidentPatches(patches, torch.device("cpu"))
+    kept = [resident_copy(array, torch.device("cpu")) for array in (patches.condition, patches.target)]
     for step in (0, 5):
         drawn = draw_batch(patches, model, step, places, kept)
         expected = draw_batch(patches, model, step, places)
