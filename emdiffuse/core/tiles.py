@@ -24,7 +24,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, ceil_to, shape_of
+from emdiffuse.core.boxes import Box, ceil_to
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 
 Bounds = tuple[tuple[int, int], ...]
@@ -110,11 +110,6 @@ class Block:
     columns: range
     box: Box
 
-    @property
-    def shape(self) -> tuple[int, ...]:
-        """Shape of the support."""
-        return shape_of(self.box)
-
 
 @dataclass(frozen=True)
 class BlockGrid:
@@ -176,9 +171,6 @@ class BlockGrid:
             raise IndexError(number)
         _, ny, nx = self.counts
         return self.at((number // (ny * nx), number // nx % ny, number % nx))
-
-    def __iter__(self) -> Iterator[Block]:
-        return (self[number] for number in range(len(self)))
 
     def idle(self, block: Block) -> bool:
         """Return whether a block has nothing to restore because its gaps contain no slice."""

@@ -4,8 +4,8 @@ Conventions
 -----------
 * A GPU is used only if the installed PyTorch has kernels for its generation ("compute capability").
 * One thread at a time runs networks on a GPU (`exclusive`).
-* An Apple GPU runs only networks (`working_device`): two threads that use it at once end the process
-  (PyTorch issue 197805), and it has no float64.
+* An Apple GPU runs only networks (`RestorationModel.working_device`): two threads that use it at once end the
+  process (PyTorch issue 197805), and it has no float64.
 * Sizes are bytes. Free memory includes the reserve of PyTorch's allocator.
 """
 
@@ -114,11 +114,6 @@ def unusable(number: int) -> str | None:
 def exclusive(device: torch.device) -> AbstractContextManager[object]:
     """Return the lock that a thread holds while it runs a network on a GPU; a CPU needs none."""
     return nullcontext() if device.type == "cpu" else _GPU
-
-
-def working_device(device: torch.device) -> torch.device:
-    """Return the device that prepares and keeps tiles for a network on `device`."""
-    return torch.device("cpu") if device.type == "mps" else device
 
 
 def pinned(tensor: Tensor, device: torch.device) -> Tensor:

@@ -29,7 +29,7 @@ from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.process import Process, White, evaluated
 from emdiffuse.core.uncertainty import sample_around
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.models.devices import device_errors, exclusive, total_memory, working_device
+from emdiffuse.models.devices import device_errors, exclusive, total_memory
 from emdiffuse.models.importing import same_weights
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.compilation import CompiledNetwork
@@ -37,10 +37,12 @@ from emdiffuse.models.networks.precision import arithmetic, autocast_for, dtype_
 from emdiffuse.models.processes import DirectProcess, process_of
 from emdiffuse.models.specs import UNCERTAINTY
 from emdiffuse.runtime.errors import ModelError
+from emdiffuse.runtime.threads import Memo
 
 WhiteNoise = Callable[[int, int], Tensor]
 
 TRANSFORMS = [(rotation, flip) for flip in (False, True) for rotation in range(4)]
+_SHARED: Memo[RestorationModel] = Memo(3)
 
 
 @dataclass(frozen=True)
@@ -83,7 +85,7 @@ class RestorationModel:
     @property
     def working_device(self) -> torch.device:
         """The device that prepares the model's inputs and receives its results."""
-        return working_device(self.device)
+        return torch.device("cpu") if self.device.type == "mps" else self.device
 
     @torch.inference_mode()
     def call(self, network: Callable[[Tensor], Tensor], inputs: Tensor) -> Tensor:
@@ -170,6 +172,12 @@ class RestorationModel:
             return process.mean(self.network, batch._replace(condition=condition))
 
         return ensemble_mean(evaluate, batch.condition, sampler.ensemble)
+
+
+def shared_model(folder: Path, device: str, precision: str = "auto", identity: str = "") -> RestorationModel:
+    """Load a model once per process; a folder whose model may change needs its hash as `identity`."""
+    load = partial(RestorationModel.load, folder, device, precision)
+    return _SHARED.get((folder, device, precision, identity), load)
 
 
 def _statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tensor]:

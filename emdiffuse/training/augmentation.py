@@ -27,9 +27,13 @@ from torch import Tensor
 
 from emdiffuse.config import Augmentation
 from emdiffuse.config.augmentation import ScanNoise
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.models.inference import shared_model
+from emdiffuse.models.microscope import coarse_grain
+from emdiffuse.restoration.corrections.denoising import fuse_tensors
 
 MAX_WEIGHT_X, MAX_WEIGHT_Y = 0.6, 0.4
 """Largest weight of the pixels on both sides, and above and below, in correlated noise."""
@@ -37,6 +41,10 @@ SIGNAL_DEPENDENT = 0.5
 """Fraction of examples whose noise depends on brightness."""
 STREAKED, STREAK = 0.1, 0.4
 """Fraction of examples with shifted lines, and the largest shift relative to the noise."""
+CLEAN, NOISY = 0.25, 0.6
+"""Shares of the undisturbed and of the disturbed gaps that are denoised."""
+WITH_NEIGHBOURS, IN_PART = 0.5, 0.15
+"""Shares of these whose slices are denoised together, and in which only some slices are denoised."""
 
 
 class Choice(IntEnum):
@@ -205,3 +213,24 @@ def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tens
     noise = noise + torch.where(streaked < STREAKED, STREAK * streak, 0.0) * lines
     low, high = settings.level
     return condition + 2 * low * (high / low) ** level * noise
+
+
+def behind_denoiser(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws) -> Tensor:
+    """Return the condition (N, 8, H, W) of gaps, given their slices with and without disturbances.
+
+    As in a restoration, some gaps are denoised, and shown beside what was removed. That step takes some fine
+    tissue for noise and misses some noise, and users force or forbid it. So any gap may be denoised or not,
+    which leaves the network indifferent to where the step draws the line.
+    """
+    slices = coarse_grain(slices, draws)
+    chosen, together, in_part = draws.uniform(3).T
+    chosen = chosen < torch.where((slices == clean).flatten(1).all(1), CLEAN, NOISY)
+    spared = (in_part < IN_PART)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
+    model, denoised = shared_model(model_folder(denoiser), str(slices.device)), slices.clone()
+    for gap in chosen.nonzero().flatten().tolist():
+        stack = slices[gap]
+        distinct = [z for z in range(len(stack)) if not z or not stack[z].equal(stack[z - 1])]
+        for z in distinct:  # the later ones overwrite, so that a repeated slice stays a copy
+            others = sorted(distinct, key=lambda n: abs(n - z)) if together[gap] < WITH_NEIGHBOURS else [z]
+            denoised[gap, z:] = stack[z] if spared[gap, z] else fuse_tensors(model, stack[others]).denoised
+    return torch.cat([denoised, slices - denoised], 1)

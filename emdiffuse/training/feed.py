@@ -31,9 +31,8 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array
-from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment
+from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment, behind_denoiser
 from emdiffuse.training.blind_spot import blind_spot_of, hide
-from emdiffuse.training.chain import behind_denoiser
 from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.lateral import slice_axis
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
@@ -48,7 +48,7 @@ from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
-from emdiffuse.stores.provenance import Link, SourceFile
+from emdiffuse.stores.provenance import SourceFile
 from emdiffuse.training.blind_spot import self_supervision_summary
 from emdiffuse.training.comparison import (
     SMALLEST_GAIN,
@@ -65,6 +65,9 @@ from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import restored_patches
 from emdiffuse.version import __version__
 
+if TYPE_CHECKING:
+    from emdiffuse.training.run import Run
+
 NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
 """Default sampler of a native model: see ``benchmarks/README.md``."""
 
@@ -79,27 +82,19 @@ NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
 """Number of training images whose noise is measured, and the quantile that the model records."""
 
 
-def finish(
-    run: Path,
-    best: Path,
-    provenance: Link,
-    model: Model,
-    patches: PatchStore,
-    state: TrainingState,
-    device: torch.device,
-    stop_reason: str,
-) -> None:
+def finish(run: Run, best: Path) -> None:
     """Write the chosen weights with their description, history and card, and log the assessment."""
-    weights = torch.load(run / "best.pt", map_location="cpu", weights_only=True)
+    model, patches, state, name = run.model, run.patches, run.state, run.rounds[-1].name
+    weights = torch.load(run.folder / "best.pt", map_location="cpu", weights_only=True)
     state.average.load_state_dict(weights)
     if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
-        raise DataError(f"{run.parent}: the weights are not finite; lower `training.learning_rate`")
+        raise DataError(f"{run.folder.parent}: the weights are not finite; lower `training.learning_rate`")
     network = state.average
-    description, choice = _description(provenance, model, patches, state, stop_reason), None
+    description, choice = _description(run), None
     sources = description.sources  # a description that is read back lacks a long list of them
     if start := state.start:
-        logger.info("%s: comparing it with the starting model on the held-out data", provenance.name)
-    work = run / "comparison"
+        logger.info("%s: comparing it with the starting model on the held-out data", name)
+    work = run.folder / "comparison"
     shipped, shortfall = model_folder(shipped_model_for(model.task)), None
     remove(work)  # of a run that was killed here
     with filtered(lambda record: False):  # the messages would be about temporary files
@@ -109,18 +104,18 @@ def finish(
                 network, description = start.network, _as_starting_model(description, start.description)
         same = start is not None and model_link(start.directory).hash == model_link(shipped).hash
         if not same or description.zoom:
-            rival = _Comparison(
-                RestorationModel.load(shipped, str(device)), model, patches, work / "shipped", 3
+            rival = RestorationModel.load(shipped, str(run.ranks.device))
+            shortfall = _Comparison(rival, model, patches, work / "shipped", 3).shortfall(
+                network, description
             )
-            shortfall = rival.shortfall(network, description)
     remove(work)
     description = description.model_copy(update={"shortfall": shortfall, "sources": sources})
     save_model(best, network, description)
-    assessment = outlook(state.history, stop_reason, choice)
+    assessment = outlook(state.history, run.stop_reason, choice)
     metrics = {
         "steps": state.step,
         "seconds": round(state.seconds, 1),
-        "device": str(device),
+        "device": str(run.ranks.device),
         **self_supervision_summary(patches, model.training),
         "outlook": assessment.as_json(),
         "history": state.history,
@@ -129,11 +124,11 @@ def finish(
     write_card(best)
     keep_model(best)
     for message in assessment.sentences:
-        logger.info("%s: %s", provenance.name, message)
+        logger.info("%s: %s", name, message)
     if description.shortfall_warning:
         logger.warning("%s", description.shortfall_warning)
     if assessment.verdict == "more":
-        logger.info("%s: to continue this training in a project, add `training.extra_steps`", provenance.name)
+        logger.info("%s: to continue this training in a project, add `training.extra_steps`", name)
 
 
 class _Comparison:
@@ -242,10 +237,9 @@ def _as_starting_model(trained: Description, start: Description) -> Description:
     return start.model_copy(update={key: getattr(trained, key) for key in own})
 
 
-def _description(
-    provenance: Link, model: Model, patches: PatchStore, state: TrainingState, stop_reason: str
-) -> Description:
+def _description(run: Run) -> Description:
     """Return the description of the trained weights."""
+    model, patches, state, provenance = run.model, run.patches, run.state, run.rounds[-1]
     native = isinstance(state.network, NativeNetwork)
     zoom, init_from = patches.facts.zoom, model.training.init_from
     start = read_description(model_folder(init_from)) if init_from else None
@@ -262,7 +256,7 @@ def _description(
         untrained_sampler=native
         and not patches.facts.noisy
         and not _has_sampler(model.training, state, zoom),
-        training={**model.training.model_dump(mode="json"), "ended": stop_reason},
+        training={**model.training.model_dump(mode="json"), "ended": run.stop_reason},
         augmentation=model.augmentation.model_dump(mode="json"),
         sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
         emdiffuse=__version__,

@@ -93,7 +93,7 @@ class Run:
     stop: Stop
     board: SummaryWriter | None = None
     round: int = 0
-    _stop_reason: str = ""
+    stop_reason: str = ""
     _signal: int = 0
     _begin: float = 0.0
     _seconds: float = 0.0
@@ -136,8 +136,8 @@ class Run:
             validated = bool(state.history) and state.history[-1]["step"] == state.step
             if not self.ranks.gather(validated)[0][0]:
                 self.validate()
+            self._save()
             if self.ranks.first:
-                self._save()
                 keep_round(self.folder, number)
 
     def mean_over_processes(self, own: Tensor) -> float:
@@ -170,7 +170,7 @@ class Run:
         """Save the state from time to time, and after a signal, which then raises `Interrupted`."""
         interrupted = self._signal and self.state.step < self._last_step
         due = time.monotonic() - self._saved > 60 * self.model.training.checkpoint_minutes
-        if self.ranks.first and (interrupted or due):
+        if interrupted or due:
             self._save()
         if interrupted:
             self.ranks.wait()  # until it is saved
@@ -182,14 +182,11 @@ class Run:
 
     def finish(self, out: Path) -> None:
         """Write the model into a folder, with a picture of the first batch."""
-        model, device = self.model, self.ranks.device
         if self.ranks.first:
-            examples = draw_batch(self.patches, model, 0, np.arange(model.training.batch))
+            examples = draw_batch(self.patches, self.model, 0, np.arange(self.model.training.batch))
             with replaced_file(out / "batch.png") as partial:
                 partial.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
-            finish(
-                self.folder, out, self.rounds[-1], model, self.patches, self.state, device, self._stop_reason
-            )
+            finish(self, out)
             self.status.unlink(missing_ok=True)
         self.ranks.wait()
 
@@ -222,25 +219,25 @@ class Run:
         steps, seconds = range(state.step, limit), state.seconds - first_second
         bar = progress(steps, limit, "training", "step", state.step, allowed - seconds, self.status)
         timing = Timing(training, limit, seconds)
-        self._stop_reason = f"all {limit} steps were completed"
+        self.stop_reason = f"all {limit} steps were completed"
         for step in bar if ranks.first else steps:
             fraction = max((step - first_step) / self._round_length, (state.seconds - first_second) / allowed)
             if reason := _stop_reason(state, training, fraction):
-                self._stop_reason = f"{reason} after {step} steps"
+                self.stop_reason = f"{reason} after {step} steps"
                 return
             yield next(examples), fraction
             if ranks.first and (estimate := timing.after(state.step)):
                 logger.info("%s", estimate)
 
     def _save(self) -> None:
-        save(self.folder, self.rounds[self.round].hash, self.state)
+        if self.ranks.first:
+            save(self.folder, self.rounds[self.round].hash, self.state)
         self._saved = time.monotonic()
 
     def _fail(self, loss: float) -> None:
         """Save the state before a step whose loss is not finite, list the patches of its batch, and raise."""
         state, patches, batch = self.state, self.patches, self.folder / "failed_batch.json"
-        if self.ranks.first:
-            self._save()
+        self._save()
         if self.ranks.first and not self.model.examples:
             rows = patches.origins[batch_rows(patches, self.model.training, state.step)].tolist()
             origins = [dict(zip(ORIGIN_COLUMNS, row, strict=True)) for row in rows]

@@ -22,7 +22,7 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
-from emdiffuse.config import Model, Training
+from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
@@ -32,11 +32,9 @@ from emdiffuse.runtime.interruption import Stop
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training.feed import DIFFUSION, DROPOUT, seed_of
-from emdiffuse.training.lateral import SliceAxis, slice_axis
+from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.optimizers import learning_rate, update, update_average
-from emdiffuse.training.parallel import Ranks
 from emdiffuse.training.run import Run, open_run
-from emdiffuse.training.state import TrainingState
 from emdiffuse.training.uncertainty import UncertaintyRound
 
 
@@ -91,11 +89,7 @@ def _take_steps(run: Run) -> None:
     at_once = ceil(training.batch / ranks.size / training.accumulate)
     with arithmetic(ranks.device, training.precision):  # released for `finish`, whose threads need the GPU
         for examples, fraction in run.steps():
-            axis = (
-                None if isinstance(run, UncertaintyRound) else slice_axis(run.patches, run.model, state.step)
-            )
-            backward = partial(_backward, state, training, examples, ranks, axis)
-            own_loss, at_once = _within_memory(backward, at_once)
+            own_loss, at_once = _within_memory(partial(_backward, run, examples), at_once)
             ranks.average_gradients(state.network)
             loss = run.mean_over_processes(own_loss)
             rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
@@ -119,15 +113,10 @@ def _within_memory(backward: Callable[[int], Tensor], at_once: int) -> tuple[Ten
         logger.info("the GPU's memory is full; accumulating the gradients of %d patches at a time", at_once)
 
 
-def _backward(
-    state: TrainingState,
-    training: Training,
-    examples: tuple[Batch, Tensor],
-    ranks: Ranks,
-    axis: SliceAxis | None,
-    at_once: int,
-) -> Tensor:
+def _backward(run: Run, examples: tuple[Batch, Tensor], at_once: int) -> Tensor:
     """Compute the gradients of this process's part of a batch, and return its loss."""
+    state, training, ranks = run.state, run.model.training, run.ranks
+    axis = None if isinstance(run, UncertaintyRound) else slice_axis(run.patches, run.model, state.step)
     inputs, target = examples[0].to(ranks.device), to_device(examples[1], ranks.device)
     device = ranks.device if ranks.device.type == "cuda" else "cpu"
     rows = torch.from_numpy(ranks.part(training.batch))

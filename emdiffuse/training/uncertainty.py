@@ -93,8 +93,7 @@ class UncertaintyRound(Run):
     def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """See `Run`."""
         yield from self._steps_of_round()
-        if self.ranks.first:
-            self._save()
+        self._save()
 
     def finish(self, out: Path) -> None:
         """Write the mean and its uncertainty as one model."""

@@ -41,10 +41,10 @@ def train_and_die(store: Path, experiment: Path, model: Model, step: int, saving
     place, name = (torch, "save") if saving else (training, "_backward")
     known = getattr(place, name)
 
-    def kill(state, *more):
-        if (state.get("step") if saving else state.step) == step:
+    def kill(first, *more):
+        if (first.get("step") if saving else first.state.step) == step:
             os.kill(os.getpid(), signal.SIGKILL)
-        return known(state, *more)
+        return known(first, *more)
 
     setattr(place, name, kill)
     training.train(store, model, "m", experiment, "cpu")
@@ -67,7 +67,7 @@ def adapt_and_die(source: Path, out: Path, model: Path, place: str) -> None:
         shutil.rmtree = lambda path, **more: (remove(path, **more), path.name == "model" and kill())
     elif place == "step 3":
         backward = training._backward
-        training._backward = lambda state, *more: kill() if state.step == 3 else backward(state, *more)
+        training._backward = lambda run, *more: kill() if run.state.step == 3 else backward(run, *more)
     else:
         replace = Path.replace
 

@@ -17,7 +17,7 @@ from emdiffuse.core.networks.layers import NativeBlock, zeroed
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
-from emdiffuse.models.networks.native_before_1 import SIZES, FirstNativeNetwork
+from emdiffuse.models.networks.native_before_1 import FirstNativeNetwork
 from emdiffuse.models.networks.plugin import PluginNetwork, warn_if_edited
 from emdiffuse.models.networks.weights import load_weights, require_weights
 from emdiffuse.models.specs import FirstNativeSpec, LinearSpec, NetworkSpec, PluginSpec
@@ -31,9 +31,9 @@ def build_network(spec: NetworkSpec, checkpointing: bool = False) -> nn.Module:
         return PluginNetwork(spec)
     if isinstance(spec, LinearSpec):
         return NoDetail()
-    sizes = {name: value for name, value in spec if name != "architecture"}
     if isinstance(spec, FirstNativeSpec):
-        return FirstNativeNetwork(**{name: sizes[name] for name in SIZES})
+        return FirstNativeNetwork(spec)
+    sizes = {name: value for name, value in spec if name != "architecture"}
     if sizes.get("mean") is not None:
         sizes["mean"] = dict(sizes["mean"])
     network: nn.Module = NETWORKS.load(spec.architecture)(**sizes, checkpointing=checkpointing)

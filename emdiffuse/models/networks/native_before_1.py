@@ -7,7 +7,6 @@ network works on these, and its output is interpolated back. Everything else is 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 
 import torch
 from torch import Tensor, nn
@@ -21,51 +20,36 @@ from emdiffuse.core.networks.layers import (
     silu,
     space_to_depth,
 )
+from emdiffuse.core.networks.native import blocks_per_level
+from emdiffuse.models.specs import FirstNativeSpec
 
 FREQUENCIES = 16
-SIZES = ("conditions", "slots", "channels", "multipliers", "blocks", "residual_scale")
 
 
 class FirstNativeNetwork(nn.Module):
     """U-Net over the slots of a gap, or over an image, at half resolution; see `NativeNetwork`."""
 
-    def __init__(
-        self,
-        conditions: int,
-        slots: int,
-        channels: int,
-        multipliers: Sequence[int],
-        blocks: int,
-        residual_scale: float,
-    ) -> None:
+    def __init__(self, spec: FirstNativeSpec) -> None:
         super().__init__()
-        self.slots, self.residual_scale = slots, residual_scale
-        self.blind_spot = None
-        self.stride = 2 ** len(multipliers)
-        width = 4 * channels
+        self.slots, self.residual_scale = spec.slots, spec.residual_scale
+        self.stride = 2 ** len(spec.multipliers)
+        width = 4 * spec.channels
         self.embed = nn.Sequential(
             nn.Linear(4 * FREQUENCIES, width), nn.SiLU(), nn.Linear(width, width), nn.SiLU()
         )
-        widths = [channels * m for m in multipliers]
-        in_channels = 4 * (conditions + (1 if conditions > 1 else 0) + slots)
+        widths = [spec.channels * m for m in spec.multipliers]
+        in_channels = 4 * (spec.conditions + (1 if spec.conditions > 1 else 0) + spec.slots)
         self.entry = nn.Conv2d(in_channels, widths[0], 3, padding=1)
-        self.down, self.up = build_levels(widths, [blocks] * len(widths), width)
-        last = 3 * channels // 2
+        self.down, self.up = build_levels(widths, blocks_per_level(spec.blocks, len(widths)), width)
+        last = 3 * spec.channels // 2
         self.last = NativeBlock(widths[0] + in_channels, last, width)
         self.norm = PixelNorm(last)
-        self.exit = nn.Conv2d(last, 4 * slots, 3, padding=1)
+        self.exit = nn.Conv2d(last, 4 * spec.slots, 3, padding=1)
         self.to(memory_format=torch.channels_last)
 
-    def forward(
-        self,
-        x: Tensor,
-        gamma: Tensor,
-        condition: Tensor,
-        positions: Tensor,
-        factor: Tensor,
-        thickness: Tensor,
-    ) -> Tensor:
+    def forward(self, x: Tensor, gamma: Tensor, *batch: Tensor) -> Tensor:
         """Predict the flow of the noisy residual; see `NativeNetwork.forward`. The thickness is not used."""
+        condition, positions, factor, _ = batch
         conditions = [condition]
         if condition.shape[1] > 1:
             conditions.append((condition[:, 2:3] - condition[:, 1:2]) / self.residual_scale)

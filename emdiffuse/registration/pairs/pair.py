@@ -105,11 +105,11 @@ class Registered:
 
 
 def register_pair(
-    fixed: NDArray[Any], moving: NDArray[Any], flow: Flow | None, limits: Limits = Limits()
+    fixed: NDArray[Any], moving: NDArray[Any], flow: Flow, limits: Limits = Limits()
 ) -> Registered:
     """Register a moving image (y, x) to a fixed one, or raise `NotRegistered` with the reason.
 
-    Types and ranges are arbitrary, and sizes may differ slightly. Without `flow`, only a homography is used.
+    Types and ranges are arbitrary, and sizes may differ slightly.
     """
     target, source = _checked(fixed), _checked(moving)
     positions = identity(target.shape)
@@ -228,14 +228,10 @@ def coarse_homography(fixed: Image, moving: Image) -> Homography:
 
 
 def _by_tiles(
-    fixed: Image, moving: Image, coarse: Homography, flow: Flow | None
+    fixed: Image, moving: Image, coarse: Homography, flow: Flow
 ) -> tuple[Map, NDArray[np.bool_], dict[str, Any]]:
     """Return the map, the mask of trusted pixels, and counts of tiles."""
     positions = mapped(coarse.matrix, identity(fixed.shape))
-    quality: dict[str, Any]
-    if flow is None:
-        quality = {"forward_backward": None, "tiles": {"count": 0, "dropped": {}}}
-        return positions, np.ones(fixed.shape, np.bool_), quality
     moved, total, disagreement = (np.zeros(shape) for shape in (positions.shape, fixed.shape, fixed.shape))
     dropped: Counter[str] = Counter()
     boxes = list(product(*map(_tile_ranges, fixed.shape)))

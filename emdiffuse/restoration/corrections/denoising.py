@@ -6,7 +6,6 @@ depends on its own pixels alone, so it is the same however the work is divided.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 
 import torch
@@ -15,15 +14,12 @@ from torch import Tensor
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.inference import RestorationModel, WhiteNoise, at_strength, ensemble_mean
+from emdiffuse.models.inference import RestorationModel, WhiteNoise, at_strength, ensemble_mean, shared_model
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.runtime.threads import Memo
-
-_MODELS: Memo[RestorationModel] = Memo(1)
 
 
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
@@ -89,9 +85,8 @@ def denoise_in_part(model: RestorationModel, stack: Tensor, share: float, uncert
 
 def load_denoiser(plan: Plan, like: RestorationModel) -> RestorationModel:
     """Return the denoiser of a plan, on the device and in the precision of another model."""
-    key = (plan.denoiser_link.hash if plan.denoiser_link else plan.denoiser, like.device)
-    load = partial(RestorationModel.load, model_folder(str(plan.denoiser)), str(like.device))
-    return replace(_MODELS.get(key, load), precision=like.precision)
+    identity = plan.denoiser_link.hash if plan.denoiser_link else ""
+    return shared_model(model_folder(str(plan.denoiser)), str(like.device), like.precision, identity)
 
 
 def _no_noise(sample: int, step: int) -> Tensor:

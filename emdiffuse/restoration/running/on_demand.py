@@ -180,16 +180,9 @@ class RestoredVolume:
 
 def _load_model(folder: Path, model_hash: str, device: str, precision: str) -> RestorationModel:
     from emdiffuse.models.devices import resolve_device
+    from emdiffuse.models.inference import shared_model
 
-    return _model_on(folder, model_hash, resolve_device(device), precision)
-
-
-@lru_cache(2)
-def _model_on(folder: Path, model_hash: str, device: str, precision: str) -> RestorationModel:
-    """Load a model once per process; `model_hash` invalidates the cache when the folder changes."""
-    from emdiffuse.models.inference import RestorationModel
-
-    return RestorationModel.load(folder, device, precision)
+    return shared_model(folder, resolve_device(device), precision, model_hash)
 
 
 def _draft_volume(header: Header) -> Volume:

@@ -57,7 +57,7 @@ class TileStore:
         with closing(engine.compute(self.plan, self.volume, tiles, lambda _: None)) as parts:
             read = partial(blend, self.plan.grid, dict(zip(tiles, parts, strict=True)))
         for quantity, sums in enumerate(chunk):
-            sums[tuple(map(slice, block.shape))] = read(quantity, block.box).cpu().numpy()
+            sums[tuple(map(slice, shape_of(block.box)))] = read(quantity, block.box).cpu().numpy()
         self._array[self._array.box((0, *block.index))] = chunk
 
     def _read_sums(self, quantity: int, box: Box) -> Tensor:

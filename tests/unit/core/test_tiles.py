@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.config import Tiling
-from emdiffuse.core.boxes import overlaps
+from emdiffuse.core.boxes import overlaps, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE, BlockGrid, TileAxis, owned, support, tiles_in, tiles_of
 from emdiffuse.models.specs import NativeSpec, UnetSpec
@@ -208,7 +208,7 @@ def test_blocks_partition_the_tiles(grid):
     tiles = [tile for block in grid for tile in product(block.gaps, block.rows, block.columns)]
     assert len(tiles) == len(set(tiles)) == grid.z.gaps * len(grid.y.starts) * len(grid.x.starts)
     for block in grid:
-        assert all(0 < size <= most for size, most in zip(block.shape, grid.chunk, strict=True))
+        assert all(0 < size <= most for size, most in zip(shape_of(block.box), grid.chunk, strict=True))
         made = [z for gap in block.gaps for z in grid.z.generated(gap)]
         assert all(block.box[0].start <= z < block.box[0].stop for z in made)
 

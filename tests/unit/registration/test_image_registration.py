@@ -18,7 +18,7 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.registration.pairs import register_pairs
 from emdiffuse.registration.pairs.align_pair import align
 from emdiffuse.registration.pairs.homography import shift_of
-from emdiffuse.registration.pairs.pair import NotRegistered, match_intensity, register_pair
+from emdiffuse.registration.pairs.pair import NotRegistered, coarse_homography, match_intensity, register_pair
 from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -104,11 +104,10 @@ def test_deformed_noisy_image_is_registered_below_a_third_of_a_pixel(scans, flow
     truth = deformation(clean.shape, 0)
     fixed = warp(clean, truth)
     registered = register_pair(fixed, uint8(noisy), flow)
-    coarse = register_pair(fixed, uint8(noisy), None)
+    positions = identity(fixed.shape)
+    coarse = mapped(coarse_homography(fixed, uint8(noisy).astype(np.float32)).matrix, positions) - positions
     assert error(registered.displacement, truth, registered.mask) < 0.35
-    assert error(registered.displacement, truth, registered.mask) * 3 < error(
-        coarse.displacement, truth, coarse.mask
-    )
+    assert error(registered.displacement, truth, registered.mask) * 3 < error(coarse, truth, registered.mask)
     ncc = registered.quality["ncc"]
     assert ncc["before"] < ncc["homography"] < ncc["after"] and ncc["after"] > 0.97
     assert registered.moving.dtype == np.uint8 and registered.moving.shape == fixed.shape

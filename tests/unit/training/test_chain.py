@@ -21,7 +21,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.microscope import coarse_grain
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training import chain
+from emdiffuse.training.augmentation import behind_denoiser
 from emdiffuse.training.examples import gaps
 from emdiffuse.training.train import train
 
@@ -65,7 +65,7 @@ def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen
     clean = torch.from_numpy(specimen[:48, :32, :32].astype(np.float32) / 128 - 1).view(12, 4, 32, 32)
     noisy = clean + 0.3 * Draws(0, 12).normal(4, 32, 32)
     noisy[:, 0] = noisy[:, 1]  # as at the end of a volume
-    denoised, removed = chain.behind_denoiser(noisy, clean, DENOISER, Draws(1, 12)).split(4, 1)
+    denoised, removed = behind_denoiser(noisy, clean, DENOISER, Draws(1, 12)).split(4, 1)
     torch.testing.assert_close(denoised + removed, coarse_grain(noisy, Draws(1, 12)))
     assert torch.equal(denoised[:, 0], denoised[:, 1])
     changed = removed.flatten(2).any(2)[:, 1:]
