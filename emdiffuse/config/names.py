@@ -24,13 +24,7 @@ def allowed_name(text: str) -> str:
     return plain.strip("_ .") or "data"
 
 
-def plain_name(text: str, otherwise: str) -> str:
-    """Return a valid dataset name for a text chosen by the user: letters, digits, - and _."""
-    letters = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode()
-    return re.sub(r"[^A-Za-z0-9_-]+", "_", letters)[: LONGEST_NAME - 10].strip("_-") or otherwise
-
-
-def _checked_name(name: object) -> object:
+def _plain_name(name: object) -> object:
     """Refuse a name that cannot be part of a path, or that Snakemake or SLURM would split."""
     if not isinstance(name, str):
         return name
@@ -48,4 +42,4 @@ def _checked_name(name: object) -> object:
     return name
 
 
-Name = Annotated[str, BeforeValidator(_checked_name), Field(pattern=NAME)]
+Name = Annotated[str, BeforeValidator(_plain_name), Field(pattern=NAME)]

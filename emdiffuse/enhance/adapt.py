@@ -30,7 +30,6 @@ from emdiffuse.acquisition.layouts import PairListing, pairs_in
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Augmentation, Model, anisotropy_factor
 from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.config.names import plain_name
 from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
 from emdiffuse.config.shipped import model_folder
@@ -47,6 +46,7 @@ from emdiffuse.enhance.decision import DENOISER
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.enhance.request import plain_name
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.backups import FILES as MODEL_FILES

@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.config import Tiling
-from emdiffuse.config.names import plain_name
 from emdiffuse.config.reading import ArrayName, Crop, Raw
 from emdiffuse.config.settings import Section
 from emdiffuse.config.shipped import as_typed
+from emdiffuse.enhance.request import plain_name
 from emdiffuse.enhance.results import beside
 from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.runtime.system import shell_command

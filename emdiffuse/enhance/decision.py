@@ -16,18 +16,17 @@ Single slices are judged within the steps, because a survey looks only at a samp
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 
-from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler
+from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
-from emdiffuse.config.names import plain_name
-from emdiffuse.config.shipped import SHIPPED_FOLDER, is_pinned, model_folder, name_of
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.config.shipped import is_pinned, model_folder, name_of
+from emdiffuse.enhance.request import Request
+from emdiffuse.enhance.steps import Asked, Decision, Step
 from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import LinearSpec
@@ -41,91 +40,9 @@ EVENLY = 0.7
 """Share of the threshold that three quarters of the slices must reach for all of them to be denoised."""
 FARTHEST = 8
 """Largest distance, in pixels, at which noisy slices are denoised together before their gaps are filled."""
-StepName = Literal["correct", "align", "denoise", "fill", "enlarge"]
 
 
-@dataclass(frozen=True)
-class Step:
-    """One step; its `settings` are keys of a configuration, and take precedence over the request."""
-
-    name: StepName
-    action: str
-    reason: str
-    model: Path | None = None
-    settings: Mapping[str, Any] = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class Decision:
-    """The steps for a request, in order, and each `unused` option with the reason."""
-
-    request: Enhancement
-    steps: tuple[Step, ...]
-    unused: tuple[tuple[str, str], ...] = ()
-
-    def step(self, name: StepName) -> Step | None:
-        """Return the step of this name, if there is one."""
-        return next((step for step in self.steps if step.name == name), None)
-
-    @property
-    def lines(self) -> list[str]:
-        """The steps in words."""
-        return [f"{n}. {s.name} {s.action}, because {s.reason}" for n, s in enumerate(self.steps, 1)]
-
-    @property
-    def model(self) -> Path:
-        """The model of the last step, which sets the grid of the result."""
-        return [step.model for step in self.steps if step.model][-1]
-
-    @property
-    def denoiser(self) -> Path | None:
-        """The model of the step before it."""
-        return next((step.model for step in self.steps[:-1] if step.model), None)
-
-    @property
-    def images(self) -> bool:
-        """Whether the slices are read as separate images."""
-        return self.step("correct") is None
-
-    @property
-    def alignment(self) -> str | None:
-        """The method of alignment."""
-        return step.settings["method"] if (step := self.step("align")) else None
-
-    @property
-    def sampler(self) -> Sampler:
-        """How the networks are run."""
-        request, denoise = self.request, self.step("denoise")
-        # the maps of models that users have trained must stay as they were
-        smooth = request.sampler.samples > 1 and self.model.is_relative_to(SHIPPED_FOLDER)
-        keys: dict[str, Any] = {
-            "hide_annotations": request.switch("hide_annotations"),
-            "smooth_uncertainty": request.switch("smooth_uncertainty", smooth),
-        }
-        if self.step("fill"):
-            keys["denoise_first"] = bool(request.sampler.strength) and request.switch("denoise_first")
-            keys["strength"] = 1.0
-        if request.sampler.neighbours and not denoise:
-            keys["neighbours"] = None
-        return request.sampler.model_copy(update={**keys, **(denoise.settings if denoise else {})})
-
-    def restoration(self, dataset: str) -> Restoration:
-        """Return the entry of a configuration for the steps that run networks."""
-        return Restoration(
-            dataset=dataset,
-            model=plain_name(name_of(self.model), "model"),
-            denoiser=self.denoiser and plain_name(name_of(self.denoiser), "denoiser"),
-            sampler=self.sampler,
-            tiling=self.request.tiling,
-        )
-
-    def spelled_out(self) -> Enhancement:
-        """Return a request for these very networks and settings, whatever part of the input it is given."""
-        explicit: dict[str, Any] = {"model": self.model, "denoiser": self.denoiser, "sampler": self.sampler}
-        return replace(self.request, **explicit, model_named=True, instrument=None, default_switches=())
-
-
-def decide(request: Enhancement, survey: Survey) -> Decision:
+def decide(request: Asked, survey: Survey) -> Decision[Asked]:
     """Return the steps that restore an input, and the options that none of them uses."""
     folder = request.model if request.model != Path() else default_model(survey)
     model = read_description(folder)
@@ -155,13 +72,13 @@ def default_model(survey: Survey) -> Path:
     return FILLER if survey.stack and gaps else DENOISER
 
 
-def _chains(request: Enhancement) -> bool:
+def _chains(request: Request) -> bool:
     """Return whether an instrument brings all its steps; pinned models and earlier work keep their voxels."""
     pinned = request.model_named and is_pinned(request.model) and not request.denoiser
     return request.follows_instrument and not pinned
 
 
-def _correct(request: Enhancement, survey: Survey, model: Description) -> Step | None:
+def _correct(request: Request, survey: Survey, model: Description) -> Step | None:
     reading = request.reading
     asked = survey.stack and (_chains(request) or reading.without or reading.damage_mask)
     if not (asked or model.fills_gaps or model.context):
@@ -176,7 +93,7 @@ def _correct(request: Enhancement, survey: Survey, model: Description) -> Step |
     return Step("correct", action, "the slices form a volume")
 
 
-def _align(request: Enhancement, survey: Survey, model: Description) -> Step | None:
+def _align(request: Request, survey: Survey, model: Description) -> Step | None:
     if not (request.align and (model.fills_gaps or (request.instrument and survey.stack))):
         return None
     if request.align == IF_NEEDED:
@@ -186,7 +103,7 @@ def _align(request: Enhancement, survey: Survey, model: Description) -> Step | N
     return Step("align", "the slices to each other", reason, settings={"method": "elastic"})
 
 
-def _denoise(request: Enhancement, survey: Survey, folder: Path) -> Step:
+def _denoise(request: Request, survey: Survey, folder: Path) -> Step:
     """Return the denoising of an input that keeps its grid."""
     sampler, model = request.sampler, read_description(folder)
     if sampler.denoise_first is False and _chains(request):
@@ -205,7 +122,7 @@ def _denoise(request: Enhancement, survey: Survey, folder: Path) -> Step:
     return Step("denoise", action, reason, folder, settings)
 
 
-def _denoise_first(request: Enhancement, survey: Survey, model: Description) -> Step | None:
+def _denoise_first(request: Request, survey: Survey, model: Description) -> Step | None:
     """Return the denoising of the slices between which gaps are filled."""
     sampler, is_baseline = request.sampler, isinstance(model.network, LinearSpec)
     if sampler.denoise_first is False or not sampler.strength:
@@ -237,7 +154,7 @@ def _denoised_with(folder: Path, neighbours: bool | None) -> str:
     return f"with {name_of(folder)}" + " and their neighbours" * bool(neighbours)
 
 
-def _fill(request: Enhancement, survey: Survey, folder: Path, chained: bool) -> Step:
+def _fill(request: Request, survey: Survey, folder: Path, chained: bool) -> Step:
     action, regular = f"the gaps with {name_of(folder)}", survey.factor > 1 and not survey.uneven
     if (regular or chained) and read_description(folder).only_interpolates(survey.factor, request.sampler):
         action = f"gaps of less than 2 pixels by interpolation, and any others with {name_of(folder)}"
@@ -252,7 +169,7 @@ def _fill(request: Enhancement, survey: Survey, folder: Path, chained: bool) -> 
     return Step("fill", action, reason, folder)
 
 
-def _unused(decision: Decision, survey: Survey, model: Description) -> Iterator[tuple[str, str]]:
+def _unused(decision: Decision[Asked], survey: Survey, model: Description) -> Iterator[tuple[str, str]]:
     """Yield each option that was given but takes no effect, with the reason."""
     request, name = decision.request, name_of(decision.model)
     sampler, reading, instrument = request.sampler, request.reading, request.instrument

@@ -21,12 +21,12 @@ from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size
 from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED
-from emdiffuse.config.names import plain_name
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
 from emdiffuse.core.boxes import central_box
 from emdiffuse.enhance.decision import decide
+from emdiffuse.enhance.request import plain_name
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.enhance.survey import survey

@@ -32,12 +32,13 @@ from emdiffuse.config.sources import source_text
 from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
 from emdiffuse.enhance.command import enhance_command
-from emdiffuse.enhance.decision import Decision, decide
+from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.hints import Command, log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput, source_of
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.enhance.steps import Decision
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
@@ -150,7 +151,7 @@ class Restored(_Opened):
             return cls(given, with_settings(settings, overrides))
 
     @property
-    def decision(self) -> Decision:
+    def decision(self) -> Decision[Enhancement]:
         """The steps that restore the input, and their reasons."""
         return self._data.decision
 

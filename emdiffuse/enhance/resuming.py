@@ -16,9 +16,10 @@ from emdiffuse.compat.model_versions import continued_model
 from emdiffuse.compat.unrecorded import Defaults, earlier_defaults, watch_hash
 from emdiffuse.config import Tiling
 from emdiffuse.config.settings import Record, Section, added_field, parse_record
-from emdiffuse.enhance.decision import Decision, decide
+from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.steps import Decision
 from emdiffuse.models.description import model_link
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.planner import prepare
@@ -56,7 +57,7 @@ class ResolvedSettings(Record):
         )
 
     @classmethod
-    def of_decision(cls, requested: Enhancement, decision: Decision) -> ResolvedSettings:
+    def of_decision(cls, requested: Enhancement, decision: Decision[Enhancement]) -> ResolvedSettings:
         """Return the record of a request, and of the models that were chosen for it."""
         denoiser = decision.denoiser and model_link(decision.denoiser).hash
         record = cls.of(requested, replace(decision.request, model=decision.model))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from emdiffuse.enhance.settings import CHAIN, Enhancement
+from emdiffuse.enhance.request import CHAIN, Request
 from emdiffuse.imaging.noise import slice_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
 from emdiffuse.readers.base import Source
@@ -31,7 +31,7 @@ class Survey:
     noise: tuple[float, ...] = ()
 
 
-def survey(source: Source, factor: float, request: Enhancement) -> Survey:
+def survey(source: Source, factor: float, request: Request) -> Survey:
     """Measure an opened input whose slices are `factor` pixels apart."""
     if source.shape[0] < 2 or source.frames:
         return Survey(factor=factor)

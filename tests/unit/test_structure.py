@@ -100,6 +100,14 @@ def test_packages_have_no_import_cycle():
     assert len(list(graphlib.TopologicalSorter(graph).static_order())) >= len(graph)  # or CycleError
 
 
+def test_entrances_and_the_decision_have_no_import_cycle():
+    graph = {
+        path.stem: {name.split(".")[1] for name in imported_modules(path) if name.startswith("enhance.")}
+        for path in (PACKAGE / "enhance").glob("*.py")
+    }
+    assert len(list(graphlib.TopologicalSorter(graph).static_order())) >= len(graph)  # or CycleError
+
+
 def test_snakemake_is_only_read_outside_the_one_patch():
     """Other modules may pass its `workflow` on, but only these two look into it."""
     uses = re.compile(

@@ -10,8 +10,9 @@ from emdiffuse.acquisition.counts import has_few_counts
 from emdiffuse.config import LARGEST_FACTOR, Restoration
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.decision import Decision, decide
+from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.enhance.steps import Decision
 from emdiffuse.enhance.survey import Survey, survey
 from emdiffuse.project.creation.proposal import GivenModel, Proposal
 from emdiffuse.project.creation.survey import RawData
@@ -60,7 +61,7 @@ def _request(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> 
     return with_settings(request, keys | {"denoiser": denoiser and denoiser.folder})
 
 
-def _lines(decision: Decision, proposal: Proposal) -> list[str]:
+def _lines(decision: Decision[Enhancement], proposal: Proposal) -> list[str]:
     lines = ["".join(filter(str.isprintable, line)) for line in decision.lines]
     if isinstance(proposal.model, GivenModel):
         return lines

@@ -7,7 +7,8 @@ import pytest
 
 from emdiffuse.config.shipped import model_folder, name_of
 from emdiffuse.enhance.decision import decide
-from emdiffuse.enhance.settings import CHAIN, Enhancement, with_settings
+from emdiffuse.enhance.request import CHAIN
+from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.enhance.survey import Survey
 from emdiffuse.runtime.errors import ConfigError
 

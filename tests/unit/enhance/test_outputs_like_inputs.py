@@ -13,9 +13,9 @@ from microscope_files import digital_micrograph, sem
 from PIL import Image
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.names import plain_name
 from emdiffuse.config.reading import Crop, Raw, Reading
 from emdiffuse.enhance.one_file import Enhancement, enhance
+from emdiffuse.enhance.request import plain_name
 from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.runtime.errors import ConfigError, DataError

@@ -1,0 +1,119 @@
+"""The request: what the user asks for on the command line, in Python or in a viewer."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from dataclasses import dataclass, field
+from fractions import Fraction
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
+
+from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.names import LONGEST_NAME
+from emdiffuse.config.reading import Reading
+from emdiffuse.config.shipped import keeping_version, model_folder, name_of
+
+if TYPE_CHECKING:
+    from emdiffuse.models.inference import RestorationModel
+
+CHAIN = "chain"
+"""The default by which an instrument corrects and denoises every volume, whatever its size and its gaps."""
+
+
+@dataclass(frozen=True)
+class Request:
+    """How a file is restored.
+
+    * model: folder of the model; `Path()` for none, or if the voxel size is to decide (`decision`).
+    * sampler: how the network is run.
+    * factor: anisotropy factor, slice spacing over pixel size.
+    * voxel_size: voxel size (z, y, x) in nanometers; None to take it from the file.
+    * override: whether this, or the factor, takes precedence over the file.
+    * thickness: for a volume, the fraction of the slice spacing that each slice integrates over.
+    * reading: which part of the file to read.
+    * device: "auto", "cpu", a CUDA device or "mps".
+    * precision: numerical precision of the network; see `models.networks.precision`.
+    * repair: whether doubtful slices of a volume are restored like gaps, rather than refused.
+    * tiling: tiles and blocks; by default of the size that suits the image (`planning.tile_size`).
+    * memory: memory for tiles that are computed on demand, in bytes.
+    * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed".
+    * place: position (z, y, x) of the first voxel of an array, in nanometers.
+    * tissue_mask: path of a mask outside which nothing is restored, or an `ArrayName`.
+    * model_named: whether the user chose the model; if not, the data decide how they are denoised.
+    * default_switches: switches of the sampler that are on where they apply, unless the user sets them,
+      and `CHAIN`. Resumed work has those that it began with.
+    * instrument: the kind of acquisition; `with_settings` applies its defaults.
+    * denoiser: folder of the model of the denoising step.
+    """
+
+    model: Path
+    sampler: Sampler = field(default_factory=Sampler)
+    factor: Fraction | None = None
+    voxel_size: tuple[float, float, float] | None = None
+    override: bool = False
+    thickness: float = 0.0
+    reading: Reading = field(default_factory=Reading)
+    device: str = "auto"
+    repair: bool = False
+    tiling: Tiling = field(default_factory=lambda: Tiling(fit=True))
+    memory: int = 2**30
+    align: bool | Literal["if-needed"] = False
+    place: tuple[float, float, float] | None = None
+    model_named: bool = True
+    precision: str = "auto"
+    default_switches: tuple[str, ...] = (
+        "hide_annotations",
+        "neighbours",
+        "denoise_first",
+        "smooth_uncertainty",
+        CHAIN,
+    )
+    tissue_mask: str | None = None
+    instrument: Instrument | None = None
+    denoiser: Path | None = None
+
+    def __post_init__(self) -> None:
+        if self.model != Path():  # which stands for no model
+            object.__setattr__(self, "model", keeping_version(self.model))
+        if self.denoiser:
+            object.__setattr__(self, "denoiser", model_folder(self.denoiser))
+
+    @property
+    def restores(self) -> bool:
+        """Whether there is a model, or an instrument that chooses one."""
+        return bool(self.model.name or self.instrument)
+
+    @property
+    def model_name(self) -> str:
+        """Name of the model: that of its folder, or of its experiment."""
+        return name_of(self.model)
+
+    def load_model(self) -> RestorationModel:
+        """Load the model on its device, and with it PyTorch."""
+        from emdiffuse.models.devices import resolve_device
+        from emdiffuse.models.inference import RestorationModel
+
+        return RestorationModel.load(self.model, resolve_device(self.device), self.precision)
+
+    @property
+    def follows_instrument(self) -> bool:
+        """Whether there is an instrument, and `CHAIN` is in force."""
+        return bool(self.instrument) and CHAIN in self.default_switches
+
+    @property
+    def adjusts_denoising(self) -> bool:
+        """Whether an option is given that needs a denoising step."""
+        return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
+
+    def switch(self, key: str, applies: bool = True) -> bool | None:
+        """Return a switch of the sampler: as the user set it, or on if it is a default that `applies`."""
+        given: bool | None = getattr(self.sampler, key)
+        return True if given is None and applies and key in self.default_switches else given
+
+
+def plain_name(text: str, otherwise: str) -> str:
+    """Return a valid dataset name for a text chosen by the user: letters, digits, - and _."""
+    letters = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode()
+    return re.sub(r"[^A-Za-z0-9_-]+", "_", letters)[: LONGEST_NAME - 10].strip("_-") or otherwise
