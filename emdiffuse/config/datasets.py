@@ -416,6 +416,11 @@ class Dataset(Reading):
         """Whether the dataset contains image pairs."""
         return self.pairs is not None or (self.degrade is not None and not self.images)
 
+    @property
+    def holds_clean_images(self) -> bool:
+        """Whether the pairs have a clean image, unlike repeated noisy scans."""
+        return self.holds_pairs and not (self.pairs is not None and self.pairs.scans)
+
 
 def training_factors(factors: Iterable[float | Fraction]) -> tuple[int, ...]:
     """Return the nearest whole factors on which a model for some anisotropy factors can be trained."""

@@ -60,8 +60,7 @@ class Entries(Section):
         Pairs with ground truth among its data then only evaluate the model.
         """
         settings = self.models[model]
-        datasets = (self.datasets[name] for name in settings.datasets)
-        clean = (each.holds_pairs and not (each.pairs and each.pairs.scans) for each in datasets)
+        clean = (self.datasets[name].holds_clean_images for name in settings.datasets)
         return settings.task == "emdiffuse-n" and not all(clean)
 
     def calibrated_on(self, item: Restoration) -> Restoration | None:

@@ -13,7 +13,7 @@ from learning import model_settings
 
 from emdiffuse.cli import app
 from emdiffuse.compat.run_folders import require_continuable
-from emdiffuse.config import Restoration, validate
+from emdiffuse.config import Dataset, Restoration, validate
 from emdiffuse.config.migrations import KEY, STEPS, migrate, numbered
 from emdiffuse.evaluation.report.files import read_evaluation
 from emdiffuse.runtime.errors import ConfigError, StoreError
@@ -83,3 +83,10 @@ def test_renamed_config_keys_are_migrated(tmp_path, caplog):
     early = {"report": {"title": "T", "width": 300}, "evaluation": {"lpips": "a.pth"}, "datasets": {}}
     assert migrate("configuration", early, "config") == {"title": "T", "lpips": "a.pth", "datasets": {}}
     assert early["report"] == {"title": "T", "width": 300}
+
+
+def test_datasets_still_say_whether_they_hold_clean_images():
+    assert Dataset.model_validate(
+        {"degrade": {"dataset": "a", "noise": {"gaussian": 0.1}}}
+    ).holds_clean_images
+    assert not Dataset.model_validate({"source": "a.tif"}).holds_clean_images
