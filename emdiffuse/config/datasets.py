@@ -379,6 +379,13 @@ class Dataset(Reading):
             raise ValueError(f"`voxel_size` follows from `{name}`; remove it")
         return self
 
+    def for_conversion(self) -> str:
+        """Return the `canonical` settings without those of later stages."""
+        others = {"alignment", "tissue_mask", "keep_every", "degrade"}
+        if not self.aligned_by:
+            others.add("instrument")
+        return self.canonical(type(self).model_fields.keys() - others)
+
     @property
     def aligned_by(self) -> Literal["elastic", "if-needed"] | None:
         """The method that aligns slices before they are converted to separate images, if any."""

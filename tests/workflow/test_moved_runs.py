@@ -11,6 +11,7 @@ import tifffile
 import yaml
 from small_project import Project
 
+import emdiffuse
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
 
@@ -120,6 +121,28 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
     assert project.pending() == {"report"}
     project.run()
     assert "checks" not in json.loads(numbers.read_text())
+
+
+@pytest.mark.parametrize("key", ["float32", "instrument"])
+def test_conversion_gets_all_that_init_decided(key, tmp_path, specimen, commands):
+    """Few counts become floats, and the slices for a pinned denoiser are aligned as separate images."""
+    values, options = specimen[:8:2, :96, :96].copy(), ["--voxel-size", "20,10,10"]
+    if key == "float32":
+        values = np.random.default_rng(0).poisson(values[0] / 80).astype(np.uint8)
+    else:
+        values[2] = np.roll(values[2], 6, axis=1)
+        options += ["--instrument", "sbf-sem", "--model", "emdiffuse-n@6"]
+    tifffile.imwrite(tmp_path / "scan.tif", values, photometric="minisblack")
+    for words in (["enhance", "scan.tif", "out.tif"], ["init", ".", "--raw", "scan.tif", "--yes"]):
+        subprocess.run(["emdiffuse", *words, *options], cwd=tmp_path, env=commands, check=True)
+    config = yaml.safe_load((tmp_path / "config.yaml").read_text()) | {"check": False}
+    assert config["datasets"]["scan"][key]
+    project = Project.existing(tmp_path, config, commands)
+    project.run()
+    (store,) = tmp_path.glob("results/restored/*/*/restored.ome.zarr")
+    restored = np.asarray(emdiffuse.open(store)).reshape(values.shape)
+    np.testing.assert_array_equal(restored, tifffile.imread(tmp_path / "out.tif"), strict=True)
+    assert not project.pending()
 
 
 def test_every_path_of_a_module_lies_below_its_prefix(initialised, commands):

@@ -1,15 +1,11 @@
 # The parameters of the rules' commands: one function each, in pipeline order.
 import shlex
 
-from emdiffuse.config.reading import Reading
 from emdiffuse.training.slurm import gpu_count
 
 
 def acquisition_settings(wildcards):
-    """Return the settings of acquisition; alignment belongs to a later stage."""
-    keys = {"source", "voxel_size", "slice_thickness", "pairs", "images", "invert"}
-    keys |= {"repair", *Reading.model_fields}
-    return as_argument(CONFIG.datasets[wildcards.dataset].canonical(keys))
+    return as_argument(CONFIG.datasets[wildcards.dataset].for_conversion())
 
 
 def kept_factor(wildcards):

@@ -41,7 +41,7 @@ def project(folder, *options):
         config = read_config("config.yaml")
         (item,) = config.restorations
         dataset = config.datasets[item.dataset]
-        run("acquire", item.dataset, "a.ome.zarr", "--settings", dataset.canonical())
+        run("acquire", item.dataset, "a.ome.zarr", "--settings", dataset.for_conversion())
         run(
             "register",
             "a.ome.zarr",
