@@ -1,4 +1,4 @@
-# The next volume model, from today's weights; see README.md.
+# The next volume model, from the last stage of its training; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/vemdiffuse-next.yaml
 datasets:
   medulla_1: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
@@ -25,7 +25,8 @@ models:
     patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
     augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@7}
     training:
-      init_from: vemdiffuse@4
+      init_from: config/pretrained/stages/vemdiffuse-1
+      seed: 1  # another one for each stage, or it would see the same examples again
       steps: 10000
       batch: 8
       mean_share: 0.875  # one example trains the sampler
