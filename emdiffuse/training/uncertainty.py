@@ -7,6 +7,7 @@ Conventions
 * Its networks start from those of the starting model, if it has them.
 * A mean errs less on its training patches than elsewhere. The standard deviation is therefore scaled at the
   end, so that the nominal 90 % interval holds 90 % of the held-out regions, restored as a user's would be.
+  It is never reduced for a model that is trained on simulated examples, since that serves other tissues too.
 """
 
 from __future__ import annotations
@@ -126,7 +127,8 @@ class UncertaintyRound(Run):
         remove(folder)
         errors = np.concatenate(ratios)
         scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH if len(errors) else 1.0
-        scaling = min(max(scaling, 1 / LARGEST_SCALING), LARGEST_SCALING)
+        general = self.model.examples and self.model.examples.simulated
+        scaling = min(max(scaling, 1 if general else 1 / LARGEST_SCALING), LARGEST_SCALING)
         message = "%s: the uncertainty was trained for %s, and scaled by %.2f to fit the held-out data"
         logger.info(message, model.description.name, plural(self.state.step, "step"), scaling)
         return scaling

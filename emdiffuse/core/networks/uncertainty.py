@@ -75,10 +75,11 @@ class UncertaintyNetwork(nn.Module):
     def deviation(self, batch: Batch, mean: Tensor) -> Tensor:
         """Return the standard deviation of the error of a mean (N, D, H, W)."""
         depth, height, width = mean.shape[1:]
-        slices = batch.condition[:, : len(CONDITION_OFFSETS)]
+        # as measured: some of what a denoiser removed was tissue, and is missing from the mean
+        slices = torch.stack(batch.condition.split(len(CONDITION_OFFSETS), 1)).sum(0)
         middle = slices.shape[1] // 2
         before, after = slices[:, -middle - 1, None], slices[:, middle, None]
-        removed = plain_estimate(batch.condition, batch.positions) - mean
+        removed = plain_estimate(slices, batch.positions) - mean
         signals = [removed, after - before, binomial(removed, 1), *octaves(mean, 2), *octaves(after, 1)]
         powers = [F.avg_pool2d(x * x, CELL, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals]
         unit = binomial(binomial(powers[0] + powers[1] / 16, 1), 2) + SMALLEST_ERROR**2

@@ -60,3 +60,15 @@ def test_training_learns_the_size_and_the_grain_of_the_errors(network):
         sample = process.sample(network, batch, Sampler(name="unipc", steps=8), lambda step: white)
     assert sample.std() == pytest.approx(0.05, rel=0.25)
     assert (sample[..., ::2] * sample[..., 1::2]).mean() > 0.6 * sample.var()
+
+
+def test_map_of_a_gap_is_that_of_its_measured_slices():
+    """What a denoiser removed may have been tissue, so hiding it must not narrow the map."""
+    torch.manual_seed(0)
+    network, (denoised, removed) = UncertaintyNetwork(images=False), torch.randn(2, 1, 4, 32, 32)
+    gap, mean = (torch.tensor([[0.5]]), torch.tensor([2.0]), torch.zeros(1)), denoised[:, 1:3].mean(1, True)
+    shown, measured, hidden = (
+        network.deviation(Batch(condition, *gap), mean)
+        for condition in (torch.cat([denoised, removed], 1), denoised + removed, denoised)
+    )
+    assert shown.equal(measured) and (shown > hidden).all()
