@@ -1,35 +1,45 @@
-"""What the uncertainty map of a volume shows, beside the plain difference between neighbouring slices.
+"""Whether the one-pass map of a volume holds the true error, what it costs, and what it shows.
 
-    python -m benchmarks gap_uncertainty raw/held_out [--model vemdiffuse] [--samples 4]
+    python -m benchmarks gap_uncertainty raw/held_out [--model vemdiffuse]
 
-The first table gives the rank correlation of each map with the local error, in the middle of the gaps. Maps
-and errors are root mean squares under a Gaussian of 8 pixels, like the map that emdiffuse writes. Its last
-column gives the share of the voxels within intervals that were scaled to cover 90 % in the first row.
+Held-out volumes get thin or thick slices at factor 6, with noise relative to their contrast; the noisiest
+thick slices also flicker and are warped. Each cell of the first table gives the share of the new voxels
+inside the nominal 90 % interval, without any calibration, and how many dB a sample lies below the mean.
+
+The last column is the mean rank correlation of the map with the local error in the middle of the gaps, and in
+brackets that of the plain difference between neighbouring slices. All three are root mean squares under a
+Gaussian of 8 pixels.
 
 The second table takes every 10th slice of the simulated specimen, and the vesicles that touch none of these.
-It gives the probability that the unsmoothed map is higher on such a vesicle than in the cytoplasm of the same
-slice, which is 0.5 by chance.
+It gives the probability that the map is higher on such a vesicle than in the cytoplasm of the same slice,
+which is 0.5 by chance.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
+from itertools import product
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import numpy as np
 import tifffile
 from scipy import ndimage, stats
 
 import emdiffuse
-from benchmarks.quality.thick_slices import CONDITIONS, VOLUMES
+from benchmarks.quality.faithfulness import white
+from benchmarks.quality.thick_slices import VOLUMES
+from benchmarks.quality.uncertainty import HALF_WIDTH, cost_of_map
 from benchmarks.support.data import Images, thick_slices, to_uint8
 from benchmarks.support.tables import Table
+from emdiffuse.config.datasets import Disturbances
 from emdiffuse.imaging.specimen import Structure, simulate_specimen
 from emdiffuse.restoration.corrections.reach import UNCERTAINTY_SIGMA
 
 FACTOR, WIDE_GAP = 6, 10
-LARGEST = np.s_[:25, :128, :128]
+LARGEST = np.s_[:25, :96, :96]
+LEVELS = (Disturbances(), Disturbances(noise=0.3), Disturbances(noise=0.6, flicker=0.15, warp=0.6))
 
 
 def main(
@@ -37,22 +47,35 @@ def main(
     *,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
     volumes: Sequence[str] = VOLUMES,
-    samples: int = 4,
 ) -> None:
-    options: dict[str, Any] = {"model": model, "samples": samples, "smooth_uncertainty": False}
-    table, scale = Table("volume", "slices", "uncertainty", "difference", "covered"), None
-    for name in volumes:
-        truth = tifffile.imread(held_out / f"{name}.tif")[LARGEST]
-        thick = thick_slices(truth, FACTOR, CONDITIONS["the same, and warp 0.6"])
-        for kind, slices, thickness in (("thin", truth[::FACTOR], 0), ("thick, disturbed", thick, 1)):
-            restored = emdiffuse.restore(slices, factor=FACTOR, thickness=thickness, **options)
-            middles = np.s_[FACTOR if thickness else FACTOR // 2 : len(restored) : FACTOR]
-            error = np.asarray(restored, float)[middles] - truth[middles]
-            maps = [nearby(np.asarray(restored.uncertainty)[middles]), nearby(differences(slices))]
-            scale = scale or np.quantile(np.abs(error) / maps[0], 0.9)
-            correlations = (stats.spearmanr(each, nearby(error), axis=None).statistic for each in maps)
-            table.row(name, kind, *correlations, f"{np.mean(np.abs(error) <= scale * maps[0]):.0%}")
-    Table("hidden vesicles", "uncertainty", "difference").row(*hidden_vesicles(options))
+    truths = [tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes]
+    table = Table("slices", *volumes, "rank correlation")
+    for thick, level in product((False, True), LEVELS):
+        results = np.array([measure(truth, thick, level, model) for truth in truths])
+        cells = (f"{100 * covered:.0f} %, {loss:.1f} dB" for covered, loss in results[:, :2])
+        name = f"{'thick' if thick else 'thin'}, noise {level.noise:g}"
+        table.row(name, *cells, "{:.2f} ({:.2f})".format(*results[:, 2:].mean(0)))
+    Table("hidden vesicles", "uncertainty", "difference").row(*hidden_vesicles(model))
+    cost = cost_of_map(model, (4, 256, 256), factor=FACTOR, instrument="sbf-sem", align=False)
+    print(f"\nWith a map, a restoration takes {cost:.2f} times as long.")
+
+
+def measure(truth: Images, thick: bool, level: Disturbances, model: str) -> list[float]:
+    """Return the coverage, the loss of a sample, and the correlations of the map and of the difference."""
+    thin = truth[::FACTOR] + level.noise * truth.std() * white(truth[::FACTOR].shape)
+    slices = thick_slices(truth, FACTOR, level) if thick else to_uint8(thin)
+    instrument = "sbf-sem" if thick else "fib-sem"
+    restore = partial(emdiffuse.restore, slices, model, instrument=instrument, factor=FACTOR, align=False)
+    mean = restore(uncertainty=True)
+    error, drawn = (np.asarray(each, float) - truth[: len(mean)] for each in (mean, restore(texture=1)))
+    spread, new = np.asarray(mean.uncertainty), [z for z in range(len(mean)) if thick or z % FACTOR]
+    middles = np.s_[FACTOR if thick else FACTOR // 2 :: FACTOR]
+    maps, local_error = (nearby(spread[middles]), nearby(differences(slices))), nearby(error[middles])
+    return [
+        np.mean(np.abs(error[new]) <= HALF_WIDTH * spread[new]),
+        10 * np.log10(np.mean(drawn[new] ** 2) / np.mean(error[new] ** 2)),
+        *(stats.spearmanr(each, local_error, axis=None).statistic for each in maps),
+    ]
 
 
 def differences(slices: Images) -> Images:
@@ -63,7 +86,7 @@ def nearby(images: Images) -> Images:
     return np.sqrt(ndimage.gaussian_filter(images**2, (0, UNCERTAINTY_SIGMA, UNCERTAINTY_SIGMA)))
 
 
-def hidden_vesicles(options: dict[str, Any]) -> tuple[int, float, float]:
+def hidden_vesicles(model: str) -> tuple[int, float, float]:
     """Return the number of vesicles inside gaps, and how well each map tells them from cytoplasm."""
     specimen = simulate_specimen((3 * WIDE_GAP + 1, 160, 160))
     vesicles, _ = ndimage.label(specimen.structures == Structure.VESICLE)
@@ -71,7 +94,8 @@ def hidden_vesicles(options: dict[str, Any]) -> tuple[int, float, float]:
     kept = specimen.image[::WIDE_GAP]
     slices = to_uint8(kept + np.random.default_rng(0).normal(0, 4, kept.shape))
     middles = np.s_[WIDE_GAP // 2 :: WIDE_GAP]
-    uncertainty = np.asarray(emdiffuse.restore(slices, factor=WIDE_GAP, **options).uncertainty)[middles]
+    restored = emdiffuse.restore(slices, model, factor=WIDE_GAP, uncertainty=True)
+    uncertainty = np.asarray(restored.uncertainty)[middles]
     inside, outside = hidden[middles], specimen.structures[middles] == Structure.CYTOPLASM
     first, second = (
         stats.mannwhitneyu(each[inside], each[outside]).statistic / (inside.sum() * outside.sum())

@@ -6,7 +6,7 @@ Every model restores the same slices as ``enhance --instrument`` does without an
 version runs the steps that it was shipped with. Cells are mean gains in dB over the best smoothed
 interpolation; `thick_slices` describes the slices and that baseline. Measured thin slices are not scored,
 because the truth shares their noise. Coarse grain is white noise after a Gaussian of 1 pixel, and
-`gap_structures` describes the invented detail.
+`gap_structures` describes the invented detail. The last column gives the model's gain in each volume.
 
 The exit code is 1 if a row falls more than 0.05 dB below the best predecessor, or if the model takes a tenth
 more time or invents a tenth more detail than the last one.
@@ -57,13 +57,14 @@ def main(
 ) -> None:
     models = (*predecessors, model)
     truths = [tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes]
-    table, seconds, failed = Table("slices", *models), np.zeros(len(models)), []
+    table, seconds, failed = Table("slices", *models, ", ".join(volumes)), np.zeros(len(models)), []
     for each in models:  # so that no time includes the loading
         restored(truths[0][:3], FACTOR, True, each)
     for stacks in zip(*map(stacks_of, truths), strict=True):
         measured = [measure(truth, stack, models) for truth, stack in zip(truths, stacks, strict=True)]
         name, (gains, times) = stacks[0].name, np.mean(measured, 0).T
-        table.row(name, *(f"{gain:+.2f}" for gain in gains))
+        by_volume = ", ".join(f"{results[-1][0]:+.2f}" for results in measured)
+        table.row(name, *(f"{gain:+.2f}" for gain in gains), by_volume)
         seconds += times
         failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
     gaussian = thick_slices(scrambled(truths[0])[: 4 * FACTOR], FACTOR, Disturbances())

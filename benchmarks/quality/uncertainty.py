@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import numpy as np
 import tifffile
@@ -45,14 +45,16 @@ def main(
     picture: Annotated[Path | None, "file for the real pairs, their results and their spectra"] = None,
 ) -> None:
     pairs = list(real_pairs(raw / "held_out")) if real else []
-    cases = [*simulated(raw, read_description(model_folder(model)).scale), *pairs]
+    scale = read_description(model_folder(model)).scale
+    cases = [*simulated(raw, scale), *pairs]
     table = Table("specimen", "error", "map", "covered", "sample below the mean")
     for name, group in groupby(cases, lambda case: case.name.split(" dwell")[0].split(" line")[0]):
         errors, maps, drawn = np.concatenate([deviations(case, model) for case in group], 1)
         error, spread, of_sample = (np.sqrt(np.mean(values**2)) for values in (errors, maps, drawn))
         covered = 100 * np.mean(abs(errors) <= HALF_WIDTH * maps)
         table.row(name, error, spread, f"{covered:.0f} %", f"{20 * np.log10(of_sample / error):.1f} dB")
-    print(f"\nWith a map, a restoration takes {cost_of_map(model):.2f} times as long.")
+    cost = cost_of_map(model, (TIMED_SIDE // scale,) * 2)
+    print(f"\nWith a map, a restoration takes {cost:.2f} times as long.")
     if picture:
         draw(pairs, model, picture)
 
@@ -80,12 +82,12 @@ def deviations(case: Case, model: str) -> Image:
     return np.stack([restored - inner(case.truth), spread, drawn - inner(case.truth)]).reshape(3, -1)
 
 
-def cost_of_map(model: str) -> float:
+def cost_of_map(model: str, shape: Sequence[int], **options: Any) -> float:
     """Return the CPU time of a restoration with its map, divided by that without."""
-    side = TIMED_SIDE // read_description(model_folder(model)).scale
-    scan, seconds = to_uint8(np.random.default_rng(0).normal(128, 20, (side, side))), []
+    scan, seconds = to_uint8(np.random.default_rng(0).normal(128, 20, shape)), []
     for uncertainty in (False, True) * 2:
-        start, restored = time.process_time(), emdiffuse.restore(scan, model, uncertainty=uncertainty)
+        start = time.process_time()
+        restored = emdiffuse.restore(scan, model, uncertainty=uncertainty, **options)
         for output in (restored, restored.uncertainty) if uncertainty else (restored,):
             np.asarray(output)
         seconds.append(time.process_time() - start)

@@ -1,4 +1,4 @@
-"""PSNR at anisotropy factors that the model was not trained on, beside the best smoothed interpolation.
+"""PSNR at very small and very large anisotropy factors, beside the best smoothed interpolation.
 
     python -m benchmarks voxel_sizes VOLUME.tif ... [--factors 1.6 12.5 16] [--noise 0 0.15 0.3]
 

@@ -367,12 +367,7 @@ class Description(Record):
 
     def trained_for(self, factor: Fraction) -> bool:
         """Return whether the model was trained for an anisotropy factor, or for factors around it."""
-        if not self.factors:
-            return True
-        lowest: float = min(self.factors)
-        if lowest == MINIMUM_FACTOR and self.sees_removed and isinstance(self.network, NativeSpec):
-            lowest = self.network.factors[0]  # simulated gaps may be narrower than any whole factor
-        return lowest <= float(factor) <= max(self.factors)
+        return not self.factors or min(self.factors) <= factor <= max(self.factors)
 
 
 def _calls_per_sample(resolved: Sampler) -> int:

@@ -32,7 +32,7 @@ FLICKER_WIDTH, WARP_WIDTH = 20, 32
 """Widths of the fields in simulated datasets, in pixels."""
 TISSUE_CONTRAST = 0.5
 """Typical standard deviation of tissue in network units."""
-GRAINY = 0.12
+GRAINY = 0.06
 """Share of the gaps that get `coarse_grain`."""
 
 
@@ -126,29 +126,30 @@ def _strengths_around(stated: Disturbances, draws: Draws) -> Strengths:
 def _random_strengths(draws: Draws, thick: Tensor) -> Strengths:
     """Draw the disturbances of training examples in network units; `thick` (N,) says which have thick slices.
 
-    Many examples stay undisturbed, so that a network learns to leave good slices alone. Thin slices mostly
-    come from FIB-SEM, which is steadier than sectioning, and are disturbed less often.
+    Many examples stay undisturbed, or get noise alone: a network that always expects flicker and warps takes
+    tissue for them. Thin slices mostly come from FIB-SEM, which is steadier, and are disturbed less often.
     """
     disturbed = draws.uniform() < torch.where(thick, 0.7, 0.35)
+    unsteady = disturbed & (draws.uniform() < 0.6)
 
-    def sometimes(share: float, highest: float) -> Tensor:
-        return (disturbed & (draws.uniform() < share)) * highest * draws.uniform()
+    def sometimes(share: float, highest: float, among: Tensor = unsteady) -> Tensor:
+        return (among & (draws.uniform() < share)) * highest * draws.uniform()
 
     def log_uniform(lowest: float, highest: float) -> Tensor:
         return lowest * torch.exp(draws.uniform() * log(highest / lowest))
 
     heavy = draws.uniform() < 0.2
     noise = disturbed * torch.where(heavy, log_uniform(0.3, 1.2), log_uniform(0.1, 0.4))
-    along_scan = sometimes(0.35, 0.65)
+    along_scan = sometimes(0.35, 0.65, disturbed)
     return Strengths(
         noise=TISSUE_CONTRAST * noise,
-        correlation_y=along_scan * sometimes(0.5, 1.0),
+        correlation_y=along_scan * sometimes(0.5, 1.0, disturbed),
         correlation_x=along_scan,
         jump=TISSUE_CONTRAST * sometimes(0.35, 0.3),
-        flicker=TISSUE_CONTRAST * sometimes(0.55, 0.25),
+        flicker=TISSUE_CONTRAST * sometimes(0.6, 0.25),
         flicker_width=log_uniform(8, 40),
         contrast=sometimes(0.35, 0.08),
-        warp=sometimes(0.35, 1.3),
+        warp=sometimes(0.4, 1.3),
         warp_width=log_uniform(12, 48),
     )
 

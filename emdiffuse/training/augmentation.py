@@ -41,7 +41,7 @@ SIGNAL_DEPENDENT = 0.5
 """Fraction of examples whose noise depends on brightness."""
 STREAKED, STREAK = 0.1, 0.4
 """Fraction of examples with shifted lines, and the largest shift relative to the noise."""
-CLEAN, NOISY = 0.25, 0.6
+CLEAN, NOISY = 0.4, 0.8
 """Shares of the undisturbed and of the disturbed gaps that are denoised."""
 WITH_NEIGHBOURS, IN_PART = 0.5, 0.15
 """Shares of these whose slices are denoised together, and in which only some slices are denoised."""

@@ -47,6 +47,7 @@ PROMISED = {
         "7fd0eb875af1329d1d84fd5ae38b2327",
         "108ad4ed07aa6b24396642f3416f96df",
         "10996939a08797eb0783e49b09889e0c",
+        "481aa09be08aecba781687fae6148476",
     ),
 }
 """Hashes of all versions of the shipped models, which users' results record."""

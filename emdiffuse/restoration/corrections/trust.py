@@ -87,7 +87,6 @@ class SliceTrust:
         verdicts: dict[str, object] = {}
         if plan.trust is not None and sampler.consistent is None:
             trust = np.minimum([1 - _ramp(each, DISTRUST) for each in noise], 1 - replaced * denoised)
-            trust *= not self.description.sees_removed
             verdicts["trust"] = _per_slice(1 - sampler.strength * (1 - trust))
         if is_step or denoised.any():
             verdicts["denoiser"] = plan.denoiser or self.description.denoiser

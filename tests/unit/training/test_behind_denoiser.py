@@ -75,10 +75,10 @@ def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen
 
 
 def test_coarse_grain_is_one_to_four_pixels_wide():
-    grain = coarse_grain(torch.arange(4.0).view(1, 4, 1, 1).expand(200, 4, 32, 32), Draws(0, 200))[:, 0]
+    grain = coarse_grain(torch.arange(4.0).view(1, 4, 1, 1).expand(500, 4, 32, 32), Draws(0, 500))[:, 0]
     grain = grain[grain.flatten(1).any(1)]
     correlations = (grain[:, 1:] * grain[:, :-1]).mean((1, 2)) / grain.square().mean((1, 2))
-    assert 10 < len(grain) < 40
+    assert 15 < len(grain) < 50
     assert correlations.min() < 0.6 and correlations.max() > 0.85
 
 
@@ -118,11 +118,10 @@ def test_new_inputs_at_first_change_nothing_and_then_learn():
 
 
 @pytest.mark.slow
-def test_model_names_its_denoiser_and_fills_narrow_gaps(trained):
+def test_model_names_its_denoiser_and_still_interpolates_narrow_gaps(trained):
     description = read_description(trained)
     assert description.sees_removed and description.has_variance and description.denoiser == DENOISER
-    assert not description.only_interpolates(Fraction(6, 5), Sampler())
-    assert description.only_interpolates(Fraction(11, 10), Sampler())
+    assert description.only_interpolates(Fraction(8, 5), Sampler())
 
 
 @pytest.mark.slow
@@ -137,14 +136,15 @@ def test_restoration_shows_the_network_what_training_did(trained, specimen, monk
 
 
 @pytest.mark.slow
-def test_no_threshold_decides_whether_slices_are_reproduced(trained, specimen):
-    restored = emdiffuse.restore(specimen[:12:3, :48, :48], trained, factor=3, thickness=1, uncertainty=True)
-    assert restored.volume.around(0, len(restored))[0].trust == 0
+def test_clean_thick_slices_are_reproduced_and_have_a_map(trained, specimen):
+    slices = specimen[:12, :48, :48].reshape(4, 3, 48, 48).mean(1, np.float32)
+    restored = emdiffuse.restore(slices, trained, factor=3, thickness=1, uncertainty=True)
+    assert np.abs(np.asarray(restored).reshape(4, 3, 48, 48).mean(1) - slices).mean() < 0.5
     assert (np.asarray(restored.uncertainty) > 0).mean() > 0.9
 
 
-def test_recipe_of_the_next_model_continues_behind_the_denoiser():
-    text = (ROOT / "config/pretrained/vemdiffuse-next.yaml").read_text()
+def test_recipe_of_the_long_run_continues_behind_the_denoiser():
+    text = (ROOT / "config/pretrained/vemdiffuse-long.yaml").read_text()
     recipe = parse(Config, text).models["vemdiffuse"]
     assert recipe.augmentation.denoiser and recipe.training.init_from and recipe.training.trains_sampler
 

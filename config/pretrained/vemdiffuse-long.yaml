@@ -1,5 +1,5 @@
-# The next volume model, from the last stage of its training; see README.md.
-#   snakemake --profile profiles/local --configfile config/pretrained/vemdiffuse-next.yaml
+# One stage of the long training run that made `vemdiffuse@5`; README.md lists the keys of each stage.
+#   snakemake --profile profiles/local --configfile config/pretrained/vemdiffuse-long.yaml
 datasets:
   medulla_1: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
   medulla_2: {source: raw/medulla_training2_250.tif, voxel_size: *ten}
@@ -25,15 +25,17 @@ models:
     patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
     augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@7}
     training:
-      init_from: config/pretrained/stages/vemdiffuse-1
-      seed: 1  # another one for each stage, or it would see the same examples again
-      steps: 10000
+      init_from: vemdiffuse@4  # or the stage before
+      seed: 2  # another one for each stage, or it would see the same examples again
+      steps: 40000
+      minutes: 107
+      uncertainty_share: 0.04
       batch: 8
       mean_share: 0.875  # one example trains the sampler
       optimizer: muon
-      learning_rate: 8e-4
+      learning_rate: 5e-4
       warmup: 100
       weight_decay: 0.04
-      ema: 0.998
-      validate_every: 1000
+      ema: 0.999
+      validate_every: 5000
       patience: null
