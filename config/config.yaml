@@ -2,8 +2,8 @@
 #   * Simulated tissue is cut into thick, noisy and imperfect slices. The shipped model makes it isotropic, and so does a
 #     copy that is fine-tuned on those slices alone.
 #   * A real SEM image of a pancreatic islet is super-resolved after halving its resolution, and denoised after adding streaky
-#     noise, which the shipped denoiser does not know. It is fine-tuned on a pair that RAFT registers, and its diffusion samples
-#     give calibrated intervals.
+#     noise, which the shipped denoiser does not know. It is fine-tuned on a pair that RAFT registers, and its uncertainty
+#     is calibrated to intervals.
 # No model was trained on the regions on which it is evaluated. `emdiffuse schema` explains every key.
 # config/demo-real.yaml runs on real volumes and real noise, and config/demo-train.yaml trains from scratch.
 datasets:
@@ -47,29 +47,31 @@ models:
     datasets: [specimen_60nm]
     factor: 6
     thickness: 1
-    patches: {size: 48, overlap: 0.5}
+    patches: {size: 48, restored_planes: true, validation: 0.25, overlap: 0.75, limit: 1200}
+    augmentation: {disturbances: {noise: 0.05, correlation: 0.3, flicker: 0.01, contrast: 0.02, warp: 0.15}}
     training:
-      {init_from: vemdiffuse, steps: 16, batch: 4, learning_rate: 1.0e-4, warmup: 4, ema: 0.8, mean_share: 0.75, validate_every: 16}
+      <<: &briefly {batch: 4, optimizer: muon, warmup: 20, ema: 0.99, uncertainty_share: 0.15}
+      init_from: vemdiffuse
+      steps: 470
+      learning_rate: 4.0e-4
+      mean_share: 0.75
+      validate_every: 200
   emdiffuse-n-islet:
     task: emdiffuse-n
     datasets: [islet_pair]
     patches: {size: 48, validation: 0.3}
     augmentation: {transposition: false}
-    training:
-      {init_from: emdiffuse-n, steps: 150, batch: 4, optimizer: muon, learning_rate: 1.0e-3, warmup: 20, ema: 0.99, mean_share: 0.75, validate_every: 75}
+    training: {<<: *briefly, init_from: emdiffuse-n, steps: 180, learning_rate: 1.0e-3, mean_share: 1, validate_every: 90}
 
+# With `uncertainty`, a model predicts its own error, and the report also shows one of its diffusion samples.
 restorations:
-  - {dataset: specimen_60nm, model: vemdiffuse}
-  - {dataset: specimen_60nm, model: vemdiffuse-adapted}
-  # the spread of the samples is the uncertainty; other fields, which have ground truth, calibrate it to intervals
-  - dataset: islet_noisy
-    model: emdiffuse-n-islet
-    sampler: &samples {samples: 4, steps: 4, smooth_uncertainty: true}
-    tiling: &small {tile: 160, halo: 16, blend: 16}
-    calibration: {dataset: islet_held_noisy, block: 32}
+  - {dataset: specimen_60nm, model: vemdiffuse, sampler: &map {uncertainty: true}}
+  - {dataset: specimen_60nm, model: vemdiffuse-adapted, sampler: *map}
+  # other fields, which have ground truth, calibrate the map to intervals
+  - {dataset: islet_noisy, model: emdiffuse-n-islet, sampler: *map, calibration: {dataset: islet_held_noisy, block: 32}}
   - {dataset: islet_noisy, model: emdiffuse-n}  # the report compares a trained model with the shipped one
-  - {dataset: islet_coarse, model: emdiffuse-r}
-  - {dataset: islet_held_noisy, model: emdiffuse-n-islet, sampler: *samples, tiling: *small}
+  - {dataset: islet_coarse, model: emdiffuse-r, sampler: *map}
+  - {dataset: islet_held_noisy, model: emdiffuse-n-islet, sampler: *map}
   - {dataset: islet_held_noisy, model: emdiffuse-n}
 
 title: Four tasks on simulated tissue and a real islet

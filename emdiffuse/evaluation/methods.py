@@ -30,6 +30,7 @@ NAMES = {
     "flow": ("Along the optical flow", "interpolation along the optical flow"),
     "smoothed": ("Tuned smoothing", "tuned smoothing"),
     "restored": ("Restored", "the restoration"),
+    "sample": ("Diffusion sample", "a diffusion sample"),
     "truth": ("Ground truth", "the ground truth"),
     "uncertainty": ("Uncertainty", "the predicted error, or the spread of the samples"),
 }

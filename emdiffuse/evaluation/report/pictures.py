@@ -195,12 +195,12 @@ def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
 
 
 def panels(
-    view: View, names: list[str], budget: int, marked: NDArray[np.float32] | None = None
+    view: View, names: list[str], budget: int, versions: dict[str, NDArray[np.float32] | None]
 ) -> tuple[list[dict[str, Any]], float]:
     """Return rows of images, and the difference that is shown as white.
 
-    The rows are three planes; with ground truth, the differences and the structures in xy; and `marked`, the
-    xy plane with empty regions hatched, if there are any.
+    The rows are three planes; with ground truth, the differences and the structures in xy; and other
+    `versions` of the restored xy plane, if they exist: one with "empty" regions hatched, and a "sample".
     """
     rows: list[dict[str, Any]] = []
     pictures: list[NDArray[np.uint8]] = []
@@ -220,8 +220,11 @@ def panels(
         cells = {name: view.plane(name, axis) for name in names}
         position = f"{'zyx'[axis]} = {view.middle[axis] * view.voxel:.4g} nm"
         add(plane, position, cells, *view.contrast)
-        if axis == 0 and marked is not None:
+        if axis == 0 and (marked := versions["empty"]) is not None:
             add("empty", position, {"restored": marked}, *view.contrast)
+        if axis == 0 and (sample := versions["sample"]) is not None:
+            shown = {name: cells[name] for name in names if name in ("restored", "truth")}
+            add("sample", position, {"sample": sample, **shown}, *view.contrast)
         if axis == 0 and "truth" in cells:
             errors = {name: np.abs(cells[name] - cells["truth"]) for name in names if name != "truth"}
             top = max(float(np.percentile(values, 99)) for values in errors.values())

@@ -20,6 +20,7 @@ from emdiffuse.evaluation.report.methods import describe
 from emdiffuse.evaluation.report.overview import overview_row
 from emdiffuse.evaluation.report.pictures import View, open_view, picture_bytes
 from emdiffuse.evaluation.report.reliability import trust_section
+from emdiffuse.evaluation.report.samples import diffusion_sample
 from emdiffuse.evaluation.report.shipped import gain_of
 from emdiffuse.evaluation.report.tables import metric_table, with_others
 from emdiffuse.evaluation.report.verdicts import check_section, surpassing, verdict
@@ -112,7 +113,8 @@ def _details(
         used = picture_bytes(section["check"]["image"])
     computed = ("input",) if view.images else ("input", view.baseline)
     names = [name for name in pictures.COLUMNS if name in computed or name in view.volumes]
-    rows, white = pictures.panels(view, names, (budget - used) // 4, hatched(view))
+    versions = {"empty": hatched(view), "sample": diffusion_sample(view)}
+    rows, white = pictures.panels(view, names, (budget - used) // 4, versions)
     used += sum(picture_bytes(cell["image"]) for panel in rows for cell in panel["cells"])
     task = config.models[item.model].task
     viewer_data = viewer(view, task, white if "truth" in view.volumes else None, budget - used)

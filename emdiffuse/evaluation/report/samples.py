@@ -1,0 +1,39 @@
+"""Draw a diffusion sample of the plane that the report shows, beside the map of its uncertainty."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.config import Tiling
+from emdiffuse.core.tiles import tiles_in
+from emdiffuse.evaluation.report.pictures import View
+from emdiffuse.restoration.corrections.reach import required_box
+from emdiffuse.restoration.planning.plan import open_input, read_plan
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.runtime.errors import EmdiffuseError
+
+SMALL_TILES = Tiling(tile=192, halo=16, blend=16)
+
+
+def diffusion_sample(view: View) -> NDArray[np.float32] | None:
+    """Return the xy plane as `texture: 1` restores it, if the result is a mean with a predicted error."""
+    if not (asked := view.facts.sampler) or not asked.uncertainty or asked.texture or asked.sharpen:
+        return None
+    from emdiffuse.models.inference import RestorationModel  # loads PyTorch
+    from emdiffuse.restoration.output.assembly import assemble, blend
+
+    try:
+        plan = read_plan(view.volumes["restored"].path.with_name("plan.json"))
+        model, volume = RestorationModel.load(plan.model), open_input(plan)
+        sampler = model.description.resolve(asked.model_copy(update={"steps": None, "texture": 1.0}))
+    except EmdiffuseError:  # a report also describes results whose model is gone, or draws no samples
+        return None
+    facts = plan.facts.model_copy(update={"sampler": sampler})
+    plan = plan.model_copy(update={"facts": facts, "tiling": SMALL_TILES})
+    box = slice(view.middle[0], view.middle[0] + 1), *(slice(r.start, r.stop) for r in view.box[1:])
+    tiles = list(tiles_in(plan.grid, required_box(plan, box)))
+    parts = dict(zip(tiles, Engine(lambda: model).compute(plan, volume, tiles, lambda _: None), strict=True))
+    return assemble(plan, volume, partial(blend, plan.grid, parts), "restored", box)[0].astype(np.float32)

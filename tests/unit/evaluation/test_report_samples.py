@@ -1,0 +1,44 @@
+"""The diffusion sample of the report is the one that `texture: 1` restores."""
+
+import shutil
+
+import numpy as np
+import pytest
+from helpers import write_volume
+from restoring import run
+from simulated import tissue, with_noise
+
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.evaluation.report.pictures import View, panels
+from emdiffuse.evaluation.report.samples import diffusion_sample
+from emdiffuse.stores.volume import open_volume
+
+DEFAULTS = {"name": None, "steps": None, "samples": 1, "texture": None}
+CASES = {"emdiffuse-n": (1, {"kind": "images"}), "vemdiffuse": (4, {"thickness": 1.0})}
+
+
+def view_of(folder, name, model=None, **sampler):
+    factor, facts = CASES[name]
+    scan = with_noise(tissue((9, 48, 48))[::4], 12)
+    source = write_volume(folder / "a.ome.zarr", scan, (10 * factor, 10, 10), **facts)
+    plan = run(source, model or model_folder(name), folder, **DEFAULTS | sampler)
+    volumes = {"input": open_volume(source), "restored": open_volume(plan.restored)}
+    return View(volumes, plan.grid.z, (range(3), range(4, 44), range(8, 48)), (factor, 20, 20), (0.0, 255.0))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_sample_is_that_of_the_restoration(tmp_path, name):
+    mean, drawn = view_of(tmp_path / "a", name, uncertainty=True), view_of(tmp_path / "b", name, texture=1)
+    sample = diffusion_sample(mean)
+    assert np.abs(sample - drawn.plane("restored", 0)).mean() < 0.1
+    assert np.abs(sample - mean.plane("restored", 0)).mean() > 1
+    assert diffusion_sample(drawn) is None
+    rows, _ = panels(mean, ["restored"], 10**6, {"empty": None, "sample": sample})
+    assert [cell["name"] for cell in rows[1]["cells"]] == ["sample", "restored"]
+
+
+def test_report_needs_no_model(tmp_path):
+    model = shutil.copytree(model_folder("emdiffuse-n"), tmp_path / "model")
+    view = view_of(tmp_path, "emdiffuse-n", model, uncertainty=True)
+    shutil.rmtree(model)
+    assert diffusion_sample(view) is None
