@@ -84,7 +84,8 @@ def test_only_a_changed_model_is_compared_with_the_shipped_one(thin, tmp_path, n
     copied = emdiffuse.check(data, folder, **options)
     assert (copied.model, copied.over_shipped) == (name, None) and "restorer" not in str(copied)
     weights = load_file(folder / "model.safetensors")
-    save_file({key: np.zeros_like(values) for key, values in weights.items()}, folder / "model.safetensors")
+    offset = {key: np.full_like(values, key == "head.exit.bias") for key, values in weights.items()}
+    save_file(offset, folder / "model.safetensors")  # zeros alone would interpolate, which is hardly worse
     ruined = emdiffuse.check(data, shutil.copytree(folder, tmp_path / "mine"), **options)
     assert ruined.model == "mine" and ruined.shipped.comparisons[1] == copied.comparisons[1]
     assert ruined.as_json()["over_shipped"]["mean"] < 0
