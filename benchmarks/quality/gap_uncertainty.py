@@ -60,11 +60,15 @@ def main(
     print(f"\nWith a map, a restoration takes {cost:.2f} times as long.")
 
 
+def recorded(truth: Images, thick: bool, level: Disturbances) -> Images:
+    """Return the slices that a microscope would record of a volume."""
+    thin = truth[::FACTOR] + level.noise * truth.std() * white(truth[::FACTOR].shape)
+    return thick_slices(truth, FACTOR, level) if thick else to_uint8(thin)
+
+
 def measure(truth: Images, thick: bool, level: Disturbances, model: str) -> list[float]:
     """Return the coverage, the loss of a sample, and the correlations of the map and of the difference."""
-    thin = truth[::FACTOR] + level.noise * truth.std() * white(truth[::FACTOR].shape)
-    slices = thick_slices(truth, FACTOR, level) if thick else to_uint8(thin)
-    instrument = "sbf-sem" if thick else "fib-sem"
+    slices, instrument = recorded(truth, thick, level), "sbf-sem" if thick else "fib-sem"
     restore = partial(emdiffuse.restore, slices, model, instrument=instrument, factor=FACTOR, align=False)
     mean = restore(uncertainty=True)
     error, drawn = (np.asarray(each, float) - truth[: len(mean)] for each in (mean, restore(texture=1)))

@@ -120,13 +120,17 @@ class Problem:
             return acquired(tissue, store, (PIXEL, PIXEL, PIXEL))
         if self.task == "vemdiffuse-a":
             return acquired(self.measured(tissue, 0), store, (FACTOR * PIXEL, PIXEL, PIXEL), thickness=1)
-        clean = tissue[::IMAGE_SPACING]
+        acquire_pairs(str(self.write_pairs()), (PIXEL,) * 3, store, "data", scale=self.scale)
+        return store
+
+    def write_pairs(self) -> Path:
+        """Write the training images, and return their folder."""
+        clean = self.tissue[::IMAGE_SPACING]
         for role, images in (("noisy", self.measured(clean, 0)), ("clean", clean)):
             (self.folder / "pairs" / role).mkdir(parents=True)
             for number, image in enumerate(images):
                 tifffile.imwrite(self.folder / "pairs" / role / f"{number:03}.tif", image)
-        acquire_pairs(str(self.folder / "pairs"), (PIXEL,) * 3, store, "data", scale=self.scale)
-        return store
+        return self.folder / "pairs"
 
     def model(self, init_from: str | None, changes: dict[str, Any]) -> Model:
         """Return the model that `init` would propose, with some changes."""

@@ -38,6 +38,7 @@ from emdiffuse.config import Augmentation, Model, Restoration, Sampler, Tiling
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.slabs import window
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.risk import PROBE
@@ -112,7 +113,7 @@ class Trial:
     """An input, and the truth (n, y, x) of n weighted sums of its restored slices, with `weights` (n, z).
 
     In lateral planes, the rows are weighted too, with `row_weights` (y, y), and the truth is also known
-    `denoised`.
+    `denoised`. A truth of measured slices has `noise` of some variance.
     """
 
     input: Volume
@@ -120,6 +121,7 @@ class Trial:
     weights: NDArray[np.float64]
     row_weights: NDArray[np.float64] | None = None
     denoised: NDArray[np.float64] | None = None
+    noise: float = 0.0
 
     def restore(self, model: RestorationModel, sampler: Sampler) -> NDArray[np.float64]:
         """Return what a model makes of the input, in the form of the truth."""
@@ -142,6 +144,18 @@ class Trial:
             restored = _interpolated(restored, rest)
         estimate = np.tensordot(self.weights, restored, 1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
+
+    def voxel_errors(self, estimate: NDArray[np.float64]) -> Errors:
+        """Return the errors of an estimate, at the size that they have in single voxels without noise.
+
+        Errors are correlated along z, so the average over a thick slice has about half of their variance.
+        """
+        errors, weights = (
+            estimate - self.truth,
+            self.weights if self.row_weights is None else self.row_weights,
+        )
+        noise = self.noise and min(self.noise / np.nanmean(errors**2), MOST_NOISE)
+        return np.asarray(errors * sqrt((1 - noise) * (2 - np.square(weights).sum(1).mean())))
 
     def in_blocks(self, errors: NDArray[np.float64]) -> Errors:
         """Return the means of errors (n, y, x) in the blocks that have a truth."""
@@ -266,7 +280,8 @@ def _leaving_out(volume: Volume, path: Path) -> Trial:
     grid = SliceGrid(2 * kept.array.shape[0] - 1, Fraction(factor), thickness=_thickness(volume))
     left_out = list(range(1, grid.slices, 2))
     weights = _slice_weights(grid, left_out, (grid.slices - 1) * factor)
-    return Trial(_without_size(kept, 2 * factor), volume.array[:, :, :][left_out], weights)
+    measured = volume.array[:, :, :][left_out]
+    return Trial(_without_size(kept, 2 * factor), measured, weights, noise=_noise_variance(measured))
 
 
 def _against_slices(trial: Trial, slices: Volume) -> Trial:
@@ -275,8 +290,15 @@ def _against_slices(trial: Trial, slices: Volume) -> Trial:
     grid = SliceGrid(slices.array.shape[1], spacing, thickness=_thickness(slices))
     nearest = [grid.nearest(z) for z in range(grid.length)]
     weights = _slice_weights(grid, nearest, grid.length)
-    measured = slices.array[:, :, :][trial.weights.argmax(1)][:, nearest]
-    return replace(trial, truth=measured, row_weights=weights, denoised=weights @ trial.truth)
+    planes, denoised = slices.array[:, :, :], weights @ trial.truth
+    measured = planes[trial.weights.argmax(1)][:, nearest]
+    # what the restoration removed includes coarse grain, but is nothing if it kept the slices
+    noise = max(_noise_variance(planes.swapaxes(0, 1)), float(np.nanmean((measured - denoised) ** 2)))
+    return replace(trial, truth=measured, row_weights=weights, denoised=denoised, noise=noise)
+
+
+def _noise_variance(slices: NDArray[Any]) -> float:
+    return float(np.nanmedian(haar_noise(slices))) ** 2
 
 
 def _slice_weights(grid: SliceGrid, slices: Sequence[int], length: int) -> NDArray[np.float64]:

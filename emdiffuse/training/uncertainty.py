@@ -7,6 +7,7 @@ Conventions
 * Its networks start from those of the starting model, if it has them.
 * A mean errs less on its training patches than elsewhere. The standard deviation is therefore scaled at the
   end, so that the nominal 90 % interval holds 90 % of the held-out regions, restored as a user's would be.
+  Measured slices that serve as the truth are noisy and thick, which `Trial.voxel_errors` allows for.
   It is never reduced for a model that is trained on simulated examples, since that serves other tissues too.
 """
 
@@ -123,7 +124,7 @@ class UncertaintyRound(Run):
             for trial in trials_of(read_regions(self.patches.path), self.model, folder / "regions"):
                 restored, deviation = trial.outputs(model, Sampler(uncertainty=True))
                 known = (deviation > 0) & np.isfinite(trial.truth)
-                ratios.append(np.abs(restored - trial.truth)[known] / deviation[known])
+                ratios.append(np.abs(trial.voxel_errors(restored))[known] / deviation[known])
         remove(folder)
         errors = np.concatenate(ratios)
         scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH if len(errors) else 1.0

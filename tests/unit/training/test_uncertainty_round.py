@@ -1,7 +1,10 @@
 """The last round of a training, which learns the errors of its mean."""
 
+from fractions import Fraction
+
 import numpy as np
 import pytest
+import tifffile
 import torch
 from helpers import write_pairs
 from learning import model_settings, weights
@@ -9,6 +12,8 @@ from learning import model_settings, weights
 import emdiffuse
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.enhance.adapt import adapt
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.specs import UNCERTAINTY
 from emdiffuse.patches.cut import cut_patches
@@ -76,3 +81,16 @@ def test_denoiser_gets_a_calibrated_map_and_samples_around_its_frozen_mean(speci
     assert 0.85 < np.mean(abs(error) <= 1.645 * np.asarray(mean.uncertainty)) < 0.95
     sample = np.asarray(emdiffuse.restore(scans[0], tmp_path / "m", texture=1))
     assert 1.5 < 10 * np.log10(np.mean((sample - clean[0]) ** 2) / np.mean(error**2)) < 4
+
+
+@pytest.mark.parametrize("thickness", [0, 1])
+def test_noise_of_the_slices_does_not_inflate_the_map_of_an_adapted_model(specimen, tmp_path, thickness):
+    truth = specimen[:60, :, :96].astype(np.float32)
+    clean = truth.reshape(10, 6, *truth.shape[1:]).mean(1) if thickness else truth[::6]
+    slices = np.random.default_rng(0).normal(clean, 20).astype(np.float32)
+    tifffile.imwrite(tmp_path / "slices.tif", slices, photometric="minisblack")
+    settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6), thickness=thickness)
+    adapt(tmp_path / "slices.tif", tmp_path / "m", settings, minutes=0.02)
+    restored = emdiffuse.restore(slices, tmp_path / "m", factor=6, thickness=thickness, uncertainty=True)
+    error, spread = (np.asarray(restored) - truth[: len(restored)])[3::6], restored.uncertainty[:][3::6]
+    assert 0.8 < np.mean(abs(error) <= 1.645 * spread) < 0.98
