@@ -49,7 +49,7 @@ from emdiffuse.stores.provenance import made_by
 from emdiffuse.stores.volume import Volume
 
 SECONDS = 0.5
-"""Least duration of a trial, after its first evaluation or step."""
+"""Least duration of a trial, after its first two evaluations or steps."""
 SLICES, SIDE = 7, 512
 """Slices of a sample, and the side of the one that is compressed."""
 MAX_SAMPLES = 8
@@ -101,16 +101,16 @@ class Trials:
 
 
 class _Stopwatch:
-    """Times repeated work, without its first part, in which algorithms are selected."""
+    """Times repeated work, without its first two parts, in which algorithms are selected and the heap grows."""
 
     def __init__(self, device: torch.device) -> None:
         self._clock: Callable[[], float] = time.process_time if device.type == "cpu" else time.perf_counter
-        self._start, self._units, self.seconds_per_unit = 0.0, 0, 0.0
+        self._warm_up, self._start, self._units, self.seconds_per_unit = 2, 0.0, 0, 0.0
 
     def count(self, units: int) -> None:
         """Count finished units of work, and raise `Stopped` when the time per unit is known."""
-        if units and not self._start:
-            self._start = self._clock()
+        if units and self._warm_up:
+            self._warm_up, self._start = self._warm_up - 1, self._clock()
         elif units:
             self._units += units
             if (elapsed := self._clock() - self._start) >= SECONDS:

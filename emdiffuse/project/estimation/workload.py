@@ -204,7 +204,8 @@ def _network_cost(config: Config, item: Restoration) -> float:
 
     weights, sampler = config.models[item.model].weights, item.sampler
     if weights is None:
-        return 1 + (sampler.steps or 8) * sampler.samples
+        native = config.models[item.model].network.architecture == "native"
+        return 1 + (sampler.steps or 8) * sampler.samples * (sampler.draws or not native)
     try:
         description = read_description(model_folder(weights))
         return max(description.calls(sampler), 1) * (1 if description.native else PUBLISHED_COST)
