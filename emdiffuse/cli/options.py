@@ -31,7 +31,7 @@ SAMPLER_KEYS = (
     Key("hide_annotations", help="Leave text, scale bars and padding as they are. On by default."),
     Key("empty", "plain|mark|restore", "`restore` treats empty regions, such as resin, like tissue."),
     Key("samples", "N", "Number of diffusion samples. With 2 or more, their spread is the uncertainty."),
-    Key("smooth_uncertainty", help="Write the uncertainty as a smooth map. On for shipped models."),
+    Key("smooth_uncertainty", help="Smooth the spread of the samples. On for shipped models."),
     Key("steps", "N", "Network evaluations per sample; by default the model's own number."),
     Key("texture", "0..1", "How much of a sample's texture to keep: 0 gives the mean, 1 a sample."),
     Key("sharpen", "0..1", "How much to sharpen the mean. This stays closer to the truth than --texture."),

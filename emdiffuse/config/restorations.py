@@ -108,7 +108,7 @@ class Sampler(Section):
     )
     smooth_uncertainty: bool | None = added_field(
         None,
-        description="Write the uncertainty as a smooth map, instead of each voxel's own standard deviation, "
+        description="Write the spread of two or more samples as a smooth map, instead of each voxel's own, "
         "which is noisy with few samples. The default of the command line and Python for shipped models.",
     )
     consistent: bool | None = Field(
@@ -122,6 +122,11 @@ class Sampler(Section):
     def draws(self) -> bool:
         """Whether samples are drawn, rather than only the posterior mean of a native model."""
         return self.samples > 1 or bool(self.texture or self.sharpen) or (self.steps or 1) > 1
+
+    @property
+    def smooths_map(self) -> bool:
+        """Whether the uncertainty is the smoothed spread of samples; that of the head is smooth as it is."""
+        return bool(self.smooth_uncertainty) and self.samples > 1
 
     @property
     def has_map(self) -> bool:

@@ -193,7 +193,11 @@ def _unused(decision: Decision[Asked], survey: Survey, model: Description) -> It
         (replaced, {"model": True}, "`--denoiser` replaces it"),
         (isinstance(model.network, LinearSpec), of_networks, f"{name} only interpolates"),
         (model.native and not sampler.draws, {"seed": sampler.seed}, "no sample is drawn; see `--samples`"),
-        (not sampler.has_map, {"smooth_uncertainty": sampler.smooth_uncertainty}, "no map is asked for"),
+        (
+            sampler.samples < 2,
+            {"smooth_uncertainty": sampler.smooth_uncertainty},
+            "only the spread of samples is smoothed",
+        ),
         (not (request.voxel_size or request.factor), {"override": request.override}, "no size is given"),
     ]
     for applies, options, reason in rules:

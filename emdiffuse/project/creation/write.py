@@ -101,7 +101,6 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
         title=TASKS[model.task].title,
         entries=entries,
         others={name: others[name] for name in sorted(needed)},
-        pretrained=isinstance(model, GivenModel),
         noisy=isinstance(model, ModelToTrain) and model.noisy,
         title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
     )

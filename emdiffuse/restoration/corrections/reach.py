@@ -31,7 +31,7 @@ def required_box(plan: Plan, box: Box) -> Box:
         zs = with_even_neighbours(grid, zs)
     if plan.has_consistency:
         zs = with_thick_slices(grid, zs)
-    return (zs, *expand(box[1:], UNCERTAINTY_RADIUS if sampler.smooth_uncertainty else 0, plan.shape[1:]))
+    return (zs, *expand(box[1:], UNCERTAINTY_RADIUS if sampler.smooths_map else 0, plan.shape[1:]))
 
 
 def even_weights(grid: SliceGrid | ImageStack, z: int) -> dict[int, float]:

@@ -149,7 +149,7 @@ class _Assembly:
     def uncertainty(self, zs: slice) -> Tensor:
         """Return the standard deviation, in intensities."""
         plan, box = self.plan, (zs, *self.sides)
-        if plan.sampler.smooth_uncertainty:
+        if plan.sampler.smooths_map:
             padded = (zs, *expand(self.sides, UNCERTAINTY_RADIUS, plan.shape[1:]))
             values = self.read_sums(1, padded)
             for image in values:

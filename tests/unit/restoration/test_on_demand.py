@@ -166,6 +166,15 @@ def test_smooth_uncertainty_is_the_local_root_mean_square(specimen, tmp_path):
     np.testing.assert_allclose(smooth, np.sqrt(gaussian_filter(raw**2, 8)), rtol=0.01)
 
 
+def test_map_of_the_variance_head_is_not_smoothed(specimen):
+    """Projects from `init` set the key for the sake of samples, and must still give the map of `enhance`."""
+    plain, smooth = (
+        emdiffuse.restore(specimen[0, :64, :64], uncertainty=True, smooth_uncertainty=on).uncertainty[:]
+        for on in (False, True)
+    )
+    np.testing.assert_array_equal(smooth, plain)
+
+
 def test_saving_reuses_the_tiles_of_a_partly_viewed_block(specimen, small_model, tmp_path, monkeypatch):
     restored = emdiffuse.restore(specimen[:19:6, :48, :48], small_model, factor=6)
     restored[8]
