@@ -1,169 +1,169 @@
-"""A large restoration by `linear` through the workflow on SLURM, during which workers are killed.
+"""A facility's whole project on SLURM, during which a node is lost.
 
     tests/cluster/cluster.sh start
-    python -m benchmarks cluster_run FOLDER --gigavoxels 2 20
+    python -m benchmarks cluster_run FOLDER --gigavoxels 0.3 3
 
-For each size, real tissue is tiled to a folder of TIFF slices with an anisotropy factor of 6. `emdiffuse
-init` sets up a project, and `snakemake --profile profiles/slurm` restores it. CPU time and memory are sampled
-from the jobs' processes, imports and killed attempts included, so the nodes must be this machine, as those of
-the test cluster are. Regions around shard corners are then compared with `emdiffuse.restore`.
+The slices are simulated serial sections, six pixels thick: noisy, shifted and rotated, with resin in a
+quarter of the field, and one of them inverted. `emdiffuse init --instrument serial-sections --train` sets up
+the project, to which only the uncertainty map is added. `snakemake --profile profiles/slurm` then aligns,
+fine-tunes, restores and reports. A node that restores is killed when a third of the result is written.
 
-FOLDER needs 1.4 GB per gigavoxel; each run is deleted at its end.
+Each stage is compared with `emdiffuse estimate`, and each job with the memory that it requested. Regions
+around the corners of shards are compared with `emdiffuse.restore`, which starts from the raw slices.
+
+FOLDER needs 6 GB per gigavoxel; each run is deleted at its end, unless you pass `--keep`.
 """
 
+import shutil
 import subprocess
-import tempfile
 import time
-from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import chdir
 from math import prod
 from pathlib import Path
 from typing import Annotated
 
+import cv2
 import numpy as np
-import psutil
 import tifffile
 
 import emdiffuse
 from benchmarks.speed.throughput import FACTOR, disk_use, tissue
+from benchmarks.support.data import simulated_volume, to_uint8
+from benchmarks.support.slurm_jobs import Monitor
 from benchmarks.support.tables import Table
+from benchmarks.support.timing import timed
 from emdiffuse.config import read_config
+from emdiffuse.project.estimation.estimate import estimate
+from emdiffuse.project.estimation.speed import Trials
+from emdiffuse.project.estimation.stage_costs import StageCost, stage_costs
+from emdiffuse.project.rules import PARTS
 from emdiffuse.stores.array import SHARD, Array
 
-VOXEL_SIZE = (10 * FACTOR, 10, 10)
-SAMPLE_SECONDS = 0.5
-LEVEL_0 = "results/restored/*/*/restored.ome.zarr/restored/0"
+CLUSTER = Path(__file__).parents[2] / "tests" / "cluster" / "cluster.sh"
+INSTRUMENT, VOXEL_SIZE = "serial-sections", (10 * FACTOR, 10, 10)
+NOISE, SHIFT, DEGREES, RESIN = 12, 4, 0.1, 170
+"""Standard deviations of the noise, the shifts and the rotations, and the grey level of resin."""
+WORKERS, SAMPLE_SECONDS, DOWNTIME = 2, 1.0, 40
+"""Nodes of the cluster, time between samples, and seconds for which the killed node stays away."""
+RESULT = "results/restored/*/*/restored.ome.zarr"
+REGION = (4, 96, 96)
+"""Half the shape of a region that is compared."""
 
 
 def write_slices(folder: Path, gigavoxels: float) -> None:
     """Write the input of a volume that is about four times as wide as it is deep."""
     side = max(round((4e9 * gigavoxels) ** (1 / 3) / 512), 1) * 512
-    folder.mkdir()
-    for number in range(round(1e9 * gigavoxels / side**2 / FACTOR) + 1):
-        tifffile.imwrite(folder / f"slice_{number:05}.tif", tissue([FACTOR * number], side, side)[0])
+    count, random = round(1e9 * gigavoxels / side**2 / FACTOR), np.random.default_rng(0)
+    y, x = np.ogrid[:side, :side]
+    in_resin = x < side / 4 + 30 * np.sin(y / 100)
+    folder.mkdir(parents=True)
+    for number in range(count):
+        slab = tissue(range(FACTOR * number, FACTOR * (number + 1)), *simulated_volume().shape[1:]).mean(0)
+        image = np.where(in_resin, RESIN, np.pad(slab, (0, side), "reflect")[:side, :side])
+        motion = cv2.getRotationMatrix2D((side / 2, side / 2), random.normal(0, DEGREES), 1)
+        motion[:, 2] += random.normal(0, SHIFT, 2)
+        image = cv2.warpAffine(
+            image, motion, image.shape, flags=cv2.INTER_CUBIC, borderMode=cv2.BORDER_REFLECT
+        )
+        scan = to_uint8(random.normal(image, NOISE))
+        tifffile.imwrite(folder / f"slice_{number:05}.tif", ~scan if number == count // 2 else scan)
 
 
-class Monitor:
-    """Samples the processes and the disk use of a project."""
-
-    def __init__(self, project: Path) -> None:
-        self.project, self.peak_disk = project, 0
-        self.processes: dict[str, dict[int, tuple[float, int]]] = defaultdict(dict)
-
-    def sample(self) -> None:
-        """Record the CPU seconds and the peak memory of each emdiffuse command, by stage and process."""
-        self.peak_disk = max(self.peak_disk, disk_use(self.project / "results")[0])
-        for process in psutil.process_iter():
-            with suppress(psutil.Error, OSError, ValueError, IndexError):
-                command = process.cmdline()
-                if Path(command[1]).name == "emdiffuse" and Path(process.cwd()) == self.project:
-                    stage = Path(command[command.index("--log") + 1]).parent.name
-                    status = Path(f"/proc/{process.pid}/status").read_text(encoding="utf-8").split()
-                    peak = 1024 * int(status[status.index("VmHWM:") + 1])
-                    self.processes[stage][process.pid] = sum(process.cpu_times()[:2]), peak
-
-    def progress(self) -> float:
-        """Return the fraction of the shards that are written."""
-        levels = [Array(file.parent) for file in self.project.glob(f"{LEVEL_0}/zarr.json")]
-        return len(levels[0].written()) / prod(levels[0].grid) if levels else 0.0
-
-    def kill_worker(self) -> bool:
-        """Kill the job of a restore worker without warning; return whether one was running."""
-        for pid in reversed(self.processes["restore"]):
-            with suppress(psutil.Error):
-                job = psutil.Process(pid).environ()["SLURM_JOB_ID"]
-                return subprocess.run(["scancel", "--signal=KILL", job], check=False).returncode == 0
-        return False
+def create_project(folder: Path) -> Path:
+    """Let `init` write a project for the slices in a folder, and ask for the uncertainty."""
+    command = ["emdiffuse", "init", "run", "--raw", "raw", "--instrument", INSTRUMENT, "--train", "--yes"]
+    command += ["--voxel-size", ",".join(map(str, VOXEL_SIZE)), "--partition", "cpu"]
+    subprocess.run(command, cwd=folder, check=True, capture_output=True)
+    (profile,) = folder.glob("run/profiles/slurm/*.yaml")
+    for file, old, new in (
+        (folder / "run" / "config.yaml", "uncertainty: false", "uncertainty: true"),
+        (profile, "gpu: 1", "gpu: 0"),  # those of the test cluster are only names
+    ):
+        file.write_text(file.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")
+    return folder / "run"
 
 
-def run_workflow(project: Path, workers: int, kills: int) -> tuple[Monitor, int]:
-    """Run a project up to its restored volume; return the measurements and the number of killed workers."""
-    monitor, killed, log = Monitor(project), 0, project.parent / "snakemake.log"
-    (item,) = read_config(project / "config.yaml").restorations
-    target = f"results/restored/{item.dataset}/{item.model}/restored.ome.zarr/zarr.json"
-    command = ["snakemake", "--profile", "profiles/slurm", "--retries", str(kills + 1)]
-    # by default each retry asks for more memory, which the test cluster does not have
-    command += ["--set-resources", "restore:slurm_partition=gpu", "restore:gpu=1", "restore:mem_mb=4000"]
-    command += ["--set-scatter", *(f"{rule}={workers}" for rule in ("convert", "restore", "stitch"))]
-    command += ["--", target]
+def written(project: Path) -> float:
+    """Return the fraction of the shards that are written."""
+    levels = [Array(file.parent) for file in project.glob(f"{RESULT}/restored/0/zarr.json")]
+    return len(levels[0].written()) / prod(levels[0].grid) if levels else 0.0
+
+
+def run_workflow(project: Path) -> tuple[Monitor, int]:
+    """Run a project, and kill a node on the way; return the measurements and the peak disk use."""
+    monitor, disk, log = Monitor(project), 0, project.parent / "snakemake.log"
+    lost, back = None, None
+    command = ["snakemake", "--profile", "profiles/slurm"]
     with log.open("wb") as file, subprocess.Popen(command, cwd=project, stdout=file, stderr=file) as workflow:
         while workflow.poll() is None:
             monitor.sample()
-            if killed < kills and monitor.progress() > (killed + 1) / (kills + 2):
-                killed += monitor.kill_worker()
+            disk = max(disk, sum(disk_use(project / name)[0] for name in ("results", "experiments")))
+            if not lost and "restore" in monitor.nodes and written(project) >= 1 / 3:
+                lost, back = monitor.nodes["restore"], time.monotonic() + DOWNTIME
+                subprocess.run([CLUSTER, "node", lost, "stop"], check=True, capture_output=True)
+            if lost and back and time.monotonic() > back:
+                subprocess.run([CLUSTER, "node", lost, "start"], check=True, capture_output=True)
+                back = None
             time.sleep(SAMPLE_SECONDS)
-    if workflow.returncode:
-        raise RuntimeError(log.read_text(encoding="utf-8")[-4000:])
-    return monitor, killed
+    if workflow.returncode or not lost:
+        raise RuntimeError(f"the run failed, or ended before a node was killed; see {log}")
+    return monitor, disk
 
 
-def differing_voxels(folder: Path, stored: Array, regions: int) -> int:
-    """Count the voxels around random corners of shards that differ from those computed on demand."""
-    (item,) = read_config(folder / "run" / "config.yaml").restorations
-    sampler = item.sampler.model_dump(exclude_unset=True)
-    restored = emdiffuse.restore(folder / "raw", "linear", voxel_size=VOXEL_SIZE, **sampler)
+def differing_voxels(project: Path, regions: int = 4) -> int:
+    """Count the voxels of the result and of its map that differ from those computed on demand."""
+    (store,), model = project.glob(RESULT), project / "experiments" / "gaps" / "best"
+    restored = emdiffuse.restore(
+        project.parent / "raw", model, instrument=INSTRUMENT, voxel_size=VOXEL_SIZE, uncertainty=True
+    )
+    mean, spread = (Array(store / name / "0") for name in ("restored", "uncertainty"))
     generator, count = np.random.default_rng(0), 0
     for _ in range(regions):
-        corner = generator.integers(stored.grid) * SHARD
-        box = tuple(slice(max(c - n, 0), c + n) for c, n in zip(corner.tolist(), (8, 128, 128), strict=True))
-        box = tuple(slice(*side.indices(length)[:2]) for side, length in zip(box, stored.shape, strict=True))
-        count += int(np.count_nonzero(restored[box] != stored[box]))
+        corner = (generator.integers(mean.grid) * SHARD).tolist()
+        sides = zip(corner, REGION, mean.shape, strict=True)
+        box = tuple(slice(max(at - half, 0), min(at + half, length)) for at, half, length in sides)
+        count += int(
+            np.count_nonzero((restored[box] != mean[box]) | (restored.uncertainty[box] != spread[box]))
+        )
     return count
 
 
-def measure(folder: Path, gigavoxels: float, workers: int, kills: int) -> dict[str, object]:
-    """Return the results of one run."""
+def print_stages(monitor: Monitor, estimates: dict[str, StageCost]) -> float:
+    """Print what each stage used, and return the CPU seconds of all jobs."""
+    table = Table("stage", "jobs", "CPU (s)", "estimate", "fullest job (MB)", "its request")
+    for stage, usage in monitor.stages.items():
+        expected = sum(cost.cpu for rule, cost in estimates.items() if PARTS.get(rule, rule) == stage)
+        seconds, megabytes = round(sum(usage.seconds.values())), (usage.memory >> 20, usage.requested >> 20)
+        table.row(stage, len(usage.jobs), seconds, round(expected), *megabytes)
+    return sum(sum(usage.seconds.values()) for usage in monitor.stages.values())
+
+
+def measure(folder: Path, gigavoxels: float) -> None:
+    """Print the results of one run."""
     write_slices(folder / "raw", gigavoxels)
-    size = ",".join(map(str, VOXEL_SIZE))
-    options = [
-        "--voxel-size",
-        size,
-        "--model",
-        "linear",
-        "--partition",
-        "cpu",
-        "--gpu-partition",
-        "gpu",
-        "--yes",
-    ]
-    subprocess.run(
-        ["emdiffuse", "init", "run", "--raw", "raw", *options], cwd=folder, check=True, capture_output=True
-    )
-    start, project = time.monotonic(), folder / "run"
-    monitor, killed = run_workflow(project, workers, kills)
-    minutes = (time.monotonic() - start) / 60
-    (level,) = project.glob(LEVEL_0)
-    stored, (result, files) = Array(level), disk_use(level.parents[1])
-    rows: dict[str, object] = {"shape": " x ".join(map(str, stored.shape)), "wall time (min)": minutes}
-    total = 0.0
-    for stage, processes in monitor.processes.items():
-        seconds, peaks = zip(*processes.values(), strict=True)
-        total += sum(seconds)
-        per_voxel = 1e9 * sum(seconds) / prod(stored.shape)
-        rows[f"{stage}: jobs; ns per voxel; longest job (CPU s); peak memory (MB)"] = (
-            f"{len(seconds)}; {per_voxel:.1f}; {max(seconds):.0f}; {max(peaks) / 1e6:.0f}"
-        )
-    return rows | {
-        "all stages: ns per voxel": 1e9 * total / prod(stored.shape),
-        "workers killed": killed,
-        "result (GB)": result / 1e9,
-        "peak disk use, over the result's size": monitor.peak_disk / result,
-        "files of the result": files,
-        "voxels in 4 regions that differ from emdiffuse.restore": differing_voxels(folder, stored, 4),
-    }
+    project = create_project(folder)
+    with chdir(project):
+        estimates = stage_costs(estimate(read_config(Path("config.yaml"))), Trials("cpu"), WORKERS, 1)
+    with timed() as elapsed:
+        monitor, disk = run_workflow(project)
+    seconds, costs = print_stages(monitor, estimates), estimates.values()
+    (store,) = project.glob(RESULT)
+    table = Table(" x ".join(map(str, Array(store / "restored" / "0").shape)), "measured", "estimate")
+    table.row("CPU time (min)", seconds / 60, sum(cost.cpu for cost in costs) / 60)
+    table.row("wall time (min)", elapsed.wall / 60, sum(cost.wall for cost in costs) / 60)
+    table.row("peak disk use (GB)", disk / 1e9, sum(cost.bytes for cost in costs) / 1e9)
+    table.row("voxels in 4 regions that differ from emdiffuse.restore", differing_voxels(project))
 
 
 def main(
     folder: Path,
     *,
-    gigavoxels: Annotated[Sequence[float], "sizes of the restored volumes"] = (2.0, 20.0),
-    workers: Annotated[int, "at most; the workflow uses fewer for a small volume"] = 4,
-    kills: Annotated[int, "number of restore workers that are killed"] = 2,
+    gigavoxels: Annotated[Sequence[float], "sizes of the restored volumes"] = (0.3, 3.0),
+    keep: Annotated[bool, "keep the projects, to look at them"] = False,
 ) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
     for size in gigavoxels:
-        with tempfile.TemporaryDirectory(dir=folder.resolve()) as name:
-            table = Table("", f"{size:g} Gvoxel")
-            for row in measure(Path(name), size, workers, kills).items():
-                table.row(*row)
+        run = folder.resolve() / f"{size:g}_gigavoxels"
+        measure(run, size)
+        if not keep:
+            shutil.rmtree(run)

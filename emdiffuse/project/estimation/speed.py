@@ -101,7 +101,7 @@ class Trials:
 
 
 class _Stopwatch:
-    """Times repeated work, without its first two parts, in which algorithms are selected and the heap grows."""
+    """Times repeated work, without its first two parts, which select algorithms and grow the heap."""
 
     def __init__(self, device: torch.device) -> None:
         self._clock: Callable[[], float] = time.process_time if device.type == "cpu" else time.perf_counter
