@@ -1,13 +1,17 @@
 """The variance head, and the diffusion of residuals around a mean."""
 
+import numpy as np
 import pytest
 import torch
 
 from emdiffuse.config import Sampler
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import starting_level
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.core.uncertainty import UncertaintyProcess, gaussian_loss, sample_around
+from emdiffuse.models.networks.build import load_network
 
 
 @pytest.fixture
@@ -72,3 +76,30 @@ def test_map_of_a_gap_is_that_of_its_measured_slices():
         for condition in (torch.cat([denoised, removed], 1), denoised + removed, denoised)
     )
     assert shown.equal(measured) and (shown > hidden).all()
+
+
+def test_sharpening_starts_from_the_mean_with_only_a_part_of_the_noise(network):
+    scan, mean, white = torch.randn(3, 1, 1, 16, 16)
+    batch, level = Batch.of_images(scan), starting_level(0.3)
+    sample = sample_around(network, batch, mean, Sampler(name="heun", steps=32), {0: white}.get, time=0.3)
+    residual = (sample - mean) / network.deviation(batch, mean)
+    torch.testing.assert_close(residual, (1 - level) ** 0.5 * white, atol=0.02, rtol=0.02)
+
+
+@pytest.mark.parametrize(
+    ("model", "slices", "expected"),
+    [
+        ("emdiffuse-n@7", 1, [0.09759, 0.1253, 0.1623, -0.07082, -0.2234, 0.5616]),
+        ("vemdiffuse@5", 4, [0.4254, 0.7427, 1.558]),
+    ],
+)
+def test_stored_heads_get_the_features_that_they_were_trained_on(model, slices, expected):
+    """Any change to the features would silently spoil the map and the samples of every stored model."""
+    head = load_network(model_folder(model)).float().uncertainty
+    values = torch.from_numpy(np.random.default_rng(0).normal(0, 0.2, (1, 5, 18, 22))).float().cumsum(3)
+    batch, mean = (
+        Batch.of_gaps(values[:, :slices], torch.tensor([0.5]), slices),
+        values[:, slices // 2, None] * 0.9,
+    )
+    outputs = head(mean, values[:, 4:], torch.tensor([0.5]), *batch)[0, :, 0, [0, 9, 17], [0, 11, 21]]
+    assert outputs.flatten().tolist() == pytest.approx(expected, rel=2e-3)

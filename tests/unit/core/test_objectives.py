@@ -9,6 +9,7 @@ from emdiffuse.core.objectives import (
     SMALLEST_DIFFICULTY,
     as_denoiser,
     difficulty_aware,
+    masked_mse,
     split_difficulty,
     training_target,
 )
@@ -103,3 +104,8 @@ def test_difficulty_is_learned_from_the_errors():
     _, difficulty = split_difficulty(output.detach())
     # the optimum is sqrt(2) times the standard deviation of the error
     torch.testing.assert_close(difficulty, math.sqrt(2) * spread, rtol=0.1, atol=0)
+
+
+def test_squared_error_weighs_examples_equally_and_ignores_absent_slices():
+    target = torch.tensor([[2.0, math.nan, math.nan], [1.0, 1.0, 4.0]])[..., None]
+    assert masked_mse(torch.zeros_like(target), target) == (4 + 18 / 3) / 2

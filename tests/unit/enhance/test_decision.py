@@ -56,6 +56,9 @@ TABLE = [
     (FIB, stack(2, CLEAN), "correct align emdiffuse-n+? vemdiffuse"),
     (FIB, stack(4, FAINT), "correct align emdiffuse-n? vemdiffuse"),
     (SBF, stack(4, FAINT), "correct align emdiffuse-n+ vemdiffuse"),
+    (SBF, stack(1.5, FAINT), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB | {"thickness": 0.25}, stack(4, FAINT), "correct align emdiffuse-n? vemdiffuse"),
+    ({"model": "vemdiffuse", "denoise_first": False}, stack(4), "correct vemdiffuse"),
     (SBF, stack(4, (0.11,) * 4), "correct align emdiffuse-n? vemdiffuse"),
     (SBF, stack(4, (0.11, 0.12, 0.14, 0.15, 0.15)), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB, stack(4, CLEAN + NOISY * 2), "correct align emdiffuse-n? vemdiffuse"),
@@ -132,10 +135,46 @@ def test_no_pair_of_options_cancels_a_step_or_each_other(instrument, factor):
         ({"model": "linear", "ensemble": 8, "precision": "bfloat16"}, "ensemble precision"),
         ({"smooth_uncertainty": True, "override": True}, "override smooth_uncertainty"),
         ({"factor": 4, "override": True}, ""),
+        ({"smooth_uncertainty": True, "samples": 2}, ""),
+        ({"denoise_first": False, "neighbours": True}, "no_denoise_first"),
+        (SBF | {"model": "emdiffuse-n", "denoise_first": False, "neighbours": True}, "neighbours"),
     ],
 )
 def test_unused_options(options, unused):
     assert sorted(dict(decide(request(**options), stack(4)).unused)) == unused.split()
+
+
+@pytest.mark.parametrize(
+    ("options", "survey", "word", "mentioned"),
+    [
+        (FIB, stack(4), "inverted", True),
+        (FIB | {"odd_slices": "keep"}, stack(4), "inverted", False),
+        (FIB | {"odd_slices": "keep"}, stack(4), "blank", True),
+        (FIB | {"auto_correct": False}, stack(4), "blank", False),
+        (FIB, stack(4), "only noisy", False),
+        (FIB, stack(4, CLEAN), "only noisy", True),
+        (FIB, stack(4), "0.50", True),
+        (FIB, stack(4), "thick", False),
+        (SBF, stack(4), "thick", True),
+        (FIB, stack(4), "interpolat", False),
+        (FIB, stack(1, missing=True), "interpolation", True),
+        ({"model": "vemdiffuse"}, stack(1.5), "interpolation", True),
+        ({"model": "vemdiffuse"}, stack(1.5, uneven=True), "interpolation", False),
+        (FIB | {"empty": "plain"}, stack(4), "`empty: restore`", True),
+        (FIB | {"samples": 2}, stack(4), "`empty: restore`", True),
+        (FIB | {"samples": 2, "empty": "restore"}, stack(4), "`empty: restore`", False),
+    ],
+)
+def test_steps_mention_only_what_is_done(options, survey, word, mentioned):
+    assert (word in " ".join(decide(request(**options), survey).lines)) == mentioned
+
+
+def test_map_in_one_pass_needs_a_variance_head_in_every_model():
+    for options in ({"model": OWN}, FIB | {"denoiser": OWN}):
+        with pytest.raises(ConfigError, match="samples"):
+            decide(request(**options, uncertainty=True), stack(4))
+        assert decide(request(**options, uncertainty=True, samples=2), stack(4)).sampler.has_map
+    assert decide(request("vemdiffuse", uncertainty=True), stack(4)).sampler.has_map
 
 
 def test_denoising_of_cubic_voxels_can_be_forbidden():

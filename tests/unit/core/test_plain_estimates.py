@@ -1,0 +1,31 @@
+"""The estimates that a network improves."""
+
+import pytest
+import torch
+
+from emdiffuse.core.batch import Batch, cross, cubic_interpolation, surroundings
+
+
+def test_image_counts_as_the_middle_of_a_gap_of_one_thin_slice():
+    batch = Batch.of_images(torch.zeros(1, 1, 4, 4))
+    assert [part.item() for part in batch[1:]] == [0.5, 1, 0]
+
+
+@pytest.mark.parametrize("thickness", [0, 0.5, 1])
+def test_cubic_interpolation_recovers_a_parabola_from_its_averages(thickness):
+    def parabola(z):
+        return 3 * z**2 - 2 * z + 1
+
+    within = thickness * (torch.arange(1000) - 499.5) / 1000
+    slices = parabola(torch.arange(-1, 3)[:, None] + within).mean(1)
+    positions = torch.tensor([0, 0.2, 0.5, 0.9])
+    restored = cubic_interpolation(Batch.of_gaps(slices.view(1, 4, 1, 1), positions, 5, thickness))
+    torch.testing.assert_close(restored.flatten(), parabola(positions), atol=1e-4, rtol=0)
+
+
+def test_surroundings_leave_out_exactly_the_blind_spot():
+    assert cross((1, 2), 2).nonzero().tolist() == [[1, 2], *([2, x] for x in range(5)), [3, 2]]
+    impulse = torch.zeros(1, 1, 17, 17)
+    impulse[..., 8, 8] = 1
+    assert (surroundings(impulse, (1, 2))[0, 0, 6:11, 6:11] == 0).equal(cross((1, 2), 2))
+    torch.testing.assert_close(surroundings(0 * impulse + 3, (1, 2)), 0 * impulse + 3)

@@ -1,0 +1,52 @@
+"""Where real slices lie among the output slices, on examples that are worked out by hand."""
+
+from fractions import Fraction
+
+import pytest
+
+from emdiffuse.core.boxes import central_slice
+from emdiffuse.core.slice_grid import SliceGrid
+
+UNEVEN = {"slices": 4, "factor": Fraction(4), "offsets": (0, 2, 8, 12)}
+"""Distances of 2, 6 and 4 output slices."""
+
+
+def test_thin_uneven_slices_lie_at_their_offsets():
+    grid = SliceGrid(**UNEVEN)
+    assert [z for z in range(grid.length) if grid.real(z) is not None] == [0, 2, 8, 12]
+    assert [grid.generated(gap) for gap in range(3)] == [range(1, 2), range(3, 8), range(9, 12)]
+    assert [grid.nearest(z) for z in (0, 2, 4, 6, 9, 11)] == [0, 1, 1, 2, 2, 3]
+    assert [grid.preceding(z) for z in (0, 1, 2, 7, 8, 12)] == [0, 0, 1, 1, 2, 3]
+    assert grid.beside(5) == (1, 2) and grid.position(1, 4) == Fraction(1, 3)
+    assert [grid.window_of(real) for real in range(4)] == [1] * 4
+
+
+def test_thick_uneven_slices_reach_to_the_next_one():
+    grid = SliceGrid(**UNEVEN, thickness=Fraction(1))
+    assert [grid.window_of(real) for real in range(4)] == [2, 6, 4, 4] and grid.length == 16
+    assert [grid.centre(real) for real in range(4)] == [0.5, 4.5, 9.5, 13.5]
+    assert [grid.gap_of(z) for z in (0, 4, 5, 9, 10, 15)] == [0, 0, 1, 1, 2, 2]
+    assert [grid.nearest(z) for z in (0, 2, 3, 6, 8, 11, 12, 15)] == [0, 0, 1, 1, 2, 2, 3, 3]
+
+
+def test_slice_is_never_thinner_than_an_output_slice():
+    grid = SliceGrid(**UNEVEN, thickness=Fraction(1, 3))
+    assert [grid.window_of(real) for real in range(3)] == [1, 2, Fraction(4, 3)]
+    assert [grid.thickness_of(gap) for gap in (0, 1)] == [Fraction(3, 5), Fraction(5, 17)]
+
+
+@pytest.mark.parametrize(
+    ("restores_real", "expected"), [(False, [(1, 3), (4, 6), (7, 9)]), (True, [(0, 3), (3, 6), (6, 10)])]
+)
+def test_tiles_hold_the_real_slices_only_if_these_are_restored(restores_real, expected):
+    grid = SliceGrid(4, Fraction(3), restores_real=restores_real)
+    assert [grid.restored(gap) for gap in range(3)] == [range(*ends) for ends in expected]
+
+
+def test_outermost_slices_are_repeated_around_the_outermost_gaps():
+    grid = SliceGrid(5, Fraction(3), missing=(2,))
+    assert [grid.around(gap) for gap in range(3)] == [[0, 0, 1, 3], [0, 1, 3, 4], [1, 3, 4, 4]]
+
+
+def test_central_slice_stays_within_its_range():
+    assert central_slice(10, 4, offset=5) == slice(8, 12) and central_slice(3, 4) == slice(0, 3)
