@@ -245,11 +245,13 @@ def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
     """Return the squared continuous ranked probability score of a model's samples in each block.
 
     It is lowest for samples that are distributed like the truth, so it punishes too little spread as well as
-    too much (Gneiting and Raftery 2007, doi 10.1198/016214506000001437).
+    too much (Gneiting and Raftery 2007, doi 10.1198/016214506000001437). The samples are given the noise of
+    the truth, which would otherwise reward too much spread.
     """
     scores = []
     for trial in trials[:SAMPLED_REGIONS]:
-        first, second = (trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1))
+        samples = [trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1)]
+        first, second = np.random.default_rng(0).normal(samples, sqrt(trial.noise))
         score = (abs(first - trial.truth) + abs(second - trial.truth) - abs(first - second)) / 2
         scores.append(trial.in_blocks(score / trial.input.intensity.span))
     return np.square(np.concatenate(scores))

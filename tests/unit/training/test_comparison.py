@@ -3,6 +3,7 @@
 import json
 import logging
 from fractions import Fraction
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -22,7 +23,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.comparison import Improvement, trials_of
+from emdiffuse.training.comparison import Improvement, Trial, sample_errors, trials_of
 from emdiffuse.training.train import train
 
 
@@ -118,3 +119,14 @@ def test_sampler_that_was_never_trained_is_refused(store, tmp_path, share):
     train(store, model_settings(steps=1, mean_share=share), "m", tmp_path, "cpu")
     with pytest.raises(ConfigError, match="mean_share"):
         read_description(tmp_path / "best").resolve(Sampler(samples=4))
+
+
+def test_noise_of_the_truth_does_not_favour_samples_with_too_much_spread(monkeypatch):
+    def draw(trial, spread, sampler):
+        return np.random.default_rng(sampler.seed + 1).normal(0, spread, trial.truth.shape)
+
+    monkeypatch.setattr(Trial, "restore", draw)
+    tissue, noise = np.random.default_rng(9).normal(size=(2, 8, 128, 128))
+    volume = SimpleNamespace(intensity=SimpleNamespace(span=1))
+    trials = [Trial(volume, tissue + 2 * noise, np.eye(8), noise=4)]
+    assert sample_errors(1, trials).mean() < sample_errors(2.2, trials).mean()
