@@ -11,7 +11,7 @@ fine-tunes, restores and reports. A node that restores is killed when a third of
 Each stage is compared with `emdiffuse estimate`, and each job with the memory that it requested. Regions
 around the corners of shards are compared with `emdiffuse.restore`, which starts from the raw slices.
 
-FOLDER needs 6 GB per gigavoxel; each run is deleted at its end, unless you pass `--keep`.
+A `restore` job requests up to 9 GB. FOLDER needs 6 GB per gigavoxel; each run is deleted at its end, unless you pass `--keep`.
 """
 
 import shutil
@@ -19,7 +19,7 @@ import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import chdir
-from math import prod
+from math import ceil, prod
 from pathlib import Path
 from typing import Annotated
 
@@ -54,7 +54,7 @@ REGION = (4, 96, 96)
 def write_slices(folder: Path, gigavoxels: float) -> None:
     """Write the input of a volume that is about four times as wide as it is deep."""
     side = max(round((4e9 * gigavoxels) ** (1 / 3) / 512), 1) * 512
-    count, random = round(1e9 * gigavoxels / side**2 / FACTOR), np.random.default_rng(0)
+    count, random = ceil(1e9 * gigavoxels / side**2 / FACTOR), np.random.default_rng(0)
     y, x = np.ogrid[:side, :side]
     in_resin = x < side / 4 + 30 * np.sin(y / 100)
     folder.mkdir(parents=True)

@@ -118,7 +118,7 @@ DefMemPerCPU=500
 GresTypes=gpu
 # The nodes are what is written here, whatever this machine is.
 SlurmdParameters=config_overrides
-NodeName=n[1-$count] NodeHostname=localhost NodeAddr=127.0.0.1 Port=[16821-$((16820 + count))] CPUs=$cpus RealMemory=8000 Gres=gpu:1
+NodeName=n[1-$count] NodeHostname=localhost NodeAddr=127.0.0.1 Port=[16821-$((16820 + count))] CPUs=$cpus RealMemory=10000 Gres=gpu:1
 # LLN: jobs go to the node with the least to do; otherwise two small ones would share the first.
 PartitionName=cpu Nodes=ALL Default=YES LLN=YES MaxTime=INFINITE DefaultTime=60 State=UP PriorityTier=2 PreemptMode=OFF
 PartitionName=gpu Nodes=ALL LLN=YES MaxTime=INFINITE DefaultTime=60 State=UP PriorityTier=2 PreemptMode=OFF

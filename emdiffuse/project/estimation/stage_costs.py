@@ -33,6 +33,8 @@ PAIR_SECONDS = 3.0
 REPORT_BYTES = 12e6
 GPU_HOST_SECONDS = 15e-9
 """Work on the host per restored voxel in a GPU job."""
+COMPARISON_SECONDS, SAMPLE_SECONDS = 60, 25
+"""Time to compare a fine-tuned model with its start, and to draw the sample that the report shows."""
 TRAINING_THREADS = 8
 """Maximum number of threads that speed up a training."""
 FLOAT_COMPRESSION, STRIPS = 0.85, 0.1
@@ -78,7 +80,9 @@ def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> 
     works += [_sampled_work("baselines", cost) for cost in baselines.values()]
     works += [_sampled_work("evaluate", cost) for cost in evaluated]
     if estimate.restorations:
-        works.append(Work("report", RATES["report"].slice * len(estimate.restorations), bytes=REPORT_BYTES))
+        sampled = sum(cost.item.sampler.uncertainty for cost in estimate.restorations)
+        seconds = RATES["report"].slice * len(estimate.restorations) + SAMPLE_SECONDS * sampled
+        works.append(Work("report", seconds, bytes=REPORT_BYTES))
     works.append(Work("snakemake", RATES["snakemake"].slice * len(works)))
     by_stage = {stage: [work for work in works if work.stage == stage] for stage in RATES}
     return {stage: _cost(items, workers, gpus) for stage, items in by_stage.items() if items}
@@ -141,6 +145,7 @@ def _training_work(cost: TrainingCost, trials: Trials) -> Iterator[Work]:
         yield Work("train", min(seconds, limit), gpu_seconds=min(seconds, limit), bytes=speed.state_bytes)
     else:
         seconds = min(seconds, limit * min(cores(), TRAINING_THREADS))
+        seconds += COMPARISON_SECONDS * bool(training.init_from)
         yield Work("train", seconds, TRAINING_THREADS, bytes=speed.state_bytes)
 
 
