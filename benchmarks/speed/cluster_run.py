@@ -11,7 +11,7 @@ fine-tunes, restores and reports. A node that restores is killed when a third of
 Each stage is compared with `emdiffuse estimate`, and each job with the memory that it requested. Regions
 around the corners of shards are compared with `emdiffuse.restore`, which starts from the raw slices.
 
-A `restore` job requests up to 9 GB. FOLDER needs 6 GB per gigavoxel; each run is deleted at its end, unless you pass `--keep`.
+FOLDER needs 6 GB per gigavoxel; each run is deleted at its end, unless you pass `--keep`.
 """
 
 import shutil

@@ -124,7 +124,7 @@ def draw_uncertainty() -> None:
     """Draw a restored crop, its uncertainty, and uncertainty and error averaged over neighbourhoods."""
     crop = np.s_[528:, 384:624]  # no model was trained on these rows
     fast, slow = (tifffile.imread(DATA / f"brain22_level07_{role}.tif")[crop] for role in ("input", "gt"))
-    restored = emdiffuse.restore(fast, samples=8, smooth_uncertainty=False)
+    restored = emdiffuse.restore(fast, uncertainty=True)
     mean, spread = np.asarray(restored, float), np.asarray(restored.uncertainty, float)
     maps = {
         "Uncertainty": spread,

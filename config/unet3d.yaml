@@ -1,0 +1,25 @@
+# The 3-D U-Net beside the default network: both are trained from scratch for the same time on one isotropic volume, and
+# restore another from every 6th slice. The 3-D U-Net denoises all slices of a gap together, so it serves only one factor.
+# benchmarks/README.md has the result; on a GPU, raise `channels`, `batch` and `minutes`.
+#   python config/pretrained/prepare.py DATA --volumes
+#   snakemake --profile profiles/local --configfile config/unet3d.yaml
+datasets:
+  medulla: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
+  held_out: {source: raw/held_out/medulla_far.tif, voxel_size: *ten, crop: {z: [0, 43], y: [0, 128], x: [0, 128]}}
+  thinned: {keep_every: {dataset: held_out, factor: 6}}
+
+models:
+  unet3d:
+    <<: &gaps {task: vemdiffuse-i, datasets: [medulla], factor: 6, patches: {size: 32, overlap: 0, limit: 3000}}
+    network: {architecture: unet3d, channels: 16, multipliers: [1, 2], blocks: 1}
+    training: &training
+      {steps: 100000, minutes: 4, batch: 4, optimizer: muon, learning_rate: 3.0e-3, warmup: 20, ema: 0.99, validate_every: 100000}
+  native:
+    <<: *gaps
+    training: {<<: *training, mean_share: 0.75}
+
+restorations:
+  - {dataset: thinned, model: unet3d, sampler: {samples: 4}}  # it gives no mean, so its samples are averaged
+  - {dataset: thinned, model: native}
+
+title: The 3-D U-Net and the default network, at equal training time
