@@ -29,3 +29,8 @@ def test_surroundings_leave_out_exactly_the_blind_spot():
     impulse[..., 8, 8] = 1
     assert (surroundings(impulse, (1, 2))[0, 0, 6:11, 6:11] == 0).equal(cross((1, 2), 2))
     torch.testing.assert_close(surroundings(0 * impulse + 3, (1, 2)), 0 * impulse + 3)
+
+
+def test_cubic_interpolation_passes_through_thin_slices_and_stays_there():
+    slices, positions = torch.tensor([5.0, 1, 4, -7]).view(1, 4, 1, 1), torch.tensor([0, 1, 1.5])
+    assert cubic_interpolation(Batch.of_gaps(slices, positions, 5)).flatten().tolist() == [1, 4, 4]
