@@ -62,7 +62,7 @@ def write_slices(folder: Path, gigavoxels: float) -> None:
         slab = tissue(range(FACTOR * number, FACTOR * (number + 1)), *simulated_volume().shape[1:]).mean(0)
         image = np.where(in_resin, RESIN, np.pad(slab, (0, side), "reflect")[:side, :side])
         motion = cv2.getRotationMatrix2D((side / 2, side / 2), random.normal(0, DEGREES), 1)
-        motion[:, 2] += random.normal(0, SHIFT, 2)
+        motion[:, 2] = motion[:, 2] + random.normal(0, SHIFT, 2)
         image = cv2.warpAffine(
             image, motion, image.shape, flags=cv2.INTER_CUBIC, borderMode=cv2.BORDER_REFLECT
         )
