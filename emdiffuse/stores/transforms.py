@@ -77,7 +77,7 @@ class Transforms:
         for axis, (per_x, per_y, shift) in enumerate(self.matrices[z, 1::-1]):
             factors[:2, :2] = [[shift, per_x], [per_y, 0]]
             factors[2:, 2:] = per_y * bend[0] + per_x * bend[1]
-            origins[axis] = of_y @ (of_x @ factors.T).T
+            origins[axis] = of_y @ (of_x @ factors.T).T.astype(np.float32, "C")
         return origins
 
     def origin(self, z: int, positions: NDArray[np.float64]) -> NDArray[np.float64]:
@@ -187,7 +187,7 @@ def _basis(nodes: int, length: int, positions: tuple[float, ...]) -> csr_array:
     if nodes:
         points = np.meshgrid(terms[1] * ((nodes - 1) / max(length - 1, 1)), np.arange(nodes), indexing="ij")
         terms.append(warp(np.eye(nodes), np.stack(points, dtype=np.float32)))
-    return csr_array(np.column_stack(terms))
+    return csr_array(np.column_stack(terms), dtype=np.float32)
 
 
 def matrix_of(size: tuple[int, int], shift: Any = (0, 0), degrees: float = 0.0) -> Matrix:
