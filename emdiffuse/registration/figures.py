@@ -22,7 +22,9 @@ Colors = NDArray[np.float32]
 
 
 def overlay(moving: Image, fixed: Image) -> Colors:
-    """Return the two images in magenta and green, (y, x, 3) in [0, 1]."""
+    """Return the common part of two images in magenta and green, (y, x, 3) in [0, 1]."""
+    height, width = np.minimum(moving.shape, fixed.shape)
+    moving, fixed = moving[:height, :width], fixed[:height, :width]
     colors = np.clip((np.stack([moving, fixed, moving], -1) + 1) / 2, 0, 1)
     return np.asarray(colors, np.float32)
 
@@ -37,16 +39,19 @@ def flow_colours(displacement: Map, longest: float) -> Colors:
     return np.asarray(hsv_to_rgb(np.stack([hue, length, np.ones_like(hue)], -1)), np.float32)
 
 
-def draw_field(title: str, before: Colors, after: Colors, displacement: Map, path: Path) -> None:
-    """Draw overlays (y, x, 3) before and after, and the displacement (2, y, x) minus its median."""
+def draw_field(
+    name: str, ncc: dict[str, float], before: Colors, after: Colors, displacement: Map, path: Path
+) -> None:
+    """Draw overlays (y, x, 3) with their correlations `ncc`, and the displacement minus its median."""
     from matplotlib.figure import Figure
 
+    height, width = before.shape[:2]
+    after, displacement = after[:height, :width], displacement[:, :height, :width]
     shift = np.median(displacement, axis=(1, 2))
     local = displacement - shift[:, None, None]
     longest = max(float(np.percentile(np.hypot(*local), 99)), 0.1)
     caption = f"displacement minus the shift ({shift[0]:+.1f}, {shift[1]:+.1f}) px, up to {longest:.1f} px"
     pictures = {"before": before, "after": after, caption: flow_colours(local, longest)}
-    height, width = before.shape[:2]
     stacked = width > 2 * height
     figure = Figure(
         figsize=(9, 3 + 27 * height / width) if stacked else (13, 1 + 4.2 * height / width),
@@ -54,13 +59,14 @@ def draw_field(title: str, before: Colors, after: Colors, displacement: Map, pat
         layout="constrained",
     )
     panels = figure.subplots(3, 1) if stacked else figure.subplots(1, 3)
-    for axis, (name, picture) in zip(panels, pictures.items(), strict=True):
-        draw_panel(axis, _crop(picture), name)
+    for axis, (title, picture) in zip(panels, pictures.items(), strict=True):
+        draw_panel(axis, _crop(picture), title)
     legend = panels[-1].inset_axes((0.01, 0.01, 0.16, 0.16))
     grid = identity((65, 65)) / np.float32(32) - 1
     legend.imshow(np.where(np.hypot(*grid)[..., None] <= 1, flow_colours(grid, 1), 1))
     legend.set_axis_off()
-    figure.suptitle(title, fontsize="medium")
+    heading = f"{name}: correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after"
+    figure.suptitle(heading, fontsize="medium")
     save_figure(figure, path)
 
 

@@ -7,7 +7,6 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 from typing import Any
 
@@ -21,19 +20,18 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.sizes import Size
 from emdiffuse.registration.figures import draw_field, overlay
-from emdiffuse.registration.pairs.pair import NotRegistered, Registered, register_pair
+from emdiffuse.registration.pairs.pair import NotRegistered, register_pair
 from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.pairs.register_pairs import averaged
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import scratch, write_json
 from emdiffuse.runtime.files.moving import move, set_aside
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
 SIDECARS = ("flow.tif", "mask.tif", "json", "png")
 """Suffixes of the files written beside the warped image."""
-
-logger = logging.getLogger(__name__)
 
 
 def align(
@@ -63,6 +61,7 @@ def align(
         result = register_pair(target, source, Flow(weights))
     except NotRegistered as error:
         raise DataError(f"{moving}: cannot be aligned to {fixed}: {error}") from None
+    displacement, ncc = result.quality["displacement"], result.quality["ncc"]
     with scratch(out) as folder:
         tiff_options: dict[str, Any] = {
             "compression": "zlib",
@@ -81,13 +80,13 @@ def align(
             **result.quality,
         }
         write_json(folder / f"{stem}.json", report)
-        _draw(moving.name, source, target, result, folder / f"{stem}.png")
+        before, after = (overlay(normalised(image), normalised(target)) for image in (source, result.moving))
+        draw_field(moving.name, ncc, before, after, result.displacement, folder / f"{stem}.png")
         figure = out.with_name(f"{stem}.png")
         if figure.exists() and not (overwrite or figure.with_suffix(".json").exists()):
             set_aside(figure)
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
             move(path, out.with_name(path.name))
-    displacement, ncc = result.quality["displacement"], result.quality["ncc"]
     logger.info(
         "%s: %s; displaced by %.2f pixels (median), correlation %.3f before and %.3f after",
         out,
@@ -97,19 +96,6 @@ def align(
         ncc["after"],
     )
     logger.info("written beside it: %s", ", ".join(f"{stem}.{ending}" for ending in SIDECARS))
-
-
-def _draw(name: str, moving: NDArray[Any], fixed: NDArray[Any], result: Registered, path: Path) -> None:
-    """Draw the overlays before and after registration, and the displacements."""
-    box = tuple(slice(0, min(a, b)) for a, b in zip(moving.shape, fixed.shape, strict=True))
-    fixed, ncc = normalised(fixed), result.quality["ncc"]
-    draw_field(
-        f"{name}: correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after",
-        overlay(normalised(moving)[box], fixed[box]),
-        overlay(normalised(result.moving), fixed)[box],
-        result.displacement[:, *box],
-        path,
-    )
 
 
 def _resolution(size: Size | None, scale: int) -> dict[str, Any]:

@@ -65,6 +65,8 @@ ACCURACY = 4.0
 """Displacements caused by noise alone are at most this multiple of the forward-backward disagreement."""
 GAIN = 2e-4
 """Smallest significant increase of the correlation."""
+MIN_DISPLACEMENT = 0.4
+"""Displacement (95th percentile, in pixels) below which a pair is not warped, however little noise it has."""
 MIN_SHIFT = 0.05
 """Smallest global shift that is corrected, in pixels."""
 
@@ -75,17 +77,14 @@ class NotRegistered(DataError):
 
 @dataclass(frozen=True)
 class Limits:
-    """Thresholds for refusing a pair or leaving it unchanged.
+    """Thresholds for refusing a pair.
 
     * correlation: minimum correlation after registration.
     * rejected: maximum fraction of masked pixels.
-    * aligned: displacement (95th percentile, in pixels) below which a pair is not warped; raised to
-      `ACCURACY` times the forward-backward disagreement for noisy images.
     """
 
     correlation: float = 0.3
     rejected: float = 0.5
-    aligned: float = 0.4
 
 
 @dataclass
@@ -139,7 +138,7 @@ def register_pair(
         "inliers": coarse.inliers,
         "magnification": magnification,
     }
-    measurable = max(limits.aligned, ACCURACY * (quality["forward_backward"] or 0))
+    measurable = max(MIN_DISPLACEMENT, ACCURACY * (quality["forward_backward"] or 0))
     negligible = quality["displacement"]["percentile_95"] < measurable or ncc["after"] < ncc["before"] + GAIN
     if negligible and target.shape == source.shape:
         shift = (final - positions)[:, mask].mean(1) if mask.any() else np.zeros(2)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from urllib.error import URLError
 
 import numpy as np
 import torch
@@ -66,7 +65,7 @@ def load(weights: str) -> torch.nn.Module:
 
         try:
             state = Raft_Small_Weights.DEFAULT.get_state_dict(progress=False, check_hash=True)
-        except (URLError, OSError) as error:
+        except OSError as error:
             raise DataError(
                 f"weights 'torchvision' cannot be downloaded ({error}); use 'shipped', or the path of a file"
             ) from None

@@ -10,7 +10,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -34,7 +33,7 @@ from emdiffuse.registration.provenance import link_of_weights
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
-from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.array import link, write_plane
 from emdiffuse.stores.facts import PairField, VolumeFacts, require_made
 from emdiffuse.stores.intensity import cast_to, to_unit
@@ -43,8 +42,6 @@ from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import write_image
 
 PREVIEWS = 4
-
-logger = logging.getLogger(__name__)
 Register = Callable[[NDArray[Any], NDArray[Any]], Registered]
 
 
@@ -168,15 +165,13 @@ def _draw(
     """Draw a field, and return its overlays with titles."""
     ranges = {role: pairs.image(field, role).intensity.at(0) for role in ("moving", "fixed")}
     source = to_unit(scan, ranges["moving"])
-    box = tuple(slice(0, min(a, b)) for a, b in zip(clean.shape, scan.shape, strict=True))
-    before = overlay(source[box], to_unit(clean[box], ranges["fixed"]))
+    before = overlay(source, to_unit(clean, ranges["fixed"]))
     if result is None:
         return [(f"{field.name}: excluded", before)] * 2
     ncc = result.quality["ncc"]
     after = overlay(source, to_unit(result.moving, ranges["fixed"]))
     after[~result.mask] = 1
-    caption = f"correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after"
-    draw_field(f"{field.name}: {caption}", before, after[box], result.displacement[:, *box], path)
+    draw_field(field.name, ncc, before, after, result.displacement, path)
     return [
         (f"{field.name}: before ({ncc['before']:.3f})", before),
         (f"after ({ncc['after']:.3f})", after),
