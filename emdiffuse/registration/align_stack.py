@@ -6,7 +6,6 @@ are written beside the output. An output named ``OUT.json`` receives only the tr
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -27,13 +26,12 @@ from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.transforms import Transforms
 from emdiffuse.writers import outcome, require_writable, write
 from emdiffuse.writers.from_source import image_of_source
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
-
-logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)

@@ -45,7 +45,7 @@ from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
-from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import link
 from emdiffuse.stores.provenance import Link, made_by
@@ -62,8 +62,6 @@ MIN_PATCHES = 16
 CHANCE, CHANCE_SIDES = 18.0, (170, 450)
 """Unrelated tissue matches by less than this, divided by the side of the field in pixels. The side is
 kept within these limits: in a small field, neighbours may match no better than unrelated tissue does."""
-
-logger = logging.getLogger(__name__)
 
 
 class NotAligned(DataError):

@@ -15,7 +15,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -28,10 +27,10 @@ from scipy.signal import savgol_filter
 
 from emdiffuse.acquisition.streaming import shared_array
 from emdiffuse.config import Alignment
-from emdiffuse.core.boxes import expand
+from emdiffuse.core.boxes import expand, shape_of
 from emdiffuse.imaging.refinement import refined
 from emdiffuse.imaging.resampling import block_means
-from emdiffuse.imaging.warping import Image, Map, binning_for, identity, smoothed, warp
+from emdiffuse.imaging.warping import Image, Map, binning_for, composed, identity, smoothed, warp
 from emdiffuse.registration.pairs.homography import shift_of
 from emdiffuse.registration.provenance import link_of_weights
 from emdiffuse.registration.stacks.alignment_check import NotAligned, check_alignment, measure, report_of
@@ -39,6 +38,7 @@ from emdiffuse.registration.stacks.register_volume import write_shards
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share, partial_store
+from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Step
@@ -59,8 +59,6 @@ WINDOWS = (40.0, 24.0)
 ROUNDS = 2
 TASK = 16
 """Number of slices in a task that jobs share."""
-
-logger = logging.getLogger(__name__)
 
 
 def align_slices(volume: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
@@ -162,8 +160,7 @@ def _smooth_motion(before: Image, after: Image, grid: tuple[int, ...], flow: Flo
     smooth = np.stack([smoothed(np.clip(part, *np.percentile(part, (5, 95))), SMOOTH) for part in residual])
     total = rigid + smooth + shift[:, None, None]
     rows, columns = (np.linspace(0, n - 1, k) for n, k in zip(before.shape, grid, strict=True))
-    nodes = np.stack(np.meshgrid(rows, columns, indexing="ij")).astype(np.float32)
-    return np.stack([warp(part, nodes, cubic=False) for part in total])
+    return composed(np.array(np.meshgrid(rows, columns, indexing="ij"), np.float32), total)
 
 
 def _rigid(flow: Map) -> Map:
@@ -189,8 +186,7 @@ def _upsample(moves: Map, shape: tuple[int, ...], box: tuple[slice, ...] | None 
         np.arange(part.start, part.stop) * (k - 1) / max(n - 1, 1)
         for part, n, k in zip((ys, xs), shape, moves.shape[1:], strict=True)
     )
-    nodes = np.stack(np.meshgrid(rows, columns, indexing="ij")).astype(np.float32)
-    return np.stack([warp(part, nodes, cubic=False) for part in moves])
+    return composed(np.array(np.meshgrid(rows, columns, indexing="ij"), np.float32), moves)
 
 
 def _warped_box(source: Array, moves: NDArray[np.float32], margin: int, box: Box) -> NDArray[Any]:
@@ -198,9 +194,8 @@ def _warped_box(source: Array, moves: NDArray[np.float32], margin: int, box: Box
     zs, ys, xs = box
     rows, columns = expand((ys, xs), margin, source.shape[1:])
     values = source[zs, rows, columns]
-    corner = np.array([rows.start, columns.start], np.float32)[:, None, None]
-    start = np.array([ys.start, xs.start], np.float32)[:, None, None]
-    positions = identity((ys.stop - ys.start, xs.stop - xs.start)) + start - corner
+    corner = np.array([ys.start - rows.start, xs.start - columns.start], np.float32)
+    positions = identity(shape_of((ys, xs))) + corner[:, None, None]
     warped = [
         warp(image, positions + _upsample(moves[z], source.shape[1:], (ys, xs)))
         for z, image in zip(range(zs.start, zs.stop), values, strict=True)
