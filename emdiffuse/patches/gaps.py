@@ -254,10 +254,7 @@ class GapSource(VolumeSource):
             len(target_slices(f, window(f, self.model.thicknesses[1]), True)) for f in self.model.factors
         )
         if self._leaves_out(origin):
-            target = np.full((depth, *stack.shape[1:]), np.nan, np.float32)
-            positions = np.full(depth, np.nan, np.float32)
-            target[0], positions[0] = stack[3], 0.5
-            return Cut(stack[::2], target, positions)
+            return cut_gap(stack, factor=2, window=1, end=False, depth=depth)
         return cut_gap(stack, factor, window(factor, origin.permille / 1000), bool(origin.end), depth)
 
 
