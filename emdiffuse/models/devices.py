@@ -68,12 +68,9 @@ def usable_gpus() -> list[int]:
 
 def _first_gpu() -> str | None:
     """Return the first NVIDIA GPU that PyTorch can use; if there is none, log the reason once."""
-    count = torch.cuda.device_count() if torch.cuda.is_available() else 0
-    reasons = [unusable(number) for number in range(count)]
-    if None in reasons:
-        number = reasons.index(None)
-        return f"cuda:{number}" if number else "cuda"
-    reason = reasons[0] if reasons else _why_invisible()
+    if usable := usable_gpus():
+        return f"cuda:{usable[0]}" if usable[0] else "cuda"
+    reason = unusable(0) if torch.cuda.is_available() and torch.cuda.device_count() else _why_invisible()
     if reason is not None and reason not in _warned:
         _warned.add(reason)
         logger.warning("running without a GPU: %s", reason)

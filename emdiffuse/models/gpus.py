@@ -11,7 +11,7 @@ from pathlib import Path
 
 import torch
 
-from emdiffuse.models.devices import unusable
+from emdiffuse.models.devices import usable_gpus
 from emdiffuse.runtime.files.locks import lock_file
 
 SHARES = 16
@@ -25,8 +25,7 @@ def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[li
     A worker, counted from 1, takes the GPU with the fewest workers, and among equals the one with its own
     number, or the next.
     """
-    count = torch.cuda.device_count() if device == "auto" and torch.cuda.is_available() else 0
-    usable = [number for number in range(count) if count > 1 and unusable(number) is None]
+    usable = usable_gpus() if device == "auto" and torch.cuda.device_count() > 1 else []
     if len(usable) < processes:
         yield [device] * processes
         return

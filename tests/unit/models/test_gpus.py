@@ -6,14 +6,14 @@ from contextlib import ExitStack
 import pytest
 import torch
 
-from emdiffuse.models import gpus
+from emdiffuse.models import devices, gpus
 
 
 @pytest.fixture
 def workstation(monkeypatch, tmp_path):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
-    monkeypatch.setattr(gpus, "unusable", lambda number: None)
+    monkeypatch.setattr(devices, "unusable", lambda number: None)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 
@@ -31,5 +31,5 @@ def test_training_runs_spread_evenly_over_the_gpus(workstation, monkeypatch):
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 4)
     with ExitStack() as running:
         runs = [running.enter_context(gpus.claimed_devices("auto", n)) for n in (1, 2, 2, 1, 1, 5)]
-    numbers = [[device.removeprefix("cuda:") for device in devices] for devices in runs]
+    numbers = [[device.removeprefix("cuda:") for device in run] for run in runs]
     assert numbers == [["0"], ["1", "2"], ["3", "0"], ["1"], ["2"], ["auto"] * 5]
