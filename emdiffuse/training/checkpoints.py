@@ -29,7 +29,7 @@ def write(path: Path, content: dict[str, Any]) -> None:
     with replaced_file(path) as temporary, temporary.open("wb") as file:
         torch.save(content, file)
         file.flush()
-        os.fsync(file.fileno())  # on disk before renaming, even if power fails
+        os.fsync(file.fileno())
 
 
 def read(path: Path, identity: str) -> dict[str, Any] | None:

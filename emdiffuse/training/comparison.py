@@ -150,10 +150,8 @@ class Trial:
 
         Errors are correlated along z, so the average over a thick slice has about half of their variance.
         """
-        errors, weights = (
-            estimate - self.truth,
-            self.weights if self.row_weights is None else self.row_weights,
-        )
+        errors = estimate - self.truth
+        weights = self.weights if self.row_weights is None else self.row_weights
         noise = self.noise and min(self.noise / np.nanmean(errors**2), MOST_NOISE)
         return np.asarray(errors * sqrt((1 - noise) * (2 - np.square(weights).sum(1).mean())))
 

@@ -5,8 +5,7 @@ Conventions
 * There is one process per GPU (NCCL), or several on CPUs (gloo). They find each other by torchrun's
   environment variables ``RANK``, ``WORLD_SIZE``, ``LOCAL_RANK``, ``MASTER_ADDR`` and ``MASTER_PORT``; without
   these there is one process.
-* A process reads only its part of a batch, whose random numbers do not depend on the number of processes: N
-  processes give the same result as one, up to rounding.
+* A process reads only its part of a batch (`feed`). N processes give the same result as one, up to rounding.
 * Only the first process validates, saves and reports progress; its clock counts for all.
 * A process that fails leaves without waiting for the others, and whatever started them ends them.
 """

@@ -2,8 +2,7 @@
 
 Conventions
 -----------
-* The data order, augmentation, noise levels and noise of step n are drawn by generators seeded with (seed,
-  n), so that a killed and resumed training gives the same result.
+* Every random generator is seeded anew at each step, so that a resumed training gives the same result.
 * The diffusion process (`core.process`) defines the loss of a batch, and the sampling.
 * A batch is divided among processes (`training.parallel`), and each part into accumulated ones: their numbers
   only affect rounding.
