@@ -9,15 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-from emdiffuse.config.migrations_before_1 import RECOGNIZED
+from emdiffuse.config.migrations_before_1 import RECOGNIZED, Content
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 
 KEY = "format_version"
 LAST_LEGACY_VERSION = 2
 """Highest number that plans and models of version 1 carry as `version`."""
-Content = dict[str, Any]
 
 STEPS: dict[str, tuple[Callable[[Content], Content], ...]] = {
     "configuration": (),

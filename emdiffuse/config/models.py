@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, field_validator, model_validator
 
 from emdiffuse.config.augmentation import Augmentation
-from emdiffuse.config.datasets import Factor, Thickness
+from emdiffuse.config.datasets import Factor, Thickness, ends
 from emdiffuse.config.names import Name
 from emdiffuse.config.registry import (
     ARCHITECTURES,
@@ -306,9 +306,7 @@ class Model(Section):
     @property
     def thicknesses(self) -> tuple[float, float]:
         """The range of thicknesses, lowest first."""
-        if isinstance(self.thickness, tuple):
-            return min(self.thickness), max(self.thickness)
-        return self.thickness, self.thickness
+        return ends(self.thickness)
 
     @model_validator(mode="after")
     def _check_task(self) -> Model:

@@ -35,8 +35,7 @@ class Crop(Section):
 
     @model_validator(mode="after")
     def _not_empty(self) -> Crop:
-        for axis in "zyx":
-            side = getattr(self, axis)
+        for axis, side in self:
             if side is not None and not 0 <= side[0] < side[1]:
                 raise ValueError(
                     f"{axis}: [{side[0]}, {side[1]}] is empty; the first number must be below the second"

@@ -128,11 +128,9 @@ class Registry:
     def tracked_file(self, name: str) -> Path | None:
         """Return the file that defines a loaded name, if the provenance of a training covers this file."""
         module = getattr(self._registered.get(name), "__module__", "")
-        return (
-            Path(str(sys.modules[module].__file__))
-            if module.startswith(MODULE_PREFIX)
-            else self.installed_file(name)
-        )
+        if module.startswith(MODULE_PREFIX):
+            return Path(str(sys.modules[module].__file__))
+        return self.installed_file(name)
 
     def _installed(self) -> dict[str, str]:
         from importlib.metadata import entry_points  # slow, and rarely needed

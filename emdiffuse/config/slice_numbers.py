@@ -19,7 +19,7 @@ def slice_numbers(given: Any) -> tuple[int, ...]:
     for part in parts:
         text = str(part).strip()
         match = re.fullmatch(r"(\d{1,9})(?:\s*-\s*(\d{1,9}))?", text)
-        if match is None or isinstance(part, bool):
+        if match is None:
             raise ValueError(f"'{text}' is neither the number of a slice nor a range, such as 17,40-42")
         first, last = int(match[1]), int(match[2] or match[1])
         if last < first:
