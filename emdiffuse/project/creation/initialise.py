@@ -1,9 +1,7 @@
 """`emdiffuse init`: write a workflow folder for raw data.
 
-Conventions
------------
-* Information missing from the files is taken from the options, or asked for. Without a terminal, an error
-  names the option to add: nothing is guessed.
+Information missing from the files is taken from the options, or asked for. Without a terminal, an error
+names the option to add: nothing is guessed.
 """
 
 from __future__ import annotations
@@ -289,7 +287,6 @@ def _complete_cluster(cluster: Cluster, ask: Ask | None) -> Cluster:
 
 
 def _ask_partition(ask: Ask, gpu: str, names: Sequence[str], default: str) -> str:
-    """Ask for one of the partitions of the cluster."""
     question = f"Partition for jobs {gpu} a GPU ({', '.join(names)})?"
     while (answer := ask(question, default).strip()) not in names:
         logger.warning("there is no partition %s", answer)

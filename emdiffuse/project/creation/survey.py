@@ -168,7 +168,6 @@ def _similarity(first: NDArray[Any], second: NDArray[Any]) -> float:
 
 
 def _inspect_source(path: str, folder: Path) -> RawData:
-    """Inspect one source."""
     source = open_source(path)
     size = source.voxel_size or UNKNOWN
     kind: Kind = "images" if source.shape[0] == 1 else "volume"

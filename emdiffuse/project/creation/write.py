@@ -58,7 +58,7 @@ def _render(template: str, **values: object) -> str:
         undefined=jinja2.StrictUndefined,
     )
     environment.filters["number"] = lambda value: f"{value:.15g}"
-    environment.filters["name"] = _yaml_name
+    environment.filters["name"] = _yaml_line
     environment.filters["quoted"] = _yaml_string
     environment.filters["flow"] = _yaml_line
     environment.filters["held_out"] = held_out
@@ -106,14 +106,10 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
     )
 
 
-def _yaml_name(text: str) -> str:
-    """Return a name for YAML, quoted if it would be read as a number, a truth value or a comment."""
-    return yaml.safe_dump(text, allow_unicode=True, width=10**6).splitlines()[0]
-
-
 def _yaml_line(value: object) -> str:
-    """Return a number, a list or a mapping as one line of YAML."""
-    return yaml.safe_dump(value, default_flow_style=True, sort_keys=False, width=10**6).splitlines()[0]
+    """Return a value as one line of YAML; a name is quoted only if it would be read as something else."""
+    text = yaml.safe_dump(value, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**6)
+    return text.splitlines()[0]
 
 
 def _yaml_string(text: str) -> str:
@@ -135,7 +131,7 @@ def _resource_value(text: str) -> str:
         evaluates = not text.isdecimal() and (not names or names[0] in (*dir(builtins), *SNAKEMAKE_NAMES))
     if evaluates:
         return _yaml_string(repr(text))
-    return _yaml_name(text) if text[0].isalpha() and text.isprintable() else _yaml_string(text)
+    return _yaml_line(text) if text[0].isalpha() and text.isprintable() else _yaml_string(text)
 
 
 def sheet_text(restored: tuple[RawData, ...]) -> str:

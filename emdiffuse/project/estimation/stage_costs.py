@@ -16,7 +16,7 @@ from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
 from emdiffuse.project.estimation.speed import Trials
-from emdiffuse.project.estimation.workload import MAX_GPU_THREADS, helper_count
+from emdiffuse.project.estimation.workload import MAX_GPU_THREADS, NO_MOVES, helper_count
 from emdiffuse.project.rules import RULES, Rate
 from emdiffuse.restoration.planning.footprint import held_voxels
 from emdiffuse.restoration.running.regions import CHECKPOINT_SECONDS
@@ -121,7 +121,7 @@ def _dataset_work(estimate: Estimate, name: str, trials: Trials) -> Iterator[Wor
         yield Work("register")
     else:
         yield Work("register", RATES["register"].slice * min(shape[0], CHECKED_PAIRS))
-        if dataset.alignment.method not in ("auto", "check"):
+        if dataset.alignment.method not in NO_MOVES:
             yield Work("align", RATES["align"].seconds(shape), helper_count("align", prod(shape)), bytes=size)
 
 

@@ -7,10 +7,9 @@ only in the main process: the cluster job runs its jobs one after another anyway
 
 from __future__ import annotations
 
-import json
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -52,7 +51,7 @@ class Scheduling:
 
     def __init__(self, run: Run) -> None:
         self.run, self.invocation, self.limits = run, run.invocation, dict[str, int]()
-        self._members: dict[str, Member | None] = {}
+        self._members: dict[Hashable, Member | None] = {}
 
     @cached_property
     def workload(self) -> workload.Workload:
@@ -275,5 +274,5 @@ class Scheduling:
         return re.findall(r"\w+", " ".join(re.findall(r"(?m)^localrules:(.*(?:\n[ \t].*)*)", text)))
 
 
-def _key(rule: str, wildcards: Mapping[str, str]) -> str:
-    return json.dumps([rule, *sorted(wildcards.items())])
+def _key(rule: str, wildcards: Mapping[str, str]) -> Hashable:
+    return rule, frozenset(wildcards.items())
