@@ -7,8 +7,7 @@ Conventions
   published networks learn from interpolated planes instead, as does work that an earlier version began.
 * The far end of the volume along y is held out. The starting model is kept unless the trained one is clearly
   better on it (`training.result`).
-* The stages work in a folder beside the model (``.NAME.adapting``), which remains after an interruption or a
-  kill, so that the same command resumes. It is removed when the model is complete.
+* The stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
   missing, or the new one. An earlier model of other data is kept beside it.
 * A denoiser learns from neighbouring slices (`distillation`). One that learned from noisy images itself goes

@@ -155,12 +155,12 @@ def _denoised_with(folder: Path, neighbours: bool | None) -> str:
 
 
 def _fill(request: Request, survey: Survey, folder: Path, chained: bool) -> Step:
+    sampler, model = request.sampler, read_description(folder)
     action, regular = f"the gaps with {name_of(folder)}", survey.factor > 1 and not survey.uneven
-    if (regular or chained) and read_description(folder).only_interpolates(survey.factor, request.sampler):
+    if (regular or chained) and model.only_interpolates(survey.factor, sampler):
         action = f"gaps of less than 2 pixels by interpolation, and any others with {name_of(folder)}"
     reason = f"the {'thick' if request.thickness else 'thin'} slices are {survey.factor:.3g} pixels apart"
     reason += " on average" * survey.uneven + ", and some are missing" * survey.missing
-    sampler, model = request.sampler, read_description(folder)
     if sampler.empty == "plain" or (sampler.empty is None and (sampler.draws or not model.corrects_slices)):
         reason += "; empty regions, such as resin, may only be interpolated, unless `empty: restore` is set"
     if sampler.even:  # which `view --model` turns on by itself

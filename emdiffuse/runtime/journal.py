@@ -140,7 +140,6 @@ class _Records:
 
     @property
     def folder(self) -> Path | None:
-        """The folder of the records."""
         return self.journal.folder and self.journal.folder / self.step
 
     def read(self, task: range) -> list[Any] | None:

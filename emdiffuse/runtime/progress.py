@@ -35,7 +35,6 @@ class _AboveBars(logging.StreamHandler[TextIO]):
     """Writes messages to standard error, above the progress bars."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Remove the bars, write a message, and draw them again."""
         with tqdm.external_write_mode(self.stream):
             super().emit(record)
 
@@ -52,7 +51,6 @@ class _LogFile(logging.FileHandler):
             Status().write(self._status)  # a requeued job has left one
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write a message."""
         super().emit(record)
         failed = record.levelno >= logging.ERROR
         status = Status(error=record.getMessage()) if failed else getattr(record, "status", None)
@@ -105,10 +103,9 @@ def setup(log: Path | None = None) -> None:
     for handler in handlers:
         handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
         logger.addHandler(handler)
-    if log is None:
-        return
-    node = os.environ.get("SLURMD_NODENAME") or socket.gethostname()
-    logger.info("emdiffuse %s on node %s, process %d", __version__, node, os.getpid())
+    if log is not None:
+        node = os.environ.get("SLURMD_NODENAME") or socket.gethostname()
+        logger.info("emdiffuse %s on node %s, process %d", __version__, node, os.getpid())
 
 
 @contextmanager
