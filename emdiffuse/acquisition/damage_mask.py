@@ -6,14 +6,14 @@ damage. Such a mask marks most of the stack, or the same region in one slice aft
 
 from __future__ import annotations
 
-from math import ceil, prod
+from math import prod
 
 import numpy as np
 
 from emdiffuse.acquisition.local_repair import REACH
-from emdiffuse.core.boxes import Box, ceil_to, cells_in, shape_of
+from emdiffuse.core.boxes import ceil_to, shape_of
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.labels import stretched
+from emdiffuse.readers.labels import random_cells, stretched
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
@@ -51,7 +51,9 @@ def marked_share(mask: Source, z: int) -> float:
 
 def _coverage(mask: Source) -> tuple[float, float, bool]:
     """Return the fractions that are marked, and marked through `RUN` slices, and whether they are exact."""
-    regions, exact = _regions(mask)
+    cell, exact = list(map(ceil_to, (RUN, SIDE, SIDE), mask.block)), prod(mask.shape) <= MAX_READ
+    most = MAX_READ if exact else max(MAX_READ // prod(cell), 3)
+    regions = sorted(random_cells(mask.shape, cell, most))  # in the order of the file
     marked = persistent = 0
     for z, y, x in regions:
         throughout = np.ones(shape_of((y, x)), np.bool_)
@@ -63,16 +65,3 @@ def _coverage(mask: Source) -> tuple[float, float, bool]:
             persistent += int(np.count_nonzero(throughout)) * (z.stop - z.start)
     total = sum(prod(shape_of(region)) for region in regions)
     return marked / total, persistent / total, exact
-
-
-def _regions(mask: Source) -> tuple[list[Box], bool]:
-    """Return regions of whole blocks that are read for the coverage, and whether they cover the mask."""
-    cell = [ceil_to(least, step) for least, step in zip((RUN, SIDE, SIDE), mask.block, strict=True)]
-    if prod(mask.shape) <= MAX_READ:
-        return [box for _, box in cells_in(tuple(slice(0, n) for n in mask.shape), cell, mask.shape)], True
-    counts = [ceil(n / side) for n, side in zip(mask.shape, cell, strict=True)]
-    size = min(max(MAX_READ // prod(cell), 3), prod(counts))
-    chosen = np.random.default_rng(0).choice(prod(counts), size, replace=False)
-    corners = np.transpose(np.unravel_index(np.sort(chosen), counts)) * cell
-    ends = np.minimum(corners + cell, mask.shape)
-    return [tuple(map(slice, a, b)) for a, b in zip(corners.tolist(), ends.tolist(), strict=True)], False

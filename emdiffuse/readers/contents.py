@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Raw
 from emdiffuse.config.sources import Kind
+from emdiffuse.core.boxes import cells_in
 from emdiffuse.imaging.voxels import Voxels
 
 if TYPE_CHECKING:
@@ -80,10 +81,8 @@ class Chunked(Protocol):
 
 def boxes_of(region: Index, steps: Sequence[int]) -> Iterator[tuple[slice, ...]]:
     """Yield the boxes of the chunks that a region of an array needs, up to the end of the region."""
-    ends = [(n, n + 1) if isinstance(n, int) else (n.start, n.stop) for n in region]
-    ranges = [range(a // step * step, b, step) for (a, b), step in zip(ends, steps, strict=True)]
-    for corner in itertools.product(*ranges):
-        yield tuple(slice(a, min(a + step, b)) for a, step, (_, b) in zip(corner, steps, ends, strict=True))
+    box = tuple(slice(n, n + 1) if isinstance(n, int) else n for n in region)
+    return (cell for _, cell in cells_in(box, steps, [side.stop for side in box]))
 
 
 class Axis(NamedTuple):

@@ -14,6 +14,7 @@ import hashlib
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from math import prod
 from typing import Any
 
 import numpy as np
@@ -21,7 +22,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import ArrayName, Reading
 from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.core.boxes import ceil_to
+from emdiffuse.core.boxes import Box, ceil_to
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot
@@ -106,16 +107,20 @@ def open_segmentation(path: str | os.PathLike[str], reading: Reading) -> Source 
     return None
 
 
+def random_cells(shape: Sequence[int], cell: Sequence[int], most: int) -> Iterator[Box]:
+    """Yield at most so many cells of a regular grid over a shape, in a random but fixed order."""
+    counts = [-(-n // side) for n, side in zip(shape, cell, strict=True)]
+    for number in np.random.default_rng(0).choice(prod(counts), min(most, prod(counts)), replace=False):
+        corner = np.array(np.unravel_index(number, counts)) * cell
+        yield tuple(map(slice, corner.tolist(), np.minimum(corner + cell, shape).tolist()))
+
+
 def _scattered_planes(labels: Source) -> Iterator[NDArray[Any]]:
     """Yield parts (y, x) of slices in random order; a mask may be empty almost everywhere."""
-    cell = np.array([ceil_to(least, step) for least, step in zip((1, SIDE, SIDE), labels.block, strict=True)])
-    counts = -(-np.array(labels.shape) // cell)
-    total = int(counts.prod())
+    cell = list(map(ceil_to, (1, SIDE, SIDE), labels.block))
     sparse = next(labels.missing_chunks(), None) is not None
-    searched = min(total, MAX_SEARCHED // int(cell.prod()) + 1) if sparse else total
-    for number in np.random.default_rng(0).choice(total, searched, replace=False):
-        corner = np.array(np.unravel_index(number, counts)) * cell
-        z, y, x = map(slice, corner.tolist(), np.minimum(corner + cell, labels.shape).tolist())
+    most = MAX_SEARCHED // prod(cell) + 1 if sparse else prod(labels.shape)
+    for z, y, x in random_cells(labels.shape, cell, most):
         for plane in labels.read(z.start, z.stop, y, x):
             rows, columns = (range(0, n, SIDE) for n in plane.shape)
             yield from (plane[top : top + SIDE, left : left + SIDE] for top in rows for left in columns)
