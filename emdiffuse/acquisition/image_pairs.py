@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -103,11 +104,8 @@ def acquire_pairs(
     settings |= selection or {}
     files = [Path(path) for path in listing.files()]
     state = state_of_files(files)
-    if reuse(
-        out,
-        lambda: made_by("acquire", name, settings, raw(file_checksums(files, name))),
-        lambda: {"dataset": name},
-    ):
+    sources = cache(lambda: file_checksums(files, name))
+    if reuse(out, lambda: made_by("acquire", name, settings, raw(sources())), lambda: {"dataset": name}):
         require_state(files, state, folder)
         return
     skipped = _unpaired(folder, listing.alone, keep_going)
@@ -145,7 +143,6 @@ def acquire_pairs(
         if not fields:
             raise DataError(f"{folder}: none of the {len(listing.pairs)} pairs can be used; see the warnings")
         logger.info("%s: %d of %d pairs can be used", name, len(fields), len(listing.pairs))
-        sources = file_checksums(files, name)
         z, y, x = voxel_size
         if x != UNKNOWN_PIXEL:
             y, x = (side * (typical.ratio / whole) for side in (y, x))
@@ -154,11 +151,11 @@ def acquire_pairs(
         facts = PairsFacts(
             stage="acquire",
             dataset=name,
-            made=made_by("acquire", name, settings, raw(sources)),
+            made=made_by("acquire", name, settings, raw(sources())),
             scale=whole,
             sources=tuple(
                 file.model_copy(update={"pages": tuple(pages[path])})
-                for file in sources
+                for file in sources()
                 if (path := Path(file.path)) in pages
             ),
             skipped=skipped,
