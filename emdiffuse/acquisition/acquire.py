@@ -1,10 +1,9 @@
 """Convert raw files to canonical OME-Zarr, and make anisotropic volumes from isotropic ones.
 
 * Axes are (z, y, x), voxel sizes are in nanometers; values keep their stored type.
-* Memory does not grow with the volume: see `streaming`. Measurements are recorded in the facts: `intensity`,
-  and for a volume `missing` (see `repair`).
+* Memory does not grow with the volume: see `streaming`.
 * The intensity range of each slice is measured here, once for all stages: see `statistics` and
-  `emdiffuse.stores.intensity`.
+  `emdiffuse.stores.intensity`. For missing slices see `repair`.
 * A volume is built in a work folder beside its final path, and renamed. Workers may share the work ahead of
   the process that finishes it, and interrupted work resumes: see `emdiffuse.runtime.journal`.
 """

@@ -4,7 +4,6 @@ Conventions
 -----------
 * A missing chunk is damage, unless `missing_chunks` is ``fill``. A chunk that the index of an existing shard
   leaves out is empty: the fill value.
-* On disk missing chunks are found when an array is opened, at a URL when they are read.
 """
 
 from __future__ import annotations

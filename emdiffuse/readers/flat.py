@@ -1,11 +1,7 @@
 """Files of contiguous uncompressed pixels: MRC, raw, FIB-SEM, Amira, NRRD, NumPy, old TIFF.
 
-Conventions
------------
-* Files are read through memory maps that are reopened for each part, so that parts already read do not stay
-  in memory.
-* A compressed file (``.gz``, ``.bz2``) is decompressed once, into an unnamed scratch file that disappears
-  with the process.
+Files are read through memory maps that are reopened for each part, so that parts already read do not stay in
+memory.
 """
 
 from __future__ import annotations
@@ -79,7 +75,7 @@ class MappedArray:
 
 
 def bytes_of(location: Location) -> Path | IO[bytes]:
-    """Return a file, or its decompressed bytes if it is compressed."""
+    """Return a file, or a `scratch_file` of its bytes if it is compressed (``.gz``, ``.bz2``)."""
     reader = OPENERS.get(location.file.suffix.lower())
     if reader is None:
         return location.file

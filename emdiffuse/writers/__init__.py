@@ -81,18 +81,13 @@ def format_of(path: Path) -> VolumeFormat:
     )
 
 
-def require_library(path: Path, format: VolumeFormat) -> None:
-    """Refuse an output whose format needs an extra that is not installed."""
-    if library := _LIBRARIES.get(format):
-        require(library, "formats", f"{path}: writing {format.upper()}")
-
-
 def require_writable(
     path: Path, inputs: Iterable[Path | str], overwrite: bool = False, format: VolumeFormat | None = None
 ) -> None:
     """Refuse an output that lacks its library, is an input, or would replace what emdiffuse did not write."""
     format = format or format_of(path)
-    require_library(path, format)
+    if library := _LIBRARIES.get(format):
+        require(library, "formats", f"{path}: writing {format.upper()}")
     if format.folder:
         require_own_folder(path, inputs, overwrite=overwrite)
     else:

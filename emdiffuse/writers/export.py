@@ -1,8 +1,6 @@
 """Export a volume, an image or a movie of any readable format for other programs.
 
-* Coarser levels of an OME-Zarr are copied, unless voxels are resampled.
-* Intensities are changed only by `bits`, and the range that this maps is stated.
-* Labels keep their values: they are resampled by nearest neighbour, also for coarser levels.
+Coarser levels of an OME-Zarr are copied, unless voxels are resampled. Intensities are changed only by `bits`.
 """
 
 from __future__ import annotations

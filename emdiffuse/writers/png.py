@@ -12,7 +12,7 @@ import numpy as np
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.stores.placement import RECORD
-from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.output_image import OutputImage, slices_of
 
 
 def write_png(path: Path, image: OutputImage, destination: Path) -> None:
@@ -26,6 +26,5 @@ def write_png(path: Path, image: OutputImage, destination: Path) -> None:
     text.add_text("Description", image.history)
     if image.record:
         text.add_text(RECORD, image.record)
-    _, height, width = image.voxels.shape
-    pixels = np.asarray(image.voxels[slice(0, 1), slice(0, height), slice(0, width)])[0]
+    (pixels,) = slices_of(image.voxels, np.asarray)
     Image.fromarray(pixels).save(path, "PNG", pnginfo=text)

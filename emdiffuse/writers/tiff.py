@@ -7,7 +7,6 @@ Conventions
   ``.ome.tif``. A single image of any other format is a plain TIFF.
 * Every file records how it was made: in the tag ImageHistory (TIFF/EP, ISO 12234-2), and where users look:
   the OME description, the ImageJ info, or an otherwise empty description.
-* Slices are written one by one, and are never all in memory.
 """
 
 from __future__ import annotations

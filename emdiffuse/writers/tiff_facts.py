@@ -110,8 +110,9 @@ def tiff_facts(path: Path, choice: tuple[int, int] = (0, 0)) -> TiffFacts:
         imagej = tif.imagej_metadata or {}
         image: dict[str, str] = {}
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
-            attributes = ome_image(tif, number)
-            image = {key: str(attributes[key]) for key in KEPT_OME if key in attributes}
+            element = ome_image(tif, number)
+            texts = element.attrib | {str(child.tag): child.text for child in element if child.text}
+            image = {key: texts[key] for key in KEPT_OME if key in texts}
         labels = imagej.get("Labels", ())
         return TiffFacts(
             kind,

@@ -193,7 +193,7 @@ def average_frames(
         image, mask = frames.aligned(number, fit)
         local = enlarge(trust[number], image.shape) if correct else np.ones_like(image)
         result.add(image, weights[number] * local * mask)
-    drift = max(fit.displacement.drift for fit in fits.values())
+    drift = max(float(np.hypot(*fit.displacement.shift)) for fit in fits.values())
     image = result.image
     if frames.patterned:
         motion = [(weights[number], fit.displacement.shift) for number, fit in fits.items()]

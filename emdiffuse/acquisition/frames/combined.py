@@ -172,7 +172,7 @@ class FusedDetectors(_Combination):
                 announce(message + SWITCH, self.name, name, np.hypot(*match.offset), names[primary])
             logger.info(
                 "%s: channel %s%s is added to channel %s where they agree, with a relative weight of %.2f",
-                self.name, name, ", inverted," * (match.gain < 0), names[primary], match.weight,
+                self.name, name, ", inverted," * (match.gain < 0), names[primary], match.weights[0],
             )  # fmt: skip
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:

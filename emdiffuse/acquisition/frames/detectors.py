@@ -53,9 +53,9 @@ class Match:
     difference_noise: NDArray[np.float64]
 
     @property
-    def weight(self) -> float:
-        """Weight in the finest band where the contrast agrees, relative to the primary detector."""
-        return float(self.primary_noise[0] / (self.difference_noise[0] - self.primary_noise[0]))
+    def weights(self) -> NDArray[np.float64]:
+        """Weight in each band where the contrast agrees, relative to the primary detector."""
+        return self.primary_noise / (self.difference_noise - self.primary_noise)
 
 
 def _blur(image: Image, sigma: float) -> Image:
@@ -148,9 +148,7 @@ def _excess_noise(primary: Image, matches: Sequence[Match]) -> Image:
     A denoiser would take a small patch of stronger noise for structure, and keep it.
     """
     noise = matches[0].primary_noise
-    weight = 1 + sum(
-        match.primary_noise / (match.difference_noise - match.primary_noise) for match in matches
-    )
+    weight = 1 + sum(match.weights for match in matches)
     excess = np.zeros_like(primary)
     for band, variance, limit in zip(_bands(primary), noise, 1 - weight**-0.5, strict=True):
         excess += np.nan_to_num(

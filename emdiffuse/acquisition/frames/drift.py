@@ -50,11 +50,6 @@ class Displacement:
         """The median displacement (y, x), in pixels."""
         return np.asarray(np.median(self.field, axis=(1, 2)))
 
-    @property
-    def drift(self) -> float:
-        """Length of the median displacement, in pixels."""
-        return float(np.hypot(*self.shift))
-
     def apply(self, frame: Image, measured: Mask) -> tuple[Image, Mask]:
         """Resample a frame, and the mask of its measured pixels, onto the template's grid."""
         if not self.field.any():

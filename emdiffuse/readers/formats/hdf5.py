@@ -6,8 +6,7 @@ Conventions
   labels.
 * The voxel size is that of ``element_size_um`` (ImageJ, ilastik; one number or one per axis), or of
   ``resolution`` (CREMI, in nanometers, with ``offset``).
-* BigDataViewer stores unsigned pixels as signed ones. Velox stores frames on the last axis. Imaris pads its
-  chunks: pixels beyond the stated size are not part of the image.
+* BigDataViewer stores unsigned pixels as signed ones. Imaris pads its chunks beyond the stated size.
 * HDF5 reads a chunk that was never written as its fill value. Here it counts as missing, as in any other
   store.
 * Additional compressions (Blosc, LZ4, Zstandard, ...) need hdf5plugin.

@@ -9,7 +9,7 @@ Conventions
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -73,17 +73,11 @@ def _factor(length: int, reduced: int) -> float:
     return ratio if abs(length - reduced * ratio) < ratio else length / reduced
 
 
-def ome_image(tif: tifffile.TiffFile, series: int) -> Mapping[str, str]:
-    """Return attributes and texts of an OME image; raise KeyError if there are none.
+def ome_image(tif: tifffile.TiffFile, series: int) -> ElementTree.Element:
+    """Return the OME metadata of an image, without namespaces; raise KeyError if there are none.
 
     Values stay strings; tifffile's own parser would turn a name such as "488" into an integer.
     """
-    image = _ome_element(tif, series)
-    return image.attrib | {str(child.tag): child.text for child in image if child.text}
-
-
-def _ome_element(tif: tifffile.TiffFile, series: int) -> ElementTree.Element:
-    """Return the OME metadata of an image, without namespaces; raise KeyError if there are none."""
     if not tif.ome_metadata:
         raise KeyError("OME")
     root = ElementTree.fromstring(tif.ome_metadata)
@@ -95,7 +89,7 @@ def _ome_element(tif: tifffile.TiffFile, series: int) -> ElementTree.Element:
 def channels_of(tif: tifffile.TiffFile, series: int) -> list[Channel]:
     """Return names and display ranges of the channels, if OME or ImageJ state them."""
     with contextlib.suppress(KeyError, IndexError, ElementTree.ParseError):
-        channels = _ome_element(tif, series).iterfind("Pixels/Channel")
+        channels = ome_image(tif, series).iterfind("Pixels/Channel")
         return [Channel(channel.get("Name")) for channel in channels]
     properties = tif.imagej_metadata or {}
     with contextlib.suppress(KeyError, TypeError, ValueError):
@@ -108,7 +102,7 @@ def _position(tif: tifffile.TiffFile, series: int, size: Size) -> tuple[float, f
     """Return the position (z, y, x) of the first voxel in nanometers, as far as it is stated."""
     origin = [0.0, 0.0, 0.0]
     with contextlib.suppress(KeyError, IndexError, ValueError, ElementTree.ParseError):
-        first = _ome_element(tif, series).findall("Pixels/Plane")[0]
+        first = ome_image(tif, series).findall("Pixels/Plane")[0]
         for i, axis in enumerate("ZYX"):
             unit = unit_of(first.get(f"Position{axis}Unit", "reference frame"))
             origin[i] = float(first.get(f"Position{axis}", 0)) * (unit or 0.0)
@@ -121,7 +115,7 @@ def _position(tif: tifffile.TiffFile, series: int, size: Size) -> tuple[float, f
 def _interval(tif: tifffile.TiffFile, series: int) -> float | None:
     """Return the seconds between two frames, or None."""
     with contextlib.suppress(KeyError, IndexError, ElementTree.ParseError):
-        pixels = _ome_element(tif, series).findall("Pixels")[0]
+        pixels = ome_image(tif, series).findall("Pixels")[0]
         return seconds_of(Axis("t", pixels.attrib["TimeIncrement"], pixels.get("TimeIncrementUnit", "s")))
     with contextlib.suppress(KeyError, TypeError, ValueError):
         return float((tif.imagej_metadata or {})["finterval"]) or None
@@ -129,7 +123,7 @@ def _interval(tif: tifffile.TiffFile, series: int) -> float | None:
 
 
 def _ome(tif: tifffile.TiffFile, series: int) -> Size | None:
-    pixels = _ome_element(tif, series).findall("Pixels")[0]
+    pixels = ome_image(tif, series).findall("Pixels")[0]
     size = "PhysicalSize"
     return size_of([Axis(a, pixels.get(f"{size}{a}"), pixels.get(f"{size}{a}Unit", "µm")) for a in "ZYX"])
 

@@ -36,6 +36,7 @@ from emdiffuse.core.boxes import intersect, relative_to, shape_of
 from emdiffuse.readers.axes import letters_of
 from emdiffuse.readers.chunked import KeyedArray
 from emdiffuse.readers.contents import Axis, Image, Index, Level, Location, Metadata, boxes_of
+from emdiffuse.readers.flat import head
 from emdiffuse.readers.formats import n5, precomputed, zarr
 from emdiffuse.readers.reasons import Reason, read_errors
 from emdiffuse.readers.stores import NoResponseError, read_json, read_optional_json
@@ -201,9 +202,7 @@ class Header(NamedTuple):
 def read_header(file: Path) -> Header:
     """Read a header."""
     with read_errors(str(file), "WKW file"):
-        with file.open("rb") as stream:
-            content = stream.read(HEADER.size)
-        magic, version, sides, compression, kind, size, offset = HEADER.unpack(content)
+        magic, version, sides, compression, kind, size, offset = HEADER.unpack(head(file, HEADER.size))
         is_supported = version == 1 and 1 <= kind <= len(TYPES) and compression in (RAW, LZ4, LZ4HC)
         if magic != b"WKW" or not is_supported:
             raise ValueError("its header is of an unknown kind")
