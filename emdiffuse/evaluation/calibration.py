@@ -9,7 +9,6 @@ Conventions
 * The exchangeable *unit* of the bound is never a voxel: it is an image, if there are enough images for the
   bound, or else a block of some pixels a side, of one image or one gap. Blocks of one field resemble each
   other, so the guarantee then holds for other blocks of similar fields, not for other specimens.
-* Without ground truth, a second noisy scan of the same fields may stand in for it: `second_scan`.
 * Voxels of real slices, which are copied, do not count. Training data are refused (`comparison`).
 """
 

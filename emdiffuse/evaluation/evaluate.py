@@ -2,7 +2,6 @@
 
 Conventions
 -----------
-* Axes are (z, y, x). Output slice 0 is real slice 0 is truth slice 0; all volumes share the lateral grid.
 * Only *generated* slices count, since every method passes through the real ones (``real_step_ratio``, the
   step from a generated to a real slice, is the exception). In xz and yz planes the structural similarity is
   computed on whole planes, and its values on generated rows are counted.
@@ -11,14 +10,12 @@ Conventions
   PSNR: they are counted as ``identical`` and left out of its mean, which is null if there are no others. For
   images, ``psnr_fitted`` is the PSNR after the scale and offset that best fit each image to its truth.
 * Intervals are 95 % bootstrap intervals of that mean. Neighbouring planes resemble each other, so the
-  bootstrap draws gaps or images (xy), runs of planes (xz, yz) or blocks (shells), the same for every method;
-  if a sample of blocks is measured, it draws blocks (`blocks`).
+  bootstrap draws groups of them (`BlockLayout.groups`), the same for every method.
 * Shell correlation (``xyz``) uses whole blocks including real slices, because a single gap is too thin.
 * Baselines are measured once per input and truth and stored plane by plane; each restoration is measured
   separately, and compared with them on the same planes.
-* Blocks include the margin that the windows need. Memory depends only on the block size, and the numbers do
-  not depend on blocks, except for FSIM, MS-SSIM, LPIPS and the spectra, which are computed on tiles, and the
-  baselines for which the module `baselines` states it.
+* Memory depends only on the block size. The numbers do not depend on blocks, except for FSIM, MS-SSIM, LPIPS
+  and the spectra, which are computed on tiles, and the baselines for which the module `baselines` states it.
 * Each thread takes a block, and reads its ground truth once for all methods. Blocks are summed in order, so
   that the numbers do not depend on the number or timing of threads.
 """

@@ -8,7 +8,6 @@ Conventions
   `emdiffuse.evaluation.smoothing`.
 * The input itself is a method. For a volume it is the nearest real slice: ``nearest`` in tables of numbers,
   ``input`` in images.
-* Restorations of the same input by other models are methods too, named by `beside`.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ def reference_of(task: str) -> str:
 
 
 def beside(model: str) -> str:
-    """Return the name of a restoration by another model."""
+    """Return the method name of a restoration of the same input by another model."""
     return f"{_BESIDE}{model}"
 
 

@@ -5,8 +5,7 @@ Conventions
 * Around each window every second slice is kept, so that the gap is twice as wide as the gaps that the model
   is to fill. A slice in the middle is restored and interpolated from the same kept slices.
 * Errors are mean squared differences from the measured slice, in squared grey levels. Its noise is part of
-  each error, but is independent of both estimates: it cancels in the difference of two errors, and brings
-  their ratio closer to 1 (`gaps.GapCheck`).
+  each error, but is independent of both estimates; `gaps` states what follows from that.
 * The model sees the kept slices as the same tissue at half the number of slices. Gaps wider than
   `MAXIMUM_FACTOR` pixels are clamped to this width.
 """

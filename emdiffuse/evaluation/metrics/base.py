@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
 
+Image = NDArray[Any]
 Vector = NDArray[np.float64]
 Scores = dict[str, dict[str, Vector]]
 """Values of all planes, by orientation and name; NaN where undefined."""

@@ -1,10 +1,7 @@
 """Continuity along z: how much neighbouring slices differ, relative to the truth.
 
-Conventions
------------
-* See `emdiffuse.evaluation.metrics`. A step is the mean absolute difference of two neighbouring slices. Steps
-  between two generated slices, and between a generated slice and a real one, are separate: the second
-  reveals a restoration that jumps where it meets the real slices.
+Steps between two generated slices, and between a generated slice and a real one, are separate: the second
+reveals a restoration that jumps where it meets the real slices.
 """
 
 from __future__ import annotations
@@ -15,8 +12,6 @@ import numpy as np
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector, ratio
-
-STEPS = ("step_ratio", "real_step_ratio")
 
 
 class Continuity(Metric):
@@ -42,7 +37,7 @@ class Continuity(Metric):
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
         if not setting.images:
-            self.per_plane(*STEPS, entries=(2,))
+            self.per_plane("step_ratio", "real_step_ratio", entries=(2,))
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the steps from generated slices to their neighbours, each step once."""

@@ -12,10 +12,9 @@ from numpy import fft
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, ratio
+from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, ratio
 from emdiffuse.imaging.resampling import block_means
 
-Image = NDArray[Any]
 Map = NDArray[np.float64]
 
 _SCALES, _ORIENTATIONS = 4, 4

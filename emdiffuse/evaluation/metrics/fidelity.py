@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from math import inf, log10, sqrt
-from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import PLANES, EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector, ratio
-
-Image = NDArray[Any]
+from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, Vector, ratio
 
 
 def psnr_of(mean_squared_error: float, data_range: float) -> float:

@@ -11,16 +11,14 @@ Conventions
 from __future__ import annotations
 
 from math import prod
-from typing import Any
 
 import cv2
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import MARGIN, PLANES, EvaluationBlock, inside
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, ratio
+from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, ratio
 
-Image = NDArray[Any]
 Map = NDArray[np.float32]
 Terms = tuple[Map, Map]
 
@@ -206,7 +204,7 @@ class Similarity(Metric):
 
     def _add_scales(self, image: Map, truth: Map, terms: Terms, block: EvaluationBlock, row: int) -> None:
         """Add MS-SSIM of a tile, reusing its SSIM as the finest scale."""
-        y, x = (slice(indices[0], indices[-1] + 1) for indices in block.counted[1:])
+        _, y, x = block.own
         finest = (terms[0][y, x], terms[1][y, x])
         index, size = block.places[0][row], image.size
         value = _over_scales(image, truth, finest, self.setting.centre, self.setting.data_range)

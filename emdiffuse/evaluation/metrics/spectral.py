@@ -20,9 +20,8 @@ from numpy import fft
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector, ratio
+from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, Vector, ratio
 
-Image = NDArray[Any]
 Map = NDArray[np.float64]
 Spectrum = NDArray[Any]
 

@@ -13,9 +13,7 @@ def chart(title: str, history: list[dict[str, Any]], keys: dict[str, str]) -> di
     lines = {}
     for key, label in keys.items():
         points = [(e["step"], e[key]) for e in history if isinstance(e.get(key), int | float)]
-        points = [(x, y) for x, y in points if math.isfinite(y)]
-        if points:
-            lines[label] = points
+        lines[label] = [(x, y) for x, y in points if math.isfinite(y)]
     return plot(title, lines, "{} steps") if any(len(points) > 1 for points in lines.values()) else None
 
 

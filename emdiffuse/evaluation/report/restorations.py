@@ -250,7 +250,7 @@ def hatched(view: View) -> NDArray[np.float32] | None:
     empty = blocks[np.ix_(y - y[0], x - x[0])] > 127
     if not empty.any():
         return None
-    values = view.plane("restored", 0).copy()
+    values = view.plane("restored", 0)
     lines = (np.add.outer(np.arange(len(rows)), np.arange(len(columns))) % PERIOD) < 2
     black, white = view.contrast
     # black on resin, which is bright, and white outside of the field, which is black

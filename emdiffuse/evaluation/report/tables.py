@@ -1,11 +1,7 @@
 """The tables of the report, on the page and as files: every metric of every method.
 
-Conventions
------------
-* An evaluation is the result of `evaluation.evaluate`: ``methods[method][orientation][metric]`` with mean,
-  low and high (null if unknown), and the ``units`` of the metrics.
-* The best of a column is marked if higher, or lower, is better by definition; other metrics are not
-  ranked. Values that print the same share the mark.
+An evaluation is the result of `evaluation.evaluate`. The best of a column is marked if higher, or lower, is
+better by definition; other metrics are not ranked. Values that print the same share the mark.
 """
 
 from __future__ import annotations

@@ -11,7 +11,6 @@ Conventions
   on either side.
 * Sheets are lossless if their budget allows; otherwise ``error`` is the root mean square error of an
   intensity.
-* Memory is bounded by the region.
 """
 
 from __future__ import annotations

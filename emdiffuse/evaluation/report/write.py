@@ -4,8 +4,7 @@ Conventions
 -----------
 * Nothing here changes a number: `evaluation`, `registration` and `training` measured what is shown; missing
   results are omitted.
-* The first screen has `pictures`, tables of the restorations (`overview`) and stages (`pipeline`).
-  Details follow for a limited number of restorations, so that a large sheet stays quick to open.
+* Only a limited number of restorations are shown in detail, so that a large sheet stays quick to open.
 * The file needs no network, and its content security policy forbids using one. It stays below 15 MB.
 """
 
