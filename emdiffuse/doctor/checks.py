@@ -1,10 +1,6 @@
 """Check what this machine can do, and say what to change.
 
-Conventions
------------
-* A check changes nothing; files written to measure the speed of a disk are removed.
-* A check is *fatal* if the package cannot work at all, or computes wrongly.
-  Anything else that could be better has advice.
+A check changes nothing; files written to measure the speed of a disk are removed.
 """
 
 from __future__ import annotations
@@ -70,7 +66,7 @@ LIBRARIES = {
 
 @dataclass(frozen=True)
 class Check:
-    """The result of a check. `advice` is empty if all is well; `fatal` means that nothing works."""
+    """A finding. `advice` is empty if all is well; `fatal` means that nothing works or results are wrong."""
 
     subject: str
     finding: str
@@ -133,11 +129,8 @@ def text(checks: list[Check]) -> str:
 
 def _python() -> Check:
     finding = f"{platform.python_version()} ({sys.executable})"
-    version = sys.version_info[:2]
-    supported = f"{OLDEST[0]}.{OLDEST[1]} to {NEWEST[0]}.{NEWEST[1]}"
-    if version < OLDEST:
-        return Check("Python", finding, f"install Python {supported}", fatal=True)
-    return Check("Python", finding, f"the tests run with {supported} only" if version > NEWEST else "")
+    advice = f"the tests run with {OLDEST[0]}.{OLDEST[1]} to {NEWEST[0]}.{NEWEST[1]} only"
+    return Check("Python", finding, advice if sys.version_info[:2] > NEWEST else "")
 
 
 def _torch() -> Iterator[Check]:

@@ -49,7 +49,7 @@ def test_doctor_accepts_this_machine(tmp_path):
 
 
 def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "version_info", (3, 10, 0, "final", 0))
+    monkeypatch.setattr(sys, "version_info", (3, 99, 0, "final", 0))
     monkeypatch.setattr(machine, "gpus", lambda: ["NVIDIA A100"])
     monkeypatch.setattr(torch.version, "cuda", None)
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
@@ -69,7 +69,7 @@ def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
     monkeypatch.setitem(doctor.EXTRAS, "napari", ("no_such_module",))
     checks = list(examine(tmp_path))
     advice = {check.subject: check.advice for check in checks if check.advice}
-    assert [check.subject for check in checks if check.fatal] == ["Python"]
+    assert not any(check.fatal for check in checks) and "the tests run with" in advice["Python"]
     assert "has no CUDA support" in advice["GPU"] and "MinJobAge" in advice["accounting"]
     assert "forever" in advice["preemption"] and "needs another" in advice["torchvision"]
     assert "faster disk" in advice["disk"] and "ssh -L" in advice["browser"]
