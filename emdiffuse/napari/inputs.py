@@ -29,7 +29,7 @@ PROBE = (1, 256, 256)
 
 def restore_layer(layer: Image, spacing: float, **settings: Any) -> Restored:
     """Restore a layer whose slices are `spacing` pixels apart; `settings` are keywords of `restore`."""
-    size, origin = _in_nanometers(layer) or (None, None)
+    size, origin = in_nanometers(layer) or (None, None)
     sizes: dict[str, Any]
     if size is not None:
         sizes = {"voxel_size": (spacing * size[-2], *size[-2:])[-layer.ndim :], "override": True}
@@ -46,18 +46,13 @@ def restore_layer(layer: Image, spacing: float, **settings: Any) -> Restored:
 
 def spacing_of(layer: Image) -> float:
     """Return the distance between the slices of a layer in pixels; 1 for an image."""
-    size = (_in_nanometers(layer) or (layer.scale,))[0]
+    size = (in_nanometers(layer) or (layer.scale,))[0]
     return float(size[-3] / size[-2]) if layer.ndim > 2 else 1.0
-
-
-def is_calibrated(layer: Image) -> bool:
-    """Return whether the scale of a layer is in a unit of length."""
-    return _in_nanometers(layer) is not None
 
 
 def calibrate(viewer: napari.Viewer, layer: Image) -> None:
     """Give a layer the voxel size that its file states, if its reader and the user have set none."""
-    if _in_nanometers(layer) or (layer.scale != 1).any() or layer.translate.any():
+    if in_nanometers(layer) or (layer.scale != 1).any() or layer.translate.any():
         return
     scan = _file_of(layer)
     if scan is not None and scan.shape == layer.data.shape:
@@ -92,7 +87,7 @@ def _file_of(layer: Image) -> Scan | None:
 
 def _equals(layer: Image, scan: Scan) -> bool:
     """Return whether a layer has the position and voxels of a file; of a lazy one, a part is compared."""
-    voxels, origin = _voxels(layer), (_in_nanometers(layer) or (None, layer.translate))[1]
+    voxels, origin = _voxels(layer), (in_nanometers(layer) or (None, layer.translate))[1]
     if voxels.shape != scan.shape or not np.allclose(origin, geometry_of(scan)["translate"]):
         return False
     if isinstance(voxels, np.ndarray):
@@ -110,7 +105,7 @@ def _voxels(layer: Image) -> Any:
     return layer.data[0] if layer.multiscale else layer.data
 
 
-def _in_nanometers(layer: Image) -> tuple[list[float], list[float]] | None:
+def in_nanometers(layer: Image) -> tuple[list[float], list[float]] | None:
     """Return a layer's pixel size and origin, or None if its unit is not a length."""
     if not all(f"{unit}" in NANOMETERS for unit in layer.units):
         return None

@@ -28,7 +28,7 @@ from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.napari.inputs import calibrate, is_calibrated, restore_layer, spacing_of
+from emdiffuse.napari.inputs import calibrate, in_nanometers, restore_layer, spacing_of
 from emdiffuse.napari.layers import add_restored, live_of
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.mentions import forwarded, python_wording
@@ -215,7 +215,7 @@ class RestoreWidget(qt.QWidget):
     def _lacks_spacing(self, layer: Image) -> bool:
         """Return whether the instrument is to choose the model for a stack of unknown voxel size."""
         chooses = self.options.instrument and self._preselected
-        return bool(chooses) and layer.ndim > 2 and not is_calibrated(layer)
+        return bool(chooses) and layer.ndim > 2 and not in_nanometers(layer)
 
     def update_controls(self, event: Any = None) -> None:
         """Enable the applicable controls, and show a hint or the progress."""
@@ -366,10 +366,8 @@ class Options(qt.QFormLayout):
         self.strength = qt.QDoubleSpinBox(maximum=1, singleStep=0.1, value=1)
         self.factor = qt.QDoubleSpinBox(minimum=1, maximum=LARGEST_FACTOR, specialValueText="?")
         self.thickness = qt.QDoubleSpinBox(maximum=1, singleStep=0.5)
-        self.even, self.repair = (
-            qt.QCheckBox("Give all slices the same texture"),
-            qt.QCheckBox("Fill in folds and debris"),
-        )
+        self.even = qt.QCheckBox("Give all slices the same texture")
+        self.repair = qt.QCheckBox("Fill in folds and debris")
         self.strength.setToolTip("0 leaves the image unchanged, and 1 gives the full restoration.")
         self.thickness.setToolTip("The fraction of the distance between slices that one slice fills.")
         self.even.setToolTip(

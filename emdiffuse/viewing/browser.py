@@ -116,12 +116,8 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     if restored.command:
         _set_status(viewer, "command", f"To write what you see: {restored.command}")
     copies = _live_levels(viewer, LiveView(volume), size, units, origin)
-    names = [
-        "raw",
-        "restored",
-        *([REMOVED] if is_denoising(volume.plan) else []),
-        *volume.plan.quantities[1:],
-    ]
+    extras = [*([REMOVED] if is_denoising(volume.plan) else []), *volume.plan.quantities[1:]]
+    names = ["raw", "restored", *extras]
     contrast = (scan.intensity.low, scan.intensity.high)
     planes = ["xy"] if restored.ndim == 2 or volume.plan.images else ["xy", "xz"]
     with viewer.txn() as state:
@@ -135,7 +131,7 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
         _add_layer(
             state, "restored", contrast, [*([raw] if volume.plan.images else _inner_slices(raw)), *copies]
         )
-        for name in names[2:]:
+        for name in extras:
             limit = REMOVED_CONTRAST * scan.intensity.span
             levels = _live_levels(viewer, LiveView(volume, name), size, units, origin)
             _add_layer(state, name, (-limit, limit) if name == REMOVED else (0, limit / 2), levels)
