@@ -1,7 +1,8 @@
 """Blend tiles and turn them into the outputs of a restoration, on the device that holds the tiles.
 
 * Restored values are mapped back from [-1, 1], then rounded and clipped to the input's type. Real slices,
-  fill and annotations are copied from the input (`passthrough`).
+  fill and annotations are copied from the input (`passthrough`). The `margins` that all nearby slices share
+  are 0.
 * Thick slices are generated over their whole thickness. The result is corrected towards one that averages to
   the measured slices (`Plan.consistency`); this happens after blending, so tile borders do not show.
 * Outside a tissue mask, the result fades to a cheap estimate, and the uncertainty to 0 (`tissue_border`).
@@ -28,6 +29,7 @@ from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import gaussian, upsample
 from emdiffuse.restoration.corrections.fades import Fade, Fades, pixel_weights
+from emdiffuse.restoration.corrections.margins import in_margins, lacking
 from emdiffuse.restoration.corrections.passthrough import Passthrough
 from emdiffuse.restoration.corrections.reach import (
     UNCERTAINTY_RADIUS,
@@ -96,6 +98,11 @@ def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Bo
     result = np.empty(shape_of(box), np.float32 if name in ("uncertainty", REMOVED) else volume.array.dtype)
     for start in range(zs.start, zs.stop, SLAB):
         result[start - zs.start :][:SLAB] = assembly.output(name, slice(start, min(start + SLAB, zs.stop)))
+    for slices, group in groupby(_indices(zs), plan.grid.z.beside):
+        nearby = range(max(slices[0] - 1, 0), min(slices[-1] + 2, plan.slices))
+        if (unimaged := in_margins(volume, nearby, box[1:], plan.scale)).any():
+            for z in group:
+                result[z - zs.start][unimaged] = 0
     return result
 
 
@@ -206,8 +213,8 @@ class _Assembly:
             window = slice(first - padded.start, first - padded.start + len(weights))
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
             residual = _like(values, self._slice(self.volume, z)) - average
-            if (hidden := self.volume.annotations) and hidden.patches(z):  # nothing was measured there
-                residual.masked_fill_(upload(hidden.mask(z, *self.sides), values.device), 0)
+            if (hidden := lacking(self.volume, z, self.sides)).any():  # nothing was measured there
+                residual.masked_fill_(upload(hidden, values.device), 0)
             shares = consistency * weights / np.sum(weights**2)
             correction[window].add_(_like(values, shares)[:, None, None] * residual)
         return values.add_(correction)[relative_to((zs,), (padded,))]

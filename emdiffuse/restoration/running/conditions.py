@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.restoration.corrections.margins import lacking
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
 
@@ -40,9 +41,7 @@ def stand_ins(volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.f
     There are none if all lack the same pixels. Those pass through from the input, so that the tissue which
     is mirrored into them reaches no result.
     """
-    if not (volume.annotations and any(map(volume.annotations.patches, slices))):
-        return None
-    hidden = np.stack([volume.annotations.mask(z, *sides) for z in slices])
+    hidden = np.stack([lacking(volume, z, sides) for z in slices])
     if (hidden == hidden[0]).all():
         return None
     apart = np.abs(np.subtract.outer(slices, slices))

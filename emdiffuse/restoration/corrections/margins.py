@@ -1,0 +1,48 @@
+"""The margins of an aligned volume, where a moved slice no longer covers the field.
+
+The volume repeats the slice's edge there, and is blank further out. Its placement records the transforms, so
+the margins are known exactly, in slices of any size. Like annotations, they need `hide_annotations`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.stores.volume import Volume
+
+TOLERATED = 2
+"""Pixels of a repeated edge that still count as measured."""
+
+
+def lacking(volume: Volume, z: int, sides: Box) -> NDArray[np.bool_]:
+    """Return the mask of the pixels of a box (y, x) that are annotated in a slice, or lie in its margin."""
+    if volume.annotations is None:
+        return np.zeros(shape_of(sides), np.bool_)
+    return volume.annotations.mask(z, *sides) | in_margins(volume, [z], sides)
+
+
+def in_margins(volume: Volume, slices: Sequence[int], sides: Box, scale: int = 1) -> NDArray[np.bool_]:
+    """Return which pixels of a box, on a grid `scale` times as fine, lie in the margins of all slices."""
+    steps, none = volume.placement.all_steps, np.zeros(shape_of(sides), np.bool_)
+    if not (volume.annotations and steps and steps[-1].alignment):
+        return none
+    from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
+
+    transforms = unpacked(steps[-1].alignment, steps[-1].shape)
+    size = np.array(transforms.size)
+    rows, columns = ((np.r_[side] // scale).clip(0, n - 1) for side, n in zip(sides, size, strict=True))
+
+    def outside(z: int, *lines: NDArray[np.int64], slack: float = 0) -> NDArray[np.bool_]:
+        y, x = transforms.origins(z, *lines)
+        low, (bottom, right) = slack - TOLERATED, (size - 1 - slack + TOLERATED).tolist()
+        return np.asarray((y < low) | (x < low) | (y > bottom) | (x > right))
+
+    for z in slices:  # apart from the bends, the corners of the box decide
+        slack = 4 * float(abs(transforms.bends[z]).max())
+        if not outside(z, rows[[0, -1]], columns[[0, -1]], slack=slack).any():
+            return none
+    return np.asarray(np.logical_and.reduce([outside(z, rows, columns) for z in slices]))
