@@ -187,7 +187,7 @@ def check_pair(
         )
     sizes = {"median": distance, "percentile_95": distance}
     quality = {"ncc": {"before": ncc, "after": ncc}, "displacement": sizes, "rejected": 0.0, "changed": False}
-    return Registered(moving, np.ones(fixed.shape, np.bool_), np.zeros_like(identity(fixed.shape)), quality)
+    return Registered(moving[box], np.ones(target.shape, np.bool_), np.zeros_like(positions), quality)
 
 
 def _checked(image: NDArray[Any]) -> Image:

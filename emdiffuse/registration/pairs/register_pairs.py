@@ -66,7 +66,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
                 result = register(scan, target)
                 entry = field.model_copy(update={"quality": result.quality})
                 if alignment.equal_brightness:
-                    fitted = fit_intensity(result.moving, scan, result.mask)
+                    fitted = fit_intensity(result.moving, scan[*map(slice, result.mask.shape)], result.mask)
                     entry = entry.model_copy(update={"likeness": fitted})
             except NotRegistered as error:
                 entry = field.model_copy(update={"excluded": str(error)})

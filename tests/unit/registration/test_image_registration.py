@@ -222,6 +222,14 @@ def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path
     np.testing.assert_array_equal(moving.array[:, :, :][0], noisy[0])
 
 
+@pytest.mark.parametrize("height", [126, 130])
+def test_checked_pairs_may_differ_slightly_in_size(specimen, tmp_path, height):
+    store = write_pairs(tmp_path / "a.ome.zarr", [(specimen[0, :128, :128], specimen[0, :height, :128])])
+    run(store, tmp_path, method="check", equal_brightness=True)
+    (field,) = open_pairs(tmp_path / "out").fields
+    assert field.excluded is None and field.likeness == pytest.approx((1, 0), abs=1e-3)
+
+
 def test_dataset_without_an_aligned_pair_is_refused(specimen, tmp_path):
     image = specimen[0, :128, :128]
     store = write_pairs(tmp_path / "a.ome.zarr", [(np.roll(image, 5, 1), image)])
