@@ -1,6 +1,6 @@
 """What models invent in noise, what they keep of lattices, and what that costs in PSNR.
 
-    python -m benchmarks faithfulness raw --models emdiffuse-n@2 emdiffuse-n --picture faithfulness.png
+    python -m benchmarks faithfulness raw --models emdiffuse-n@6 emdiffuse-n --picture faithfulness.png
 
 `config/pretrained/prepare.py` writes the folder `raw`; only its held-out images are used.
 
@@ -38,7 +38,7 @@ from emdiffuse.registration.pairs.pair import match_intensity
 Image = NDArray[Any]
 Method = Callable[[Image], Image]
 
-SIGMAS = (0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.2, 1.5, 1.8, 2.2, 2.7, 3.3)
+SIGMAS = (0.3, 0.35, 0.4, 0.45, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.2, 1.5, 1.8, 2.2, 2.7, 3.3)
 LATTICES = ((4, 1.25), (3.5, 1.25), (2.5, 1.25), (6, 1.25), (4, 0.5), (4, 0.25))
 """Periods and amplitudes."""
 NOISE = 12.0
@@ -52,7 +52,7 @@ def main(
     raw: Path,
     *,
     models: Annotated[Sequence[str], "shipped models or folders, of one task"] = (
-        "emdiffuse-n@2",
+        "emdiffuse-n@6",
         "emdiffuse-n",
     ),
     picture: Annotated[Path | None, "where to draw nucleoplasm, noise and a lattice"] = None,
@@ -91,6 +91,12 @@ def read(file: Path) -> Image:
 
 def white(shape: tuple[int, ...], seed: int = 0) -> Image:
     return np.random.default_rng(seed).normal(size=shape)
+
+
+def correlated(shape: tuple[int, ...]) -> Image:
+    """Return noise of unit variance whose adjacent pixels are slightly correlated."""
+    noise = gaussian_filter(white(shape), 0.45)
+    return np.asarray(noise / noise.std())
 
 
 def scrambled(image: Image) -> Image:
@@ -153,6 +159,16 @@ def noisy_pairs(raw: Path) -> Iterator[tuple[str, list[tuple[Image, Image]], flo
         for level in (0.5, 1.0):
             pairs = [(image + level * image.std() * white(image.shape), image) for image in images]
             yield f"{name}, noise of {level} times the contrast", pairs, 0.0
+    fine = {
+        "mouse cortex with pixels of 30 nm": list(read(held_out / "cortex_30nm.tif")[5::20]),
+        "medulla, binned 3 x 3": [binned(image, 3) for image in read(held_out / "medulla_far.tif")[::60]],
+    }
+    for name, images in (
+        fine | {name: tissues[name] for name in ("ten other cells", "pancreatic islet")}
+    ).items():
+        for level in (0.25, 0.5):
+            pairs = [(image + level * image.std() * correlated(image.shape), image) for image in images]
+            yield f"{name}, correlated noise of {level} times the contrast", pairs, 0.0
     first, second = (read(held_out / f"cortex_scans/{name}.tif") for name in ("first", "second"))
     yield "mouse cortex, scanned twice", [(second, match_intensity(first, second))], SCAN_VARIANCE
     fast, slow = (read(held_out / f"brain/{role}_0.tif") for role in ("noisy", "clean"))

@@ -99,11 +99,15 @@ def write_images(data: Path, raw: Path) -> None:
 
 
 def write_more_volumes(data: Path, raw: Path) -> None:
-    """Write medulla with larger voxels, whose finest detail is tissue, and volumes of mammalian cells."""
+    """Write tissue with larger voxels, whose finest detail is not noise, and volumes of mammalian cells."""
     for n in (1, 2):
         medulla = tifffile.imread(data / f"medulla_training{n}_250.tif")
         coarse = downscale_local_mean(medulla, 2)
         write(raw / f"medulla_{n}_coarse.tif", np.rint(coarse).astype(np.uint8))
+    for name, step in (("medulla_training1_250", 6), ("gala", 3), ("hemibrain", 4)):
+        volume = tifffile.imread(raw / f"{name}.tif")
+        mirrored = np.pad(volume, [(0, 128 * step - n) for n in volume.shape], "reflect")
+        write(raw / f"{name.partition('_')[0]}_sharp.tif", mirrored[::step, ::step, ::step])
     random, more = np.random.default_rng(0), data / "more"
     hela = binned(tifffile.imread(more / "hela_sbfsem_a_5x2000.tif")[[0, 1, 3]], 3)
     islet = binned(tifffile.imread(more / "mouse_islet_sem_1024.tif")[None, :704], 2)

@@ -1,4 +1,4 @@
-# The variance heads and residual samplers of both image models, around their shipped means; see README.md.
+# The variance heads of the shipped models and the residual samplers of those for images; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/uncertainty.yaml
 datasets:
   # Pairs of two fast scans are left out, because the noise of their targets would count as error.
@@ -29,6 +29,17 @@ datasets:
   fibroblast_pairs: {degrade: {<<: *coarse, dataset: fibroblast, every: 3}, alignment: *aligned}
   neuropil_pairs: {degrade: {<<: *coarse, dataset: neuropil, every: 8}, alignment: *aligned}
 
+  medulla_1: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
+  medulla_2: {source: raw/medulla_training2_250.tif, voxel_size: *ten}
+  hemibrain: {source: raw/hemibrain.tif, voxel_size: {z: 8, y: 8, x: 8}}
+  gala: {source: raw/gala.tif, voxel_size: *ten}
+  celegans: {source: raw/celegans.tif, voxel_size: *ten}
+  hela_swept: {source: raw/hela_swept.tif, voxel_size: {z: 30, y: 30, x: 30}}
+  # Without tissue whose slices share almost nothing, the head takes such tissue for noise.
+  medulla_sharp: {source: raw/medulla_sharp.tif, voxel_size: {z: 60, y: 60, x: 60}, auto_correct: false}
+  gala_sharp: {source: raw/gala_sharp.tif, voxel_size: {z: 30, y: 30, x: 30}, auto_correct: false}
+  hemibrain_sharp: {source: raw/hemibrain_sharp.tif, voxel_size: {z: 32, y: 32, x: 32}, auto_correct: false}
+
 models:
   emdiffuse-n:
     task: emdiffuse-n
@@ -36,14 +47,26 @@ models:
     examples: {simulated: {cells: 65, sections: 20}, recorded: {brain: 10}}
     patches: {size: 64, overlap: 0.3, limit: 2500, validation: 0.75, validation_datasets: [validation]}
     augmentation: {gain: 0.3, inversion: 0.5, transposition: false}
-    training: &training {init_from: emdiffuse-n@6, steps: 800, batch: 5, mean_share: 1, uncertainty_share: 1}
+    training: &training {init_from: stages/fine-tissue, steps: 800, batch: 5, mean_share: 1, uncertainty_share: 1}
   emdiffuse-r:
     task: emdiffuse-r
     datasets: [cortex_pairs, axons_pairs, hela_pairs, islet_pairs, liver_pairs, fibroblast_pairs, neuropil_pairs]
     examples:
       simulated:
-        {cortex_pairs: 20, axons_pairs: 8, hela_pairs: 17, islet_pairs: 10, liver_pairs: 8, fibroblast_pairs: 7, neuropil_pairs: 15}
-      recorded: {cortex_pairs: 6, hela_pairs: 5, neuropil_pairs: 4}
-    patches: {size: 64, overlap: 0.3, limit: 2000, validation_datasets: [cortex_pairs, hela_pairs]}
+        {cortex_pairs: 16, axons_pairs: 7, hela_pairs: 14, islet_pairs: 8, liver_pairs: 8, fibroblast_pairs: 7, neuropil_pairs: 25}
+      recorded: {cortex_pairs: 4, hela_pairs: 4, neuropil_pairs: 10}
+    # all tissues validate, and so set the scale of the map: cortex alone would make it too high for smooth ones
+    patches: {size: 64, overlap: 0.3, limit: 2000}
     augmentation: {gain: 0.3, inversion: 0.1}
-    training: {<<: *training, init_from: emdiffuse-r@3, steps: 1400}
+    training: {<<: *training, init_from: emdiffuse-r@4, steps: 1600, seed: 1}
+  vemdiffuse:
+    task: vemdiffuse-i
+    datasets: [medulla_1, medulla_2, hemibrain, gala, celegans, hela_swept, medulla_sharp, gala_sharp, hemibrain_sharp]
+    factor: [2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
+    thickness: [0, 1]
+    examples:
+      simulated:
+        {medulla_1: 18, medulla_2: 12, hemibrain: 10, gala: 10, celegans: 8, hela_swept: 5, medulla_sharp: 12, gala_sharp: 14, hemibrain_sharp: 11}
+    patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
+    augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@7}
+    training: {<<: *training, init_from: vemdiffuse@5, steps: 900, batch: 8, mean_share: 0.875, seed: 4}

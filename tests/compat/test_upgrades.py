@@ -34,20 +34,20 @@ PROMISED = {
         "3dde106c08870baf6c3b0a5229bf46c5",
         "ad9a956e88da70e63d3290034a1ea018",
         "6b5bc3116c07a01e30459141ee41583f",
-        "bc69aecb5a3c5b2f0c7855a8ce7a4077",
+        "730c1e57c9291ab9e7d9fdaa7bbfea94",
     ),
     "emdiffuse-r": (
         "6ea184e2eac1359e473e43fddc8175a3",
         "36e546f9852d254ab4bd9a30ec5b5593",
         "648bbb2c869de6e1d3c7b6b3697a4916",
-        "2b57e59daa885fbe6ca01dc838f4e808",
+        "13d19715a0be1a4aee4c12228682c8ff",
     ),
     "vemdiffuse": (
         "c2e18481187cc8c46602bc367c86d456",
         "7fd0eb875af1329d1d84fd5ae38b2327",
         "108ad4ed07aa6b24396642f3416f96df",
         "10996939a08797eb0783e49b09889e0c",
-        "481aa09be08aecba781687fae6148476",
+        "f86cf32f5e0668a482ee44897dbff5e7",
     ),
 }
 """Hashes of all versions of the shipped models, which users' results record."""

@@ -89,8 +89,8 @@ def test_sharpening_starts_from_the_mean_with_only_a_part_of_the_noise(network):
 @pytest.mark.parametrize(
     ("model", "slices", "expected"),
     [
-        ("emdiffuse-n@7", 1, [0.09759, 0.1253, 0.1623, -0.07082, -0.2234, 0.5616]),
-        ("vemdiffuse@5", 4, [0.4254, 0.7427, 1.558]),
+        ("emdiffuse-n@7", 1, [0.0964, 0.1182, 0.1597, -0.08919, -0.2417, 0.526]),
+        ("vemdiffuse@5", 4, [0.4308, 0.8138, 1.529]),
     ],
 )
 def test_stored_heads_get_the_features_that_they_were_trained_on(model, slices, expected):
