@@ -5,8 +5,9 @@
 Every model restores the same slices as ``enhance --instrument`` does without an alignment, so a pinned
 version runs the steps that it was shipped with. Cells are mean gains in dB over the best smoothed
 interpolation; `thick_slices` describes the slices and that baseline. Measured thin slices are not scored,
-because the truth shares their noise. Coarse grain is white noise after a Gaussian of 1 pixel, and
-`gap_structures` describes the invented detail. The last column gives the model's gain in each volume.
+because the truth shares their noise. Coarse grain and smooth tissue have passed a Gaussian of 1 pixel;
+together, they have the spectrum of a real block-face stack. `gap_structures` describes the invented detail.
+The last column gives the model's gain in each volume.
 
 The exit code is 1 if a row falls more than 0.05 dB below the best predecessor, or if the model takes a tenth
 more time or invents a tenth more detail than the last one.
@@ -46,6 +47,7 @@ class Stack(NamedTuple):
     slices: Images
     factor: int = FACTOR
     thick: bool = True
+    truth: Images | None = None  # if it is not the volume itself
 
 
 def main(
@@ -82,6 +84,9 @@ def stacks_of(truth: Images) -> Iterator[Stack]:
     slabs = thick_slices(truth, FACTOR, Disturbances())
     grain = gaussian_filter(white(slabs.shape), (0, 1, 1))
     yield Stack("thick, coarse grain 0.3", to_uint8(slabs + 0.3 * truth.std() * grain / grain.std()))
+    smooth = gaussian_filter(truth.astype(np.float32), 1)
+    slabs = thick_slices(to_uint8(smooth), FACTOR, Disturbances()) + 0.25 * smooth.std() * grain / grain.std()
+    yield Stack("thick, smooth tissue, coarse grain 0.25", to_uint8(slabs), truth=smooth)
     for factor, noise in THIN:
         slices = to_uint8(truth[::factor] + noise * truth.std() * white(truth[::factor].shape))
         yield Stack(f"thin, factor {factor}" + f", noise {noise}" * bool(noise), slices, factor, False)
@@ -89,9 +94,9 @@ def stacks_of(truth: Images) -> Iterator[Stack]:
 
 def measure(truth: Images, stack: Stack, models: Sequence[str]) -> list[tuple[float, float]]:
     """Return the gain and the CPU time of each model."""
-    _, slices, factor, thick = stack
+    _, slices, factor, thick, own = stack
     grid = SliceGrid(len(slices), Fraction(factor), thickness=Fraction(thick))
-    truth, results = truth[: grid.length], []
+    truth, results = (truth if own is None else own)[: grid.length], []
     new = [z for z in range(grid.length) if grid.real(z) is None]
     baseline = psnr(best_interpolation(slices, grid, truth)[new], truth[new], 255)
     for model in models:

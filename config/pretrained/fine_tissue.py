@@ -15,8 +15,10 @@ Ordinary fine-tuning gains as much on fine tissue, but loses up to 0.3 dB on gra
 from __future__ import annotations
 
 import argparse
+from collections.abc import Callable
 from copy import deepcopy
 from pathlib import Path
+from typing import TypeVar
 
 import numpy as np
 import tifffile
@@ -24,7 +26,7 @@ import torch
 from numpy.typing import NDArray
 from prepare import PATCH, binned, tissues_of
 from scipy.ndimage import gaussian_filter
-from torch import Tensor
+from torch import Tensor, nn
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.mean import MeanNetwork
@@ -52,6 +54,7 @@ STEPS, WARMUP, LEARNING_RATE = 1200, 30, 1.2e-4
 KEPT = 0.8
 """Share of the change of the weights that is kept; the rest gains little, and costs more on grainy cells."""
 Image = NDArray[np.uint8]
+Network = TypeVar("Network", bound=nn.Module)
 
 
 class Examples:
@@ -72,14 +75,15 @@ class Examples:
         pairs = [self.noisy(FINE, lightest=0.3, white=0.2) for _ in range(COUNTS[0])]
         pairs += [self.noisy(GRAINY, lightest=0.1, white=0.6) for _ in range(COUNTS[1])]
         pairs += [self.ordinary() for _ in range(COUNTS[2])]
-        turned = [np.flip(pair, self.random.choice([1, 2], self.random.integers(3), False)) for pair in pairs]
+        axes = (self.random.choice([1, 2], self.random.integers(3), False).tolist() for _ in pairs)
+        turned = list(map(np.flip, pairs, axes))
         both = torch.tensor(np.array(turned) * self.random.choice([-1, 1], (len(pairs), 1, 1, 1))).float()
         return both[:, :1], both[:, 1:]
 
     def noisy(self, shares: dict[tuple[str, int], int], lightest: float, white: float) -> Pair:
         """Return a tissue with noise relative to its contrast, which is `white` with some probability."""
         images = self.tissues[choose(self.random, shares)]
-        clean = np.rot90(self.patch(self.random.choice(images)), self.random.integers(2))
+        clean = np.rot90(self.patch(self.random.choice(images)), int(self.random.integers(2)))
         widths = self.random.uniform(0.35, 0.55) + self.random.normal(0, 0.03, 2)
         noise = gaussian_filter(self.random.normal(size=clean.shape), widths * (self.random.random() > white))
         return clean + self.random.uniform(lightest, 0.8) * max(clean.std(), 0.1) * noise / noise.std(), clean
@@ -115,18 +119,24 @@ def loss(network: MeanNetwork, teacher: MeanNetwork, scans: Tensor, truths: Tens
     return ((truth * error + closeness * distance) / (unit + GREY_LEVELS**-2)).sum()
 
 
-def train(network: MeanNetwork, examples: Examples) -> None:
-    """Train a mean network in place."""
+def train(network: Network, next_loss: Callable[[Network], Tensor], steps: int, kept: float) -> None:
+    """Train a network in place; `next_loss` is given the teacher, a copy of its starting state."""
     teacher = deepcopy(network).requires_grad_(False)
     optimizer = Muon(network.requires_grad_().parameters(), LEARNING_RATE)
-    schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda n: min((n + 1) / WARMUP, 1 - n / STEPS))
-    for _ in progress(range(STEPS), STEPS, "training", "step"):
+    schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda n: min((n + 1) / WARMUP, 1 - n / steps))
+    for _ in progress(range(steps), steps, "training", "step"):
         optimizer.zero_grad()
-        torch.autograd.backward(loss(network, teacher, *examples.batch()))
+        torch.autograd.backward(next_loss(teacher))
         optimizer.step()
         schedule.step()
     for weights, start in zip(network.requires_grad_(False).parameters(), teacher.parameters(), strict=True):
-        weights.lerp_(start, 1 - KEPT)
+        weights.lerp_(start, 1 - kept)
+
+
+def save_like(teacher: Path, network: nn.Module, out: Path) -> None:
+    """Write a network with the description and the sources of its teacher."""
+    description = read_description(teacher).model_copy(update={"sources": training_sources(teacher)})
+    save_model(out, network.half(), description)
 
 
 def main() -> None:
@@ -137,12 +147,11 @@ def main() -> None:
     parser.add_argument("--out", type=Path, default=Path("stages/fine-tissue"), help="Where to write.")
     options = parser.parse_args()
     setup()
-    teacher = model_folder(TEACHER)
-    network = load_network(teacher).float()
-    assert isinstance(network.mean, MeanNetwork)
-    train(network.mean, Examples(options.data, options.raw))
-    sources = {"sources": training_sources(teacher)}
-    save_model(options.out, network.half(), read_description(teacher).model_copy(update=sources))
+    network, examples = load_network(model_folder(TEACHER)).float(), Examples(options.data, options.raw)
+    mean = network.mean
+    assert isinstance(mean, MeanNetwork)
+    train(mean, lambda teacher: loss(mean, teacher, *examples.batch()), STEPS, KEPT)
+    save_like(model_folder(TEACHER), network, options.out)
 
 
 if __name__ == "__main__":

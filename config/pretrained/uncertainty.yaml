@@ -69,4 +69,4 @@ models:
         {medulla_1: 18, medulla_2: 12, hemibrain: 10, gala: 10, celegans: 8, hela_swept: 5, medulla_sharp: 12, gala_sharp: 14, hemibrain_sharp: 11}
     patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
     augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@7}
-    training: {<<: *training, init_from: vemdiffuse@5, steps: 900, batch: 8, mean_share: 0.875, seed: 4}
+    training: {<<: *training, init_from: stages/coarse-grain, steps: 900, batch: 8, mean_share: 0.875, seed: 4}

@@ -47,7 +47,7 @@ PROMISED = {
         "7fd0eb875af1329d1d84fd5ae38b2327",
         "108ad4ed07aa6b24396642f3416f96df",
         "10996939a08797eb0783e49b09889e0c",
-        "f86cf32f5e0668a482ee44897dbff5e7",
+        "78bc311f818b085825aef29594377c94",
     ),
 }
 """Hashes of all versions of the shipped models, which users' results record."""

@@ -158,7 +158,7 @@ def _smooth_motion(before: Image, after: Image, grid: tuple[int, ...], flow: Flo
     dense_flow = refined(before, shifted, flow(before, shifted), WINDOWS)
     residual = dense_flow - (rigid := _rigid(dense_flow))
     smooth = np.stack([smoothed(np.clip(part, *np.percentile(part, (5, 95))), SMOOTH) for part in residual])
-    total = rigid + smooth + shift[:, None, None]
+    total = (rigid + smooth + shift[:, None, None]).astype(np.float32)
     rows, columns = (np.linspace(0, n - 1, k) for n, k in zip(before.shape, grid, strict=True))
     return composed(np.array(np.meshgrid(rows, columns, indexing="ij"), np.float32), total)
 

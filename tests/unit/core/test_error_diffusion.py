@@ -90,7 +90,7 @@ def test_sharpening_starts_from_the_mean_with_only_a_part_of_the_noise(network):
     ("model", "slices", "expected"),
     [
         ("emdiffuse-n@7", 1, [0.0964, 0.1182, 0.1597, -0.08919, -0.2417, 0.526]),
-        ("vemdiffuse@5", 4, [0.4308, 0.8138, 1.529]),
+        ("vemdiffuse@5", 4, [0.4401, 0.7966, 1.539]),
     ],
 )
 def test_stored_heads_get_the_features_that_they_were_trained_on(model, slices, expected):

@@ -89,22 +89,30 @@ def test_default_model_denoises_an_image(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("tissue", "earlier", "scale", "sigma"),
+    ("tissue", "model", "scale", "sigma"),
     [
-        ("specimen", "emdiffuse-n@6", 1, 5),
-        ("specimen", "emdiffuse-n@6", 1, 20),
-        ("real_medulla", "emdiffuse-r@3", 2, 8),
+        ("specimen", "emdiffuse-n", 1, 5),
+        ("specimen", "emdiffuse-n", 1, 20),
+        ("real_medulla", "emdiffuse-r", 2, 8),
     ],
 )
-def test_map_of_an_image_holds_its_error_and_changes_no_voxel(request, tissue, earlier, scale, sigma):
+def test_map_of_an_image_holds_its_error_and_changes_no_voxel(request, tissue, model, scale, sigma):
     clean = request.getfixturevalue(tissue)[0, :96, :96].astype(np.float32)
     binned = clean.reshape(96 // scale, scale, -1, scale).mean((1, 3))
     scan = np.random.default_rng(0).normal(binned, sigma).astype(np.float32)
-    restored = emdiffuse.restore(scan, earlier.partition("@")[0], uncertainty=True)
-    np.testing.assert_array_equal(restored, emdiffuse.restore(scan, earlier))
+    restored = emdiffuse.restore(scan, model, uncertainty=True)
+    np.testing.assert_array_equal(restored, emdiffuse.restore(scan, model))
     assert (
         0.75 < np.mean(abs(np.asarray(restored) - clean) <= 1.645 * np.asarray(restored.uncertainty)) < 0.97
     )
+
+
+def test_correlated_noise_on_fine_tissue_is_removed_better_than_by_version_6(real_medulla):
+    truth = real_medulla[40, :183, :183].reshape(61, 3, 61, 3).mean((1, 3))
+    noise = gaussian_filter(np.random.default_rng(0).normal(size=truth.shape), 0.45)
+    scan = (truth + 0.5 * truth.std() * noise / noise.std()).astype(np.float32)
+    new, old = (np.std(emdiffuse.restore(scan, model) - truth) for model in ("emdiffuse-n", "emdiffuse-n@6"))
+    assert new < 0.97 * old
 
 
 @pytest.mark.parametrize("across", [0, 0.25])
