@@ -75,7 +75,7 @@ def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
     assert "faster disk" in advice["disk"] and "ssh -L" in advice["browser"]
     assert any("pip install '.[napari]'" in check.advice for check in checks)
     text = doctor.text(checks)
-    assert "!! Python" in text and text.count("\n") + 1 == len(checks) + sum(1 for c in checks if c.advice)
+    assert " > Python" in text and text.count("\n") + 1 == len(checks) + sum(1 for c in checks if c.advice)
 
 
 @pytest.mark.slow

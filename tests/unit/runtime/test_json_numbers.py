@@ -19,7 +19,6 @@ NOT_WRITTEN = {
     "runtime/status.py": "the progress of a job, which only emdiffuse reads",
     "project/running/jobs.py": "the states of jobs: names and times",
     "project/running/events.py": "handed to a command",
-    "project/running/scheduling.py": "the key of a job",
     "project/running/snapshot.py": "handed to the jobs of a run",
     "readers/selection.py": "text of another format's metadata",
     "readers/chunked.py": "text of another format's metadata",
