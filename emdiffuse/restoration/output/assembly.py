@@ -100,7 +100,7 @@ def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Bo
         result[start - zs.start :][:SLAB] = assembly.output(name, slice(start, min(start + SLAB, zs.stop)))
     for slices, group in groupby(_indices(zs), plan.grid.z.beside):
         nearby = range(max(slices[0] - 1, 0), min(slices[-1] + 2, plan.slices))
-        if (unimaged := in_margins(volume, nearby, box[1:], plan.scale)).any():
+        if (unimaged := in_margins(plan, volume, nearby, box[1:])).any():
             for z in group:
                 result[z - zs.start][unimaged] = 0
     return result
@@ -213,7 +213,7 @@ class _Assembly:
             window = slice(first - padded.start, first - padded.start + len(weights))
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
             residual = _like(values, self._slice(self.volume, z)) - average
-            if (hidden := lacking(self.volume, z, self.sides)).any():  # nothing was measured there
+            if (hidden := lacking(self.plan, self.volume, z, self.sides)).any():  # nothing was measured there
                 residual.masked_fill_(upload(hidden, values.device), 0)
             shares = consistency * weights / np.sum(weights**2)
             correction[window].add_(_like(values, shares)[:, None, None] * residual)

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.restoration.corrections.margins import lacking
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
 
@@ -35,13 +36,13 @@ def read_condition(
     return read_image(volume, first, origin, shape, 1, last + 1 - first)[[z - first for z in slices]]
 
 
-def stand_ins(volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.float32] | None:
+def stand_ins(plan: Plan, volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.float32] | None:
     """Return weights (to, from, y, x) that fill what a slice lacks from the nearest ones that show it.
 
     There are none if all lack the same pixels. Those pass through from the input, so that the tissue which
     is mirrored into them reaches no result.
     """
-    hidden = np.stack([lacking(volume, z, sides) for z in slices])
+    hidden = np.stack([lacking(plan, volume, z, sides) for z in slices])
     if (hidden == hidden[0]).all():
         return None
     apart = np.abs(np.subtract.outer(slices, slices))

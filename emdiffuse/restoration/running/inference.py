@@ -295,7 +295,7 @@ class Inference:
     def _matched(self, inputs: Inputs) -> tuple[Tensor, BrightnessMatch | None]:
         """Return the condition (C, H, W) of a tile, and how its brightness was matched."""
         box = self._sides(inputs.tile)
-        shares = None if self.plan.images else stand_ins(self.volume, inputs.slices, box)
+        shares = None if self.plan.images else stand_ins(self.plan, self.volume, inputs.slices, box)
 
         def whole(slices: list[Tensor]) -> list[Tensor]:
             return slices if shares is None else list((self._upload(shares) * torch.stack(slices)).sum(1))

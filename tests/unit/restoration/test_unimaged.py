@@ -45,15 +45,14 @@ def test_the_margin_of_one_moved_slice_is_filled_from_its_neighbours(shift, turn
     whole = specimen[:12:2, :64, :128].clip(1)
     aligned = moved_back(whole, [0, 0, shift, 0, 0, 0], tmp_path, turn)
     expected, restored = (
-        emdiffuse.restore(each, "linear", factor=2, thickness=1, odd_slices="keep")[:, 8:-8, :6]
+        emdiffuse.restore(each, instrument="sbf-sem", factor=2, align=False, odd_slices="keep")[:, 8:-8, :6]
         for each in (whole[..., :96], emdiffuse.open(aligned))
     )
     assert (restored - expected.astype(float)).std((1, 2)).max() < 0.45 * expected.std()
 
 
-@pytest.mark.parametrize("model", ["linear", "emdiffuse-n", "emdiffuse-r"])
-def test_the_margin_after_a_jump_is_empty(model, specimen, tmp_path):
+@pytest.mark.parametrize("instrument", ["sbf-sem", "fib-sem"])
+def test_the_margin_after_a_jump_is_empty(instrument, specimen, tmp_path):
     aligned = moved_back(specimen[:8, :48, :128].clip(1), [0] * 3 + [9] * 5, tmp_path)
-    restored = emdiffuse.restore(emdiffuse.open(aligned), model, odd_slices="keep")
-    first, last, scale = restored[0], restored[-1], restored.shape[2] // 96
-    assert first.all() and not last[:, : 7 * scale].any() and last[:, 7 * scale :].all()
+    restored = emdiffuse.restore(aligned, instrument=instrument, align=False, odd_slices="keep")
+    assert restored[0].all() and not restored[-1, :, :7].any() and restored[-1, :, 7:].all()

@@ -119,7 +119,6 @@ def test_labels_and_masks_land_on_the_marks(tmp_path_factory, case):
     raw, labels = saved(folder / f"raw{case.raw}", IMAGE, size, case.origin), drawn_layer(folder, case, size)
     crop = CROP if case.crop else None
     options = {"crop": crop, "align": case.align, "thickness": case.thickness, "auto_correct": False}
-    options["hide_annotations"] = False  # margins would be filled at the contrast of the marks
     if case.uneven:
         options["positions"] = (size[0] * np.cumsum([0, 1, 1, 0.8, 1.9, 0.7, 1.6, 1])).tolist()
     with mock.patch.object(align_stack, "estimate", random_alignment):
