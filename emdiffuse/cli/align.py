@@ -1,8 +1,7 @@
 """Commands that align slices and images."""
 
-from enum import StrEnum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -14,15 +13,6 @@ from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import local_path
-
-
-class TransformKind(StrEnum):
-    """The most flexible transform that a slice may get."""
-
-    shift = "shift"
-    rigid = "rigid"
-    affine = "affine"
-    elastic = "elastic"
 
 
 @app.command(rich_help_panel=TOOLS)
@@ -44,8 +34,9 @@ def align(
     *,
     reading: Reading,
     method: Annotated[
-        TransformKind, typer.Option(help="For a stack: the most flexible transform that a slice may get.")
-    ] = TransformKind.elastic,
+        Literal["shift", "rigid", "affine", "elastic"],
+        typer.Option(help="For a stack: the most flexible transform that a slice may get."),
+    ] = "elastic",
     voxel_size: VoxelSize = None,
     transforms: Annotated[
         Path | None,
@@ -86,7 +77,7 @@ def align(
     warn_if_given(context, ["scale", "weights"], "a stack is aligned, not two images")
     if transforms:
         warn_if_given(context, ["method"], "the transforms are given")
-    options = StackOptions(method.value, transforms=transforms, reading=reading, voxel_size=size)
+    options = StackOptions(method, transforms=transforms, reading=reading, voxel_size=size)
     align_stack(moving, fixed, options, overwrite)
 
 

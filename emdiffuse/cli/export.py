@@ -1,8 +1,7 @@
 """Commands that exchange models and volumes with other programs."""
 
-from enum import StrEnum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -17,22 +16,10 @@ from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.writers import VolumeFormat
 
-
-class Format(StrEnum):
-    """Export format of a model (the first two) or a volume."""
-
-    bioimageio = "bioimageio"
-    torch = "torch"
-    precomputed = "precomputed"
-    ome_zarr = "ome-zarr"
-    ome_zarr_old = "ome-zarr-0.4"
-    tiff = "tiff"
-    tiff_slices = "tiff-slices"
-    mrc = "mrc"
-    hdf5 = "hdf5"
-
-
-MODEL_FORMATS = {".zip": Format.bioimageio, ".pt2": Format.torch}
+Format = Literal[
+    "bioimageio", "torch", "precomputed", "ome-zarr", "ome-zarr-0.4", "tiff", "tiff-slices", "mrc", "hdf5"
+]
+MODEL_FORMATS: dict[str, Format] = {".zip": "bioimageio", ".pt2": "torch"}
 """Formats of models by extension."""
 
 
@@ -138,9 +125,9 @@ def export(
             raise ConfigError(f"{out}: options for reading a volume do not apply to a model; omit them")
         from emdiffuse.models import sharing
 
-        unused = ["bits", "span", "voxel_size", "side" if format is Format.bioimageio else "license"]
+        unused = ["bits", "span", "voxel_size", "side" if format == "bioimageio" else "license"]
         warn_if_given(context, unused, f"a model is exported in the format {format}")
-        if format is Format.bioimageio:
+        if format == "bioimageio":
             sharing.export_bioimageio(Path(source), out, factor, license, overwrite)
         else:
             sharing.export_torch(Path(source), out, factor, side, overwrite)
@@ -152,7 +139,7 @@ def export(
         raise ConfigError(f"--bits: {bits} is neither 8 nor 16")
     if span is not None and bits is None:
         raise ConfigError("--range: this sets the limits for `--bits`; add `--bits 8` or `--bits 16`")
-    kind = None if format is None else VolumeFormat(format.value)
+    kind = None if format is None else VolumeFormat(format)
     limits = None if span is None else parse_range(span)
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
     export_volume(source, out, kind, bits, limits, size, overwrite, reading, labels, like, drawn_on)

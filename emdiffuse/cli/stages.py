@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
-from enum import StrEnum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -49,21 +48,6 @@ Worker = Annotated[
 Lpips = Annotated[
     Path | None, typer.Option(help="AlexNet weights of torchvision (.pth): also measure LPIPS.")
 ]
-
-
-class Launcher(StrEnum):
-    """Where a training runs."""
-
-    local = "local"
-    submitit = "submitit"
-
-
-class Compilation(StrEnum):
-    """Modes of torch.compile."""
-
-    default = "default"
-    reduce_overhead = "reduce-overhead"
-    max_autotune = "max-autotune"
 
 
 @app.command(rich_help_panel=STAGES)
@@ -258,7 +242,9 @@ def train(
     processes: Annotated[
         int, typer.Option(min=1, max=1024, help="Processes on this machine that share a batch: one per GPU.")
     ] = 1,
-    launcher: Annotated[Launcher, typer.Option(help="Train here, or as a SLURM job.")] = Launcher.local,
+    launcher: Annotated[
+        Literal["local", "submitit"], typer.Option(help="Train here, or as a SLURM job.")
+    ] = "local",
     resources: Annotated[
         str, typer.Option(help="Resources of the job, as JSON: partition, gpus, ...")
     ] = "{}",
@@ -271,7 +257,7 @@ def train(
     from emdiffuse.training import launch, submission
 
     job = launch.TrainingJob(store, parse(Model, settings, f"models.{name}"), name, experiment, device)
-    if launcher is Launcher.local:
+    if launcher == "local":
         launch.train_locally(job, processes)
     else:
         submission.train_on_slurm(job, parse(submission.Resources, resources, "--resources"))
@@ -312,7 +298,7 @@ def restore(
         ),
     ] = "auto",
     compilation: Annotated[
-        Compilation | None,
+        Literal["default", "reduce-overhead", "max-autotune"] | None,
         typer.Option(
             "--compile",
             help="Compile the network first (torch.compile), which takes minutes. reduce-overhead: also "
