@@ -36,11 +36,13 @@ class Rule(NamedTuple):
     """The `rate` of a rule, and the rule whose work it is a `part_of`, if any.
 
     A job requests the time of its work, unless it runs on its own and its rule has a number of `minutes`.
+    It requests `megabytes` for each process, unless a plan says otherwise.
     """
 
     rate: Rate
     part_of: str = ""
     minutes: int = 0
+    megabytes: int = 4000
 
 
 CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 16e-9), Rate(1.0, 0.4, 200e-9)
@@ -58,9 +60,9 @@ RULES = {
     "split_pairs": Rule(ALIGNMENT),
     "import_weights": Rule(Rate(2.7), minutes=30),
     "patches": Rule(Rate(1.5, 0.01, 1e-6), minutes=240),
-    "train": Rule(Rate(8.0)),
+    "train": Rule(Rate(8.0), megabytes=6000),
     "calibrate": Rule(Rate(2.0, voxel=100e-9, max_voxels=SAMPLED_VOXELS)),
-    "plan": Rule(Rate(1.0)),
+    "plan": Rule(Rate(1.0), megabytes=1000),
     "restore": Rule(Rate(3.0, voxel=10e-9)),
     "stitch": Rule(Rate(1.0, voxel=9e-9)),
     "pyramid": Rule(Rate(1.0)),

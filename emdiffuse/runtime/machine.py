@@ -24,7 +24,8 @@ PATIENCE = 10.0
 class Partition:
     """A SLURM partition, with its GPU types ("" if unnamed) and its time limit (None if unlimited).
 
-    `cores_per_gpu` is the smallest ratio among its nodes with GPUs, if it is known.
+    `cores_per_gpu` is the smallest ratio among its nodes with GPUs, and `megabytes` the memory of its
+    largest node, if they are known.
     """
 
     name: str
@@ -32,6 +33,7 @@ class Partition:
     gpus: tuple[str, ...]
     minutes: int | None
     cores_per_gpu: int | None = None
+    megabytes: int = 0
 
 
 def command_output(*command: str) -> str | None:
@@ -122,16 +124,16 @@ def gpus() -> list[str]:
 
 def partitions() -> list[Partition]:
     """Return the partitions of this machine's cluster; empty without SLURM."""
-    return parse_partitions(command_output("sinfo", "--noheader", "--format=%P|%l|%G|%c") or "")
+    return parse_partitions(command_output("sinfo", "--noheader", "--exact", "--format=%P|%l|%G|%c|%m") or "")
 
 
 def parse_partitions(text: str) -> list[Partition]:
-    """Parse the lines of ``sinfo --format=%P|%l|%G|%c``; a partition with different nodes has several."""
+    """Parse the lines of ``sinfo --format=%P|%l|%G|%c|%m``; a partition with unlike nodes has several."""
     rows: dict[tuple[str, str], list[list[str]]] = {}
     for line in text.splitlines():
         if line.count("|") >= 2:  # not the line that names a cluster
             label, limit, *fields = line.strip().split("|")
-            rows.setdefault((label, limit), []).append([*fields, ""])
+            rows.setdefault((label, limit), []).append([*fields, "", ""])
     by_name: dict[str, Partition] = {}
     for (label, limit), lines in rows.items():
         name, seconds = label.removesuffix("*"), slurm_seconds(limit)
@@ -139,7 +141,8 @@ def parse_partitions(text: str) -> list[Partition]:
         ratios = [_cores_per_gpu(resources, cores) for resources, cores, *_ in lines]
         least = min(filter(None, ratios), default=None)
         minutes = None if seconds is None else seconds // 60
-        by_name.setdefault(name, Partition(name, label.endswith("*"), tuple(types), minutes, least))
+        largest = max(int(size) if size.isdecimal() else 0 for _, _, size, *_ in lines)
+        by_name.setdefault(name, Partition(name, label.endswith("*"), tuple(types), minutes, least, largest))
     return list(by_name.values())
 
 

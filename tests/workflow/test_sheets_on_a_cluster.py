@@ -31,7 +31,7 @@ STAND_INS = {
     "srun": "echo srun starts a job step; exit 1",
     "squeue": "cat queue",
     "scontrol": "echo 'MinJobAge = 600 sec'",
-    "sinfo": "echo 'cpu*|15:00|(null)'",
+    "sinfo": "echo 'cpu*|15:00|(null)|8|6000'; echo 'cpu*|15:00|(null)|8|9000'",
     "sacct": "exit 1",
     "sacctmgr": "exit 1",
     "scancel": "true",
@@ -140,9 +140,10 @@ def test_job_of_an_earlier_run_leaves_the_results_of_the_next(sheet, tmp_path, c
     assert "started again" in errors and before and results() == before
 
 
-def test_retry_gets_more_time_but_never_more_than_the_partition_allows(sheet):
+def test_retry_gets_more_time_and_memory_but_never_more_than_the_partition_allows(sheet):
     output = sheet(1, "state=TIMEOUT")("--retries", "2", "--until", "acquire")
     assert re.findall(r" -t (\d+)", " ".join(submissions())) == ["11", "15", "15"], output
+    assert re.findall(r" --mem (\d+)", " ".join(submissions())) == ["4000", "8000", "9000"], output
     assert re.search("error: s0:.*`acquire`.*time limit", output)
 
 

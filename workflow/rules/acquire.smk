@@ -18,7 +18,6 @@ rule convert:
     threads: 2
     resources:
         **requests("convert"),
-        mem_mb=memory(4000),
     params:
         command=conversion_command,
         arguments=conversion_arguments,
@@ -48,7 +47,6 @@ rule acquire:
     threads: threads_of("acquire")
     resources:
         **requests("acquire"),
-        mem_mb=memory(4000),
     params:
         settings=acquisition_settings,
     shell:
@@ -78,7 +76,6 @@ rule keep_every:
     threads: threads_of("keep_every")
     resources:
         **requests("keep_every"),
-        mem_mb=memory(4000),
     params:
         factor=kept_factor,
         thickness=kept_thickness,
@@ -111,7 +108,6 @@ rule degrade:
     threads: threads_of("degrade")
     resources:
         **requests("degrade"),
-        mem_mb=memory(4000),
     params:
         settings=degradation_settings,
         images=images_option,

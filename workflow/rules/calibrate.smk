@@ -21,7 +21,6 @@ rule calibrate:
     threads: 1
     resources:
         **requests("calibrate"),
-        mem_mb=memory(4000),
     params:
         settings=calibration_settings,
         second_scan=second_scan_option,

@@ -22,7 +22,6 @@ rule check:
     threads: threads_of("check")
     resources:
         **requests("check"),
-        mem_mb=memory(4000),
     params:
         settings=restoration_settings,
         mask=check_mask_option,

@@ -20,7 +20,6 @@ from emdiffuse.config.shipped import model_file, model_folder
 from emdiffuse.project.running.containers import configure_apptainer
 from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.run import add_command_to_path
-from emdiffuse.project.running.scheduling import DRIVER_MB
 from emdiffuse.project.running.snapshot import as_argument
 
 # For envs/emdiffuse.post-deploy.sh, which Snakemake runs from a copy.
@@ -73,30 +72,19 @@ wildcard_constraints:
     model=one_of(CONFIG.models),
 
 
-def memory(mb):
-    """Return the memory of a job, which grows by `mb` with each attempt, in case it ran out."""
+def memory(name):
+    """Return the memory of a job. That of workers comes from the tiles and the network of their plan."""
 
-    def mem_mb(wildcards, attempt):
-        return mb * attempt
+    def fixed(wildcards, attempt):
+        return SCHEDULING.megabytes(name, attempt)
 
-    return mem_mb
-
-
-def planned_memory(stage):
-    """Return the memory of a worker from the plan, which accounts for tiles, blocks and network."""
-
-    def mem_mb(wildcards, input, attempt):
-        driver = DRIVER_MB if stage == "restore" and SCHEDULING.workload.gpu else 0
+    def planned(wildcards, input, attempt):
         if not Path(input.plan).exists():  # it is made in the same group of short jobs
-            return 4000 * attempt + driver
+            return fixed(wildcards, attempt)
         plan = json.loads(Path(input.plan).read_bytes())
-        return plan["memory_mb"][stage] * attempt + driver
+        return SCHEDULING.megabytes(name, attempt, plan["memory_mb"][name])
 
-    return mem_mb
-
-
-def training_memory(wildcards):
-    return SCHEDULING.training_memory()
+    return planned if name in ("restore", "stitch", "pyramid") else fixed
 
 
 def gpus(rule):
@@ -104,7 +92,7 @@ def gpus(rule):
 
 
 def requests(name):
-    """Return the resources that all rules have, namely the time of their work and the account of a site's profile."""
+    """Return the resources that all rules have: time, memory, and the account of a site's profile."""
 
     def runtime(wildcards, input, attempt):
         skipped = 0
@@ -112,7 +100,7 @@ def requests(name):
             skipped = json.loads(Path(input.plan).read_bytes()).get("skipped", 0)
         return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, skipped)
 
-    return {"runtime": runtime, **RUN.invocation.site_resources}
+    return {"runtime": runtime, "mem_mb": memory(name), **RUN.invocation.site_resources}
 
 
 def short_jobs(rule):

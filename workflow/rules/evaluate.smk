@@ -21,7 +21,6 @@ rule baselines:
     threads: threads_of("baselines")
     resources:
         **requests("baselines"),
-        mem_mb=memory(4000),
     params:
         task=baselines_task,
         lpips=lpips_option,
@@ -56,7 +55,6 @@ rule evaluate:
     threads: threads_of("evaluate")
     resources:
         **requests("evaluate"),
-        mem_mb=memory(4000),
     params:
         lpips=lpips_option,
     shell:

@@ -19,7 +19,6 @@ rule patches:
     threads: 1
     resources:
         **requests("patches"),
-        mem_mb=memory(4000),
     params:
         volumes=own_inputs,
         settings=patch_settings,

@@ -19,7 +19,6 @@ rule motion:
     threads: 2
     resources:
         **requests("motion"),
-        mem_mb=memory(4000),
     params:
         out=registered_store,
         settings=alignment_settings,
@@ -44,7 +43,6 @@ rule displacements:
     threads: 2
     resources:
         **requests("displacements"),
-        mem_mb=memory(4000),
     params:
         out=registered_store,
         settings=alignment_settings,
@@ -69,7 +67,6 @@ rule align:
     threads: 1
     resources:
         **requests("align"),
-        mem_mb=memory(4000),
     params:
         out=registered_store,
         settings=alignment_settings,
@@ -103,7 +100,6 @@ rule register:
     threads: threads_of("register")
     resources:
         **requests("register"),
-        mem_mb=memory(4000),
     params:
         settings=alignment_settings,
     shell:
@@ -131,7 +127,6 @@ rule split_pairs:
     threads: threads_of("split_pairs")
     resources:
         **requests("split_pairs"),
-        mem_mb=memory(4000),
     params:
         pairs=own_inputs,
         settings=alignment_settings,

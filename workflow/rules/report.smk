@@ -29,7 +29,6 @@ rule report:
     threads: 1
     resources:
         **requests("report"),
-        mem_mb=memory(4000),
     params:
         settings=report_settings,
     shell:

@@ -23,7 +23,6 @@ rule plan:
     threads: 1
     resources:
         **requests("plan"),
-        mem_mb=memory(1000),
     params:
         settings=restoration_settings,
         calibration=calibration_option,
@@ -56,7 +55,6 @@ rule restore:
     threads: 1
     resources:
         **requests("restore"),
-        mem_mb=planned_memory("restore"),
         gpu=gpus("restore"),
     params:
         options=device_options,
@@ -85,7 +83,6 @@ rule stitch:
     threads: 1
     resources:
         **requests("stitch"),
-        mem_mb=planned_memory("stitch"),
     shell:
         "emdiffuse --log {log:q} --threads {threads} stitch {input.plan:q} --worker {wildcards.scatteritem}"
         " --done {output:q}"
@@ -111,6 +108,5 @@ rule pyramid:
     threads: 1
     resources:
         **requests("pyramid"),
-        mem_mb=planned_memory("pyramid"),
     shell:
         "emdiffuse --log {log:q} --threads {threads} pyramid {input.plan:q}"

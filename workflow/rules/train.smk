@@ -29,7 +29,6 @@ rule train:
     threads: 8  # or all cores of a smaller machine; more do not speed up a small network
     resources:
         **requests("train"),
-        mem_mb=training_memory,
         gpu=gpus("train"),
         launcher="local",
     params:
@@ -63,7 +62,6 @@ rule import_weights:
     threads: 1
     resources:
         **requests("import_weights"),
-        mem_mb=memory(4000),
     params:
         source=imported_source,
         task=task_of,

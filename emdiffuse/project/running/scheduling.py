@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -28,8 +29,8 @@ from emdiffuse.training import slurm
 GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
 GPU_RULES = ("train", "restore")
-TRAINING_MB, DRIVER_MB = 6000, 2000
-"""Memory of one process of a training, and what CUDA's driver and libraries add to a process with a GPU."""
+DRIVER_MB = 2000
+"""Memory that CUDA's driver and libraries add to a process with a GPU."""
 CHOICES = {
     "launcher": ("local|submitit", "local or submitit"),
     "requeues": (r"\d+", "a whole number"),
@@ -81,10 +82,17 @@ class Scheduling:
         """Whether the rule `train` only submits the training, and follows it."""
         return any(given.get("launcher") == "submitit" for given in self.invocation.set_resources.values())
 
-    def training_memory(self) -> int:
-        """Return the memory of a training on one node, in MB."""
-        gpus = slurm.gpu_count({"gpu": self.gpus["train"]} | self._resources("train"))
-        return gpus * (TRAINING_MB + DRIVER_MB) or TRAINING_MB
+    def megabytes(self, rule: str, attempt: int, planned: int = 0) -> int:
+        """Return the memory that a job requests. It grows with each attempt, as far as a node has more."""
+        needed, driver = (
+            planned or RULES[rule].megabytes,
+            DRIVER_MB * (rule == "restore" and self.workload.gpu),
+        )
+        if rule == "train":
+            gpus = slurm.gpu_count({"gpu": self.gpus[rule]} | self._resources(rule))
+            return gpus * (needed + DRIVER_MB) or needed
+        largest = max((partition.megabytes for partition in self._partitions_of(rule)), default=0)
+        return max(needed + driver, min(needed * attempt + driver, largest or sys.maxsize))
 
     def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
         """Return what a submitted training requests, given the resources of its rule."""
@@ -157,8 +165,11 @@ class Scheduling:
                 f"models.{model}.training.batch: {per_node * nodes} processes cannot share a batch of "
                 f"{batch}; make it a multiple of that number, or change `gpu` or `nodes` of the rule train"
             )
-        if self.invocation.submits and resources.get("mem_mb", math.inf) < per_node * TRAINING_MB:
-            needed = self.training_memory()
+        if (
+            self.invocation.submits
+            and resources.get("mem_mb", math.inf) < per_node * RULES["train"].megabytes
+        ):
+            needed = self.megabytes("train", 1)
             yield f"The rule train may need {needed} MB per node; raise its `mem_mb`, or remove that setting"
 
     def may_group(self, rule: str) -> bool:
