@@ -2,7 +2,7 @@
 
     python -m benchmarks intervals DATA
 
-The real pairs of `self_supervised` are restored by the shipped model with 4 samples. Intervals are calibrated
+The real pairs of `self_supervised` are restored by the shipped model, with its map. Intervals are calibrated
 on half of the fields, by a simulated second scan or by the clean image, and tested on the other half.
 """
 
@@ -38,7 +38,7 @@ def main(data: Path) -> None:
             }
             first, rest = (
                 restore_store(
-                    stores[part], model_folder("emdiffuse-n"), folder / part, sampler={"samples": 4}
+                    stores[part], model_folder("emdiffuse-n"), folder / part, sampler={"uncertainty": True}
                 ).restored
                 for part in ("first", "rest")
             )

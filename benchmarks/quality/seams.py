@@ -33,7 +33,6 @@ from emdiffuse.stores.volume import open_volume
 ESTIMATORS = {
     "one-call mean": {"steps": 1},
     "one sample, 8 calls": {"steps": 8},
-    "mean of 4 samples, 4 calls": {"steps": 4, "samples": 4},
 }
 
 

@@ -32,5 +32,5 @@ dependencies:
       - "torch>=2.9"
       - "torchvision>=0.24"
       - "tqdm>=4.66"
-      - "typer>=0.16"
+      - "typer>=0.19"
       - "zarr>=3.1.3"
