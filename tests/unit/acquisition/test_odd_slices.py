@@ -145,6 +145,7 @@ def long_stack(specimen, monkeypatch):
     return np.stack([specimen[abs(z % 120 - 60), z // 2 :, :64][:64] for z in range(0, 240, 2)])
 
 
+@pytest.mark.slow
 def test_large_stack_is_corrected_alike_when_stored_and_when_read_in_part(long_stack, tmp_path):
     stack = long_stack.copy()
     stack[14:17], stack[20, 24:] = 255 - stack[14:17], 0

@@ -26,6 +26,7 @@ def flat_specimen(monkeypatch):
     ("name", "size"),
     [("scan.tif", (10, 10)), ("coarse.tif", (20, 20)), ("fib.tif", (10, 10, 10)), ("sbf.tif", (60, 10, 10))],
 )
+@pytest.mark.slow
 def test_samples_state_their_voxel_size(samples, name, size):
     assert emdiffuse.open(samples / name).voxel_size == pytest.approx(size)
 
@@ -40,6 +41,7 @@ def test_samples_state_their_voxel_size(samples, name, size):
         ("islet/pairs", {"degradation"}),
     ],
 )
+@pytest.mark.slow
 def test_samples_say_what_is_simulated(samples, name, parts):
     assert simulated_parts(samples / name) == parts
 
@@ -50,6 +52,7 @@ def test_other_data_count_as_real(tmp_path):
     assert not any(simulated_parts(tmp_path / name) for name in ("a.tif", "b.mrc", "missing.tif", "."))
 
 
+@pytest.mark.slow
 def test_islet_keeps_its_credit_and_is_tested_on_held_out_rows(samples):
     with tifffile.TiffFile(samples / "islet/test.tif") as tif:
         assert "Arrojo e Drigo Lab" in tif.pages.first.tags.valueof("Copyright")

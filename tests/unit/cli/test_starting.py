@@ -110,11 +110,13 @@ def started(specimen, small_model, tmp_path_factory) -> dict[str, tuple[list[str
 
 
 @pytest.mark.parametrize("stage", USED)
+@pytest.mark.slow
 def test_stage_imports_only_what_it_uses(started, stage):
     assert HEAVY.intersection(started[stage][0]) <= USED[stage]
 
 
 @pytest.mark.parametrize("stage", LIGHT)
+@pytest.mark.slow
 def test_stage_without_a_network_uses_little_memory(started, stage):
     assert started[stage][1] < 200
 

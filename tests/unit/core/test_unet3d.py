@@ -58,6 +58,7 @@ def gaps(depth=FACTOR - 1, size=16):
 
 
 @pytest.mark.parametrize("task", ["vemdiffuse-i", "vemdiffuse-a"])
+@pytest.mark.slow
 def test_unet_3d_trains_for_both_volume_tasks(trained, task):
     description = json.loads((trained[task] / "model.json").read_text())
     assert description["network"]["architecture"] == "unet3d" and description["factors"] == [FACTOR]
@@ -65,6 +66,7 @@ def test_unet_3d_trains_for_both_volume_tasks(trained, task):
     assert history[-1]["step"] == 2 and 0 < history[-1]["loss"] < 10
 
 
+@pytest.mark.slow
 def test_slices_of_a_gap_are_restored_together(trained):
     """Changing only the last slice's noise changes the first restored slice."""
     model = RestorationModel.load(trained["vemdiffuse-i"])
