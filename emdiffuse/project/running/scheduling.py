@@ -84,13 +84,11 @@ class Scheduling:
 
     def megabytes(self, rule: str, attempt: int, planned: int = 0) -> int:
         """Return the memory that a job requests. It grows with each attempt, as far as a node has more."""
-        needed, driver = (
-            planned or RULES[rule].megabytes,
-            DRIVER_MB * (rule == "restore" and self.workload.gpu),
-        )
+        needed = planned or RULES[rule].megabytes
         if rule == "train":
             gpus = slurm.gpu_count({"gpu": self.gpus[rule]} | self._resources(rule))
             return gpus * (needed + DRIVER_MB) or needed
+        driver = DRIVER_MB if rule == "restore" and self.workload.gpu else 0
         largest = max((partition.megabytes for partition in self._partitions_of(rule)), default=0)
         return max(needed + driver, min(needed * attempt + driver, largest or sys.maxsize))
 
