@@ -30,7 +30,7 @@ def lacking(plan: Plan, volume: Volume, z: int, sides: Box) -> NDArray[np.bool_]
 def in_margins(plan: Plan, volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.bool_]:
     """Return which pixels of a box (y, x) of the output lie in the margins of all slices."""
     steps, none = volume.placement.all_steps, np.zeros(shape_of(sides), np.bool_)
-    if not (plan.denoiser_link and volume.annotations and steps and steps[-1].alignment):
+    if not (plan.denoising_step and volume.annotations and steps and steps[-1].alignment):
         return none
     from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
 

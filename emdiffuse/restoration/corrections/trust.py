@@ -76,7 +76,7 @@ class SliceTrust:
 
     def plan_for(self, slices: range) -> Plan:
         """Return the plan with the verdicts on some slices; the others are treated like the nearest."""
-        plan, sampler, is_step = self.plan, self.plan.sampler, self.plan.denoiser_link is not None
+        plan, sampler, is_step = self.plan, self.plan.sampler, self.plan.denoising_step
         if not (is_step or judges_slices(self.description)):
             return plan
         noise = np.pad([self.noise(z) for z in slices], (slices.start, plan.slices - slices.stop), "edge")
@@ -118,7 +118,7 @@ class SliceTrust:
         neighbours = [n for n in zs if n != z and n not in volume.facts.missing]  # the missing are copies
         order = [n - zs.start for n in (z, *neighbours)]
         stacks = (volume.array[slice(zs.start, zs.stop), each.y, each.x][order] for each in windows)
-        ratios = (slice_noise_ratio(stack, self.plan.denoiser_link is not None) for stack in stacks)
+        ratios = (slice_noise_ratio(stack, self.plan.denoising_step) for stack in stacks)
         return [ratio for ratio in ratios if ratio is not None]
 
 

@@ -75,7 +75,8 @@ class Plan(Record):
     * evened: whether the brightness of the slices around a gap is matched. Commit efc07a6 did not, and
       what it began is finished in the same way.
     * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
-    * replaced: 1 for the slices that are denoised in the result too, which needs a `denoiser_link`.
+    * replaced: 1 for the slices that are denoised in the result too, which needs a `denoising_step`.
+    * denoising_step: whether denoising is a step of its own, and not part of the model.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * cubic: whether gaps of less than two pixels get cubic interpolation, which beats the network there.
@@ -102,6 +103,7 @@ class Plan(Record):
     memory_mb: dict[str, int] = Field(default_factory=dict)
     evened: bool = added_field(True)
     denoiser: str | None = added_field(None)
+    denoising_step: bool = added_field(False)
     denoised: PerSlice = added_field(1.0)
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
@@ -230,7 +232,7 @@ class Plan(Record):
     @property
     def grid(self) -> BlockGrid:
         """The tiles and blocks."""
-        gaps = (self.factor, self.missing, self.thickness, self.offsets, self.denoiser_link is not None)
+        gaps = (self.factor, self.missing, self.thickness, self.offsets, self.denoising_step)
         return _grid(self.slices, None if self.images else gaps, self.tiling, self.shape)
 
     def require_current(self) -> None:
@@ -370,7 +372,9 @@ def read_plan(path: Path) -> Plan:
             "again",
             path,
         )
-    return plan.model_copy(update={"folder": path.parent})
+    # Plans up to commit 8981ede4 show the step only in their provenance.
+    denoising_step = plan.denoising_step or plan.denoiser_link is not None
+    return plan.model_copy(update={"folder": path.parent, "denoising_step": denoising_step})
 
 
 def _first_checksum(plan: Plan) -> str:

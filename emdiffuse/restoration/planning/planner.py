@@ -171,6 +171,7 @@ def prepare(
         restored_by=link,
         facts=facts,
         denoiser=str(denoiser) if denoiser else description.denoiser if denoised else None,
+        denoising_step=denoiser is not None,
         denoised=denoised or 1.0,
         trust=None if cubic else volume_trust(volume, description, sampler, grid.thick),
         cubic=cubic,

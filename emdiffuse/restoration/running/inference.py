@@ -139,7 +139,7 @@ class Inference:
         for each, values in zip(inputs, self._generate(inputs), strict=True):
             if self.plan.images and each.tile.gap in self.plan.missing:
                 values = self._between_neighbours(each.tile)
-            elif self.plan.denoiser_link:
+            elif self.plan.denoising_step:
                 values = self._with_real_slices(each, values)
             parts.append(self._windowed(each.tile, values[: len(self.plan.quantities)]))
         return parts
@@ -231,7 +231,7 @@ class Inference:
     @cached_property
     def _measured(self) -> Volume:
         """The input whose brightness is measured; a model on its own has always measured the padding too."""
-        return self._scaled if self.plan.denoiser_link else replace(self._scaled, annotations=None)
+        return self._scaled if self.plan.denoising_step else replace(self._scaled, annotations=None)
 
     @cached_property
     def _shape(self) -> tuple[int, int]:
