@@ -6,7 +6,6 @@ ARG PYTHON=3.11-slim-bookworm
 FROM python:${PYTHON}
 
 ARG VARIANT=cpu
-ARG VERSION=0.1.0
 
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 WORKDIR /opt/emdiffuse
@@ -25,8 +24,7 @@ COPY pyproject.toml setup.py README.md LICENSE MANIFEST.in ./
 COPY emdiffuse emdiffuse
 COPY workflow workflow
 COPY profiles profiles
-RUN SETUPTOOLS_SCM_PRETEND_VERSION_FOR_EMDIFFUSE="${VERSION}" \
-    pip install --no-cache-dir --constraint requirements.lock ".[cluster,formats]" \
+RUN pip install --no-cache-dir --constraint requirements.lock ".[cluster,formats]" \
  && useradd --uid 1000 --create-home microscopist
 
 USER 1000

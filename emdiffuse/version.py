@@ -1,8 +1,46 @@
-"""The installed version of emdiffuse. Imports nothing from the package, so any module may import it."""
+"""Which emdiffuse this is. Imports nothing from the package, so any module may import it.
 
-from importlib import metadata
+The version stands in ``pyproject.toml``, from where pip copies it into every installation.
+"""
 
-try:
-    __version__ = metadata.version("emdiffuse")
-except metadata.PackageNotFoundError:  # a source tree that is not installed
-    __version__ = "0+unknown"
+import hashlib
+import tomllib
+from pathlib import Path
+
+PACKAGE = Path(__file__).resolve().parent
+CONTENTS = ("**/*.py", "**/*.j2", "**/*.css", "**/*.js", "**/model.json", "**/*.safetensors")
+"""The files on which results depend. A clone may hold others, such as the backups of an editor."""
+MOVED_IN = ("workflow", "profiles")
+"""Folders that lie inside an installed package, but beside that of a clone. No job reads them."""
+
+
+def find_version(package: Path = PACKAGE) -> str:
+    """Return the version of the package in a folder, whatever other copies are installed."""
+    # The metadata of an editable installation keep their version when the clone is updated.
+    project_file = package.parent / "pyproject.toml"
+    if project_file.is_file():
+        project = tomllib.loads(project_file.read_text(encoding="utf-8")).get("project", {})
+        if project.get("name") == "emdiffuse":
+            return str(project["version"])
+
+    from importlib import metadata  # slow to import
+
+    for distribution in metadata.distributions(name="emdiffuse", path=[str(package.parent)]):
+        return distribution.version
+    return "0+unknown"
+
+
+def build_digest(package: Path = PACKAGE) -> str:
+    """Return a digest of the code and the shipped models, which tells two builds of one version apart."""
+    names = {file.relative_to(package) for pattern in CONTENTS for file in package.glob(pattern)}
+    digest = hashlib.sha256()
+    for name in sorted(names):
+        is_hidden = any(part.startswith(".") for part in name.parts)
+        if is_hidden or name.parts[0] in MOVED_IN:
+            continue
+        digest.update(name.as_posix().encode())
+        digest.update(hashlib.sha256((package / name).read_bytes()).digest())
+    return digest.hexdigest()[:12]
+
+
+__version__ = find_version()

@@ -3,13 +3,14 @@
 They are not built here, which takes Docker, gigabytes and minutes.
 """
 
-import os
 import re
 import shutil
 import subprocess
 
 import pytest
 from helpers import ROOT
+
+from emdiffuse.version import __version__, build_digest, find_version
 
 DOCKER = (ROOT / "Dockerfile").read_text()
 APPTAINER = (ROOT / "apptainer.def").read_text()
@@ -44,19 +45,22 @@ def test_container_recipes_take_only_pytorch_from_its_index():
 
 
 def test_copied_files_suffice_to_build_the_package(tmp_path):
-    """The package builds from these files without git, as in an image."""
+    """As in an image, the package builds without git, and has the version and the files of this clone."""
     for line in COPIED:
         for name in line.split():
             source = ROOT / name
             copy = shutil.copytree if source.is_dir() else shutil.copy
             copy(source, tmp_path / name, **({"symlinks": True} if source.is_dir() else {}))
     command = ["pip", "wheel", "--no-deps", "--no-build-isolation", "--quiet", "--wheel-dir", "out", "."]
-    environment = {"SETUPTOOLS_SCM_PRETEND_VERSION_FOR_EMDIFFUSE": "1.2.3"}
-    done = subprocess.run(
-        command, cwd=tmp_path, capture_output=True, text=True, env={**os.environ, **environment}
-    )
+    left_over = tmp_path / "build/lib/emdiffuse/removed_since_the_last_build.py"
+    left_over.parent.mkdir(parents=True)
+    left_over.touch()
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    assert [path.name for path in (tmp_path / "out").iterdir()] == ["emdiffuse-1.2.3-py3-none-any.whl"]
+    (wheel,) = (tmp_path / "out").iterdir()
+    shutil.unpack_archive(wheel, tmp_path / "installed", format="zip")
+    assert find_version(tmp_path / "installed/emdiffuse") == __version__
+    assert build_digest(tmp_path / "installed/emdiffuse") == build_digest()
 
 
 @pytest.mark.parametrize("section", ["%files", "%post", "%runscript", "%test", "%help"])

@@ -5,7 +5,6 @@ import re
 import shutil
 import subprocess
 import sys
-import sysconfig
 import venv
 import zipfile
 from importlib import metadata
@@ -42,9 +41,8 @@ def emdiffuse(wheel, tmp_path_factory):
     install = ["--python", str(folder / "venv/bin/python"), "install", "--quiet", "--no-deps", str(wheel)]
     subprocess.run([sys.executable, "-m", "pip", *install], check=True, env=environment)
     (site,) = (folder / "venv/lib").glob("python*/site-packages")
-    (site / "dependencies.pth").write_text(
-        sysconfig.get_path("purelib") + "\n"
-    )  # behind what is installed here
+    dependencies = Path(yaml.__file__).parents[1]
+    (site / "dependencies.pth").write_text(f"{dependencies}\n")  # behind what is installed here
 
     environment["PATH"] = f"{folder / 'venv/bin'}{os.pathsep}{environment['PATH']}"
 
@@ -59,7 +57,8 @@ def emdiffuse(wheel, tmp_path_factory):
 
 def test_wheel_runs_outside_of_the_checkout(wheel, emdiffuse):
     done = emdiffuse("--version")
-    assert done.stdout.split() == ["emdiffuse", wheel.name.split("-")[1]], done.stderr
+    assert done.stdout.split() == ["emdiffuse", PROJECT["version"]], done.stderr
+    assert wheel.name.split("-")[1] == PROJECT["version"]
     assert str(ROOT) not in emdiffuse("restore", "nowhere.json").stderr
 
 
@@ -97,9 +96,13 @@ def test_snakedeploy_deploys_the_workflow(tmp_path, commands, samples):
 def test_wheel_carries_the_workflow_and_the_weights(wheel):
     names = set(zipfile.ZipFile(wheel).namelist())
     tracked = subprocess.run(
-        ["git", "ls-files", "workflow", "profiles"], cwd=ROOT, capture_output=True, text=True, check=True
+        ["git", "ls-files", "workflow", "profiles", "emdiffuse"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=True,
     ).stdout.splitlines()
-    assert tracked and {f"emdiffuse/{name}" for name in tracked} <= names
+    assert tracked and {f"emdiffuse/{name.removeprefix('emdiffuse/')}" for name in tracked} <= names
     assert any(name.endswith(".safetensors") for name in names)
     assert "emdiffuse/napari/napari.yaml" in names
     points = next(name for name in names if name.endswith("entry_points.txt"))
@@ -107,6 +110,10 @@ def test_wheel_carries_the_workflow_and_the_weights(wheel):
         "[napari.manifest]\nemdiffuse = emdiffuse.napari:napari.yaml"
         in zipfile.ZipFile(wheel).read(points).decode()
     )
+
+
+def test_wheel_is_small_enough_for_pypi(wheel):
+    assert wheel.stat().st_size < 100_000_000
 
 
 def test_base_install_has_no_workflow_engine():
