@@ -63,20 +63,26 @@ class Entries(Section):
         clean = (self.datasets[name].holds_clean_images for name in settings.datasets)
         return settings.task == "emdiffuse-n" and not all(clean)
 
+    def restorations_of(self, dataset: str) -> list[Restoration]:
+        """Return the restorations of a dataset."""
+        return [item for item in self.restorations if item.dataset == dataset]
+
     def calibrated_on(self, item: Restoration) -> Restoration | None:
         """Return the restoration on which another is calibrated, if any."""
-        name = item.calibration and item.calibration.dataset
-        matches = (other for other in self.restorations if (other.dataset, other.model) == (name, item.model))
-        return next(matches, None)
+        if item.calibration is None:
+            return None
+        others = self.restorations_of(item.calibration.dataset)
+        by_same_model = [other for other in others if other.model == item.model]
+        for other in by_same_model:
+            if other.sampler.model_copy(update={"seed": item.sampler.seed}) == item.sampler:
+                return other
+        return next(iter(by_same_model), None)  # which `references` refuses, naming the sampler
 
     def beside(self, item: Restoration) -> list[Restoration]:
-        """Return the other restorations of the same dataset with the same ground truth."""
-        truth = self.truth(item)
-        return [
-            other
-            for other in self.restorations
-            if truth and other is not item and (other.dataset, self.truth(other)) == (item.dataset, truth)
-        ]
+        """Return the other restorations of a dataset with the same task, and the same truth or none."""
+        others = [other for other in self.restorations_of(item.dataset) if other.label != item.label]
+        same_task = [other for other in others if self.baselines_task(other) == self.baselines_task(item)]
+        return [other for other in same_task if self.truth(other) == self.truth(item)]
 
     def baselines_task(self, item: Restoration) -> str:
         """Return the task that sets a restoration's baselines; all gap-filling tasks share theirs."""
@@ -91,8 +97,7 @@ class Entries(Section):
 
     def restoration_with(self, dataset: str, baselines: str) -> Restoration:
         """Return one of the restorations that share these baselines, and thus input, truth and task."""
-        candidates = (item for item in self.restorations if item.dataset == dataset)
-        return next(item for item in candidates if self.baselines(item) == baselines)
+        return next(item for item in self.restorations_of(dataset) if self.baselines(item) == baselines)
 
     def alignment(self, dataset: str) -> Alignment:
         """Return the alignment of a dataset; degraded data are aligned by construction, and only checked."""
@@ -125,7 +130,7 @@ class Entries(Section):
     def restoration_mask(self, item: Restoration) -> str | None:
         """Return the tissue mask of a restoration; one that another reads or is calibrated on has none."""
         is_read = any(
-            (other.dataset, other.real_slices) == (item.dataset, item.model)
+            (other.dataset, other.real_slices) == (item.dataset, item.label)
             or self.calibrated_on(other) == item
             for other in self.restorations
         )

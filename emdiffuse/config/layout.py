@@ -1,6 +1,7 @@
 """The layout of a run's ``results`` folder, shared by the workflow rules and everything that reads results.
 
 Names are inserted verbatim: pass ``"*"`` for a glob pattern, or ``"{dataset}"`` for a Snakemake wildcard.
+In the paths of a restoration, `model` is its `Restoration.label`.
 These paths are part of the public interface; see ``docs/reference/files.md``.
 """
 

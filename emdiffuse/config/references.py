@@ -28,13 +28,19 @@ def require_names_differ(config: Entries) -> None:
                     f"{key}: '{other}' and '{name}' differ only in case, which some disks ignore; rename one"
                 )
     by_log_name: dict[str, Restoration] = {}
-    for item in config.restorations:
-        first = by_log_name.setdefault(f"{item.dataset}-{item.model}", item)
-        if (first.dataset, first.model) != (item.dataset, item.model):
+    for index, item in enumerate(config.restorations):
+        first = by_log_name.setdefault(f"{item.dataset}-{item.label}".casefold(), item)
+        if first is item:
+            continue
+        if first.dataset == item.dataset:
             raise ValueError(
-                f"restorations: '{first.dataset}' by '{first.model}' and '{item.dataset}' by '{item.model}' "
-                "would share their log files; rename one of them"
+                f"restorations.{index}: '{item.dataset}' with '{item.label}' is listed twice; to keep both "
+                "results, give this one a `name` of its own"
             )
+        raise ValueError(
+            f"restorations: '{first.dataset}' by '{first.label}' and '{item.dataset}' by '{item.label}' "
+            "would share their log files; rename one of them"
+        )
 
 
 def require_model_fits(config: Entries, name: str) -> None:
@@ -55,8 +61,6 @@ def require_restoration_fits(config: Entries, index: int) -> None:
     item, key = config.restorations[index], f"restorations.{index}"
     _require_known(f"{key}.dataset", item.dataset, config.datasets)
     _require_known(f"{key}.model", item.model, config.models)
-    if (item.dataset, item.model) in ((other.dataset, other.model) for other in config.restorations[:index]):
-        raise ValueError(f"{key}: '{item.dataset}' with '{item.model}' is listed twice")
     _check_restorable(config, key, item)
     if item.real_slices is not None:
         _check_real_slices(config, f"{key}.real_slices", item, item.real_slices)
@@ -209,8 +213,11 @@ def _check_denoiser(config: Entries, key: str, item: Restoration, model: str) ->
 
 def _check_real_slices(config: Entries, key: str, item: Restoration, model: str) -> None:
     _check_denoiser(config, key, item, model)
-    if not any((other.dataset, other.model) == (item.dataset, model) for other in config.restorations):
+    denoised = [other for other in config.restorations_of(item.dataset) if other.model == model]
+    if not denoised:
         raise ValueError(f"{key}: '{item.dataset}' is not restored by '{model}'; add that to `restorations`")
+    if all(other.label != model for other in denoised):
+        raise ValueError(f"{key}: remove the `name` from the restoration by '{model}' whose slices are meant")
 
 
 def _check_calibration(config: Entries, key: str, item: Restoration) -> None:

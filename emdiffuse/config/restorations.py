@@ -205,6 +205,11 @@ class Restoration(Section):
 
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(description="The model that restores it.")
+    name: Name | None = added_field(
+        None,
+        description="The name of the result's folder, by default that of the model. With different names, "
+        "one model can restore a dataset with several settings, which the report shows side by side.",
+    )
     denoiser: Name | None = added_field(
         None,
         description="A denoising model of the configuration, for the step before gaps are filled. Noisy "
@@ -236,6 +241,11 @@ class Restoration(Section):
         description="Largest score of a reliable image; the score is the 99th percentile of its uncertainty, "
         "as a fraction of the robust intensity range.",
     )
+
+    @property
+    def label(self) -> str:
+        """The name that tells the restorations of a dataset apart, in paths and in the report."""
+        return self.name or self.model
 
     @property
     def models(self) -> list[str]:

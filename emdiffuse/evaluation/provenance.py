@@ -40,7 +40,7 @@ def report_hash(config: Config, results: Path) -> str:
     paths = [layout.alignment_quality(results, name) for name in sorted(config.datasets)]
     for item in config.restorations:
         parts = (layout.restored, layout.evaluation, layout.check)
-        paths += [path(results, item.dataset, item.model) for path in parts]
+        paths += [path(results, item.dataset, item.label) for path in parts]
     hashes = []
     for path in paths:
         with suppress(StoreError):

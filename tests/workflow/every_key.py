@@ -230,6 +230,7 @@ RESTORATIONS: dict[str, tuple[Values, Any]] = {
     "calibration.alpha": (CALIBRATED, 0.6),
     "calibration.block": (CALIBRATED, 24),
     "reliable": (SAMPLED, 0.5),
+    "name": (RESTORATION, "second"),
 }
 
 WHOLE: dict[str, Any] = {
@@ -329,8 +330,8 @@ def targets(values: Values) -> list[str]:
             files.append(f"results/{stage}/{named(key)}.ome.zarr/zarr.json")
     for item in config.restorations:
         if not item.dataset.startswith("held"):  # inputs of calibrations
-            files.append(f"results/restored/{item.dataset}/{item.model}/restored.ome.zarr/zarr.json")
-            files += [f"results/evaluation/{item.dataset}/{item.model}.json"] if config.truth(item) else []
+            files.append(f"results/restored/{item.dataset}/{item.label}/restored.ome.zarr/zarr.json")
+            files += [f"results/evaluation/{item.dataset}/{item.label}.json"] if config.truth(item) else []
     return files
 
 

@@ -4,8 +4,8 @@
 rule check:
     input:
         source=source_volume,
-        model=DESCRIPTION,
-        weights=WEIGHTS,
+        model=model_description,
+        weights=model_weights,
         denoiser=denoiser_files,
         after=previous_job("check"),
     output:

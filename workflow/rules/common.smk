@@ -54,7 +54,7 @@ CONFIG = RUN.configure(config)
 if RUN.invocation.uses_containers:
     configure_apptainer(CONFIG, RUN_FOLDER)
 announce_plugins(file for model in CONFIG.models.values() for file in model.plugins)
-RESTORATIONS = {(item.dataset, item.model): item for item in CONFIG.restorations}
+RESTORATIONS = {(item.dataset, item.label): item for item in CONFIG.restorations}
 THINNED = [name for name, dataset in CONFIG.datasets.items() if dataset.keep_every]
 DEGRADED = [name for name, dataset in CONFIG.datasets.items() if dataset.degrade]
 RAW = [name for name, dataset in CONFIG.datasets.items() if not dataset.derived]
@@ -67,9 +67,10 @@ def one_of(names):
     return "|".join(map(re.escape, names)) or "(?!)"
 
 
+# In the rules of a restoration, the wildcard `model` is its label: its `name`, or else that of its model.
 wildcard_constraints:
     dataset=one_of(CONFIG.datasets),
-    model=one_of(CONFIG.models),
+    model=one_of(sorted({*CONFIG.models, *(label for _, label in RESTORATIONS)})),
 
 
 def memory(name):

@@ -50,12 +50,23 @@ def imported_weights(wildcards):
     return RUN.external_inputs(imported_files_of(wildcards.model))
 
 
-def source_volume(wildcards):
+def source_of(item):
     """Return the input of a restoration: the dataset, or its slices restored by another model."""
-    model = restoration(wildcards).real_slices
-    if model is None:
-        return registered(CONFIG.input_store(restoration(wildcards)))
-    return RESTORED.format(dataset=wildcards.dataset, model=model)
+    if item.real_slices is None:
+        return registered(CONFIG.input_store(item))
+    return RESTORED.format(dataset=item.dataset, model=item.real_slices)
+
+
+def source_volume(wildcards):
+    return source_of(restoration(wildcards))
+
+
+def model_description(wildcards):
+    return DESCRIPTION.format(model=restoration(wildcards).model)
+
+
+def model_weights(wildcards):
+    return WEIGHTS.format(model=restoration(wildcards).model)
 
 
 def denoiser_files(wildcards):
@@ -70,7 +81,7 @@ def calibration_file(wildcards):
     """Return the calibration of a restoration, if it has one."""
     if restoration(wildcards).calibration is None:
         return []
-    return file_of(CALIBRATION, wildcards)
+    return file_of(CALIBRATION, restoration(wildcards))
 
 
 def calibrated_on(wildcards):
@@ -100,11 +111,11 @@ def baselines_restoration(wildcards):
 
 
 def baselines_dataset(wildcards):
-    return source_volume(baselines_restoration(wildcards))
+    return source_of(baselines_restoration(wildcards))
 
 
 def baselines_truth(wildcards):
-    return truth_volume(baselines_restoration(wildcards))
+    return registered(CONFIG.truth_store(baselines_restoration(wildcards)))
 
 
 def restored_volumes(wildcards):
@@ -112,7 +123,7 @@ def restored_volumes(wildcards):
 
 
 def restoration_inputs(wildcards):
-    return list(dict.fromkeys(map(source_volume, CONFIG.restorations)))
+    return list(dict.fromkeys(map(source_of, CONFIG.restorations)))
 
 
 def alignments(wildcards):

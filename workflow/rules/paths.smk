@@ -53,5 +53,5 @@ def registered(dataset):
 
 
 def file_of(pattern, item):
-    """Fill in a pattern for a restoration, given as its configuration entry or its wildcards."""
-    return pattern.format(dataset=item.dataset, model=item.model)
+    """Fill in a pattern for a restoration."""
+    return pattern.format(dataset=item.dataset, model=item.label)

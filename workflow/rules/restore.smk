@@ -3,8 +3,8 @@
 
 rule plan:
     input:
-        model=DESCRIPTION,
-        weights=WEIGHTS,
+        model=model_description,
+        weights=model_weights,
         denoiser=denoiser_files,
         source=source_volume,
         calibration=calibration_file,
@@ -37,8 +37,8 @@ rule restore:
     input:
         plan=PLAN,
         source=source_volume,
-        model=DESCRIPTION,
-        weights=WEIGHTS,
+        model=model_description,
+        weights=model_weights,
         denoiser=denoiser_files,
         after=previous_job("restore"),
     output:

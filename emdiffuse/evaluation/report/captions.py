@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from emdiffuse.config import Config, Model
+from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, shows_islet, simulated_parts
 
@@ -23,6 +23,12 @@ def model_name(config: Config, key: str) -> str:
         return f"{key} (trained here)"
     shared = sum(_weights_name(model) == name for model in config.models.values()) > 1
     return f"{name} ({key})" if shared and name != key else name
+
+
+def restoration_name(config: Config, item: Restoration) -> str:
+    """Return the model of a restoration, with the name that tells it from others of the same dataset."""
+    model = model_name(config, item.model)
+    return model if item.label == item.model else f"{model}: {item.label}"
 
 
 def _weights_name(model: Model) -> str | None:

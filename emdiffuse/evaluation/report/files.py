@@ -46,8 +46,15 @@ def read_result(path: Path) -> dict[str, Any] | None:
 
 def read_evaluation(results: Path, item: Restoration) -> dict[str, Any] | None:
     """Return the evaluation of a restoration, or None without ground truth."""
-    path = layout.evaluation(results, item.dataset, item.model)
+    path = layout.evaluation(results, item.dataset, item.label)
     evaluation = read_result(path)
     if evaluation is not None and (missing := [key for key in REQUIRED_KEYS if key not in evaluation]):
         raise StoreError(f"{path}: {', '.join(missing)} missing; delete it and start again")
+    if evaluation is not None and item.name:
+        evaluation["name"] = item.name
     return evaluation
+
+
+def label_of(evaluation: dict[str, Any]) -> str:
+    """Return the `Restoration.label` of an evaluation from `read_evaluation`."""
+    return str(evaluation.get("name") or evaluation["model"])

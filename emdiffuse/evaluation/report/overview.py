@@ -7,7 +7,7 @@ from typing import Any
 
 from emdiffuse.config import Config, Restoration
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.evaluation.report.captions import model_name, nature
+from emdiffuse.evaluation.report.captions import nature, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_beside
 from emdiffuse.evaluation.report.verdicts import gains_of, verdict_of, warning_of
 from emdiffuse.evaluation.verdict import Gain, overall, percent
@@ -25,7 +25,7 @@ def overview_row(
     outcome = "warning" if warning_of(result) else overall(gains) if gains else "unmeasured"
     return {
         "name": item.dataset,
-        "model": model_name(config, item.model),
+        "model": restoration_name(config, item),
         "nature": nature(config, [item.dataset]),
         "done": _task_summary(config, item),
         "result": result,

@@ -136,7 +136,7 @@ def open_view(config: Config, item: Restoration, results: Path, scores: dict[str
 
     The shifts of the truth and the tuned filter are taken from the `scores`, if these are an evaluation.
     """
-    restored = layout.restored(results, item.dataset, item.model)
+    restored = layout.restored(results, item.dataset, item.label)
     source = layout.registered(results, config.input_store(item))
     if item.real_slices:
         source = layout.restored(results, item.dataset, item.real_slices)
@@ -150,7 +150,9 @@ def open_view(config: Config, item: Restoration, results: Path, scores: dict[str
     if (restored / "uncertainty" / "zarr.json").exists():
         volumes["uncertainty"] = open_volume(restored / "uncertainty")
     for other in config.beside(item):
-        volumes[beside(other.model)] = open_volume(layout.restored(results, other.dataset, other.model))
+        result = open_volume(layout.restored(results, other.dataset, other.label))
+        if result.array.shape == volumes["restored"].array.shape:  # models may enlarge by different factors
+            volumes[beside(other.label)] = result
     grid = grid_of(volumes["input"], config.models[item.model].task)
     shape = (grid.length, *volumes["restored"].array.shape[1:])
     sides = central_slice(shape[0], side), *tissue_field(volumes["restored"].array, side)

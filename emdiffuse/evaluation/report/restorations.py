@@ -72,7 +72,7 @@ def gather(
                 budget -= THUMBNAIL_BYTES
 
     def voxels(index: int) -> int:
-        store = layout.restored(results, items[index].dataset, items[index].model)
+        store = layout.restored(results, items[index].dataset, items[index].label)
         return math.prod(open_volume(store).array.shape)
 
     for done, index in enumerate(sorted(detailed, key=voxels)):  # small ones leave budget for the rest
@@ -91,7 +91,7 @@ def _row(
     if config.truth(item):
         result = read_evaluation(results, item)
     elif config.is_checked(item):
-        result = read_result(layout.check(results, item.dataset, item.model))
+        result = read_result(layout.check(results, item.dataset, item.label))
     shipped = gain_of(config, item, tested[item.model], result or {}) if item.model in tested else None
     return overview_row(config, item, result or {}, shipped)
 
@@ -108,7 +108,7 @@ def _details(
         section["conclusion"] = f"{verdict(evaluation)} {surpassing(evaluation)}"
         section["table"] = metric_table(evaluation)
     elif result:
-        picture = layout.check(results, item.dataset, item.model).with_suffix(".png")
+        picture = layout.check(results, item.dataset, item.label).with_suffix(".png")
         section["check"] = check_section(result, picture, row)
         used = picture_bytes(section["check"]["image"])
     computed = ("input",) if view.images else ("input", view.baseline)

@@ -9,7 +9,7 @@ from importlib.metadata import PackageNotFoundError, version
 from typing import Any
 
 from emdiffuse.config import Config, Restoration
-from emdiffuse.evaluation.report.captions import model_name
+from emdiffuse.evaluation.report.captions import model_name, restoration_name
 
 PACKAGES = (
     *("emdiffuse", "torch", "numpy", "scipy", "zarr", "tensorstore", "ome-zarr", "opencv-python-headless"),
@@ -26,8 +26,8 @@ def parameters(config: Config, restorations: Sequence[Restoration]) -> list[dict
         values = config.models[name].model_dump(mode="json", include=keys)
         groups.append({"name": f"Model {model_name(config, name)}", "values": flatten(values)})
     for item in restorations:
-        name = f"Restoration of {item.dataset} by {model_name(config, item.model)}"
-        values = item.model_dump(mode="json", exclude={"dataset", "model"})
+        name = f"Restoration of {item.dataset} by {restoration_name(config, item)}"
+        values = item.model_dump(mode="json", exclude={"dataset", "model", "name"})
         groups.append({"name": name, "values": flatten(values)})
     return groups
 
@@ -54,7 +54,7 @@ def datasets_of(config: Config) -> list[str]:
 
 def subjects_of(config: Config) -> set[str]:
     """Return the names that a job of this run can be about: datasets, models, and ``dataset-model``."""
-    pairs = {f"{item.dataset}-{item.model}" for item in config.restorations}
+    pairs = {f"{item.dataset}-{item.label}" for item in config.restorations}
     pairs |= {f"{item.dataset}-{config.baselines(item)}" for item in config.restorations}
     return pairs | set(config.datasets) | set(config.models)
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from emdiffuse.evaluation.methods import beside
 from emdiffuse.evaluation.metrics import MEASURES
+from emdiffuse.evaluation.report.files import label_of
 from emdiffuse.evaluation.tables import csv_rows
 
 MAIN_METRICS = (
@@ -37,7 +38,7 @@ def with_others(evaluation: dict[str, Any], others: list[dict[str, Any]]) -> dic
     estimators = {}
     for other in others:
         if evaluation.get("ground") and other.get("ground") == evaluation["ground"]:
-            name = beside(other["model"])
+            name = beside(label_of(other))
             methods[name], estimators[name] = other["methods"]["restored"], other["estimator"]
     return {**evaluation, "methods": {**methods, "restored": restored}, "beside": estimators}
 
@@ -87,7 +88,10 @@ def _column(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, C
 def report_rows(evaluations: list[dict[str, Any]]) -> Iterator[list[object]]:
     """Yield the `csv_rows` of all restorations after their names, and rows on their uncertainty."""
     for evaluation in evaluations:
-        names = [_as_text(evaluation.get(key)) for key in ("dataset", "model", "truth")]
+        names = [
+            _as_text(name)
+            for name in (evaluation.get("dataset"), label_of(evaluation), evaluation.get("truth"))
+        ]
         yield from ([*names, *row] for row in csv_rows(evaluation))
         if trust := evaluation.get("trust"):
             for row in trust.get("coverage", []):

@@ -77,7 +77,7 @@ def write_report(
         "evaluations": evaluations,
         **({"checks": checks} if checks else {}),
         "against_shipped": [
-            {"dataset": item.dataset, "model": item.model, **asdict(entry["shipped"])}
+            {"dataset": item.dataset, "model": item.label, **asdict(entry["shipped"])}
             for item, entry in zip(config.restorations, restorations, strict=True)
             if entry["shipped"]
         ],

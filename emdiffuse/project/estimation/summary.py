@@ -58,7 +58,7 @@ def _describe(cost: RestorationCost | TrainingCost) -> list[str]:
     files = ceil(cost.shards * cost.pyramid) * sum(cost.outputs)
     memory = ", ".join(f"{stage} {mb / 1000:.1f} GB" for stage, mb in cost.memory.items())
     return [
-        f"restore {cost.item.dataset} by {cost.item.model}: {' x '.join(map(str, cost.grid.volume))} voxels, "
+        f"restore {cost.item.dataset} by {cost.item.label}: {' x '.join(map(str, cost.grid.volume))} voxels, "
         f"{cost.tiles} tiles{skipped}, {cost.evaluations} network evaluations",
         f"  workers that can share it: {cost.tiles}; files of the result: about {files}",
         f"  memory per worker: {memory}",

@@ -161,7 +161,7 @@ def measure(
         slices[name], voxels[name] = (count // factor for count in raw[config.origin(name)])
     costs: dict[object, float] = {}
     for item in config.restorations:
-        name, task = f"{item.dataset}/{item.model}", TASKS[config.models[item.model].task]
+        name, task = f"{item.dataset}/{item.label}", TASKS[config.models[item.model].task]
         z, y, _ = config.voxel_size(item.dataset) or (UNKNOWN_FACTOR, 1, 1)
         scale = config.zoom(config.models[item.model]) or task.scale
         voxels[name] = int(voxels[item.dataset] * (z / y if task.volumetric else scale**2))

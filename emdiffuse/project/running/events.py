@@ -301,7 +301,7 @@ class MainProcess(Listener):
         finished = tuple(
             item
             for item in config.restorations
-            if unfinished.isdisjoint((item.dataset, f"{item.dataset}/{item.model}"))
+            if unfinished.isdisjoint((item.dataset, f"{item.dataset}/{item.label}"))
         )
         if not (finished and any(job.rule == "report" and job.state == "waiting" for job in jobs)):
             return

@@ -285,7 +285,7 @@ def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[Key]) -> d
             config = origin.validated(origin.read(), prefix)
             staleness = Staleness(config, prefix, lambda message: None)
             names = {*config.datasets, *config.models, "report"}
-            names |= {f"{item.dataset}/{item.model}" for item in config.restorations}
+            names |= {f"{item.dataset}/{item.label}" for item in config.restorations}
             for key in (key for key in done if key[0] in names):
                 rule, wildcards = (key[1], recorded[key].wildcards) if key in recorded else _job_of(*key)
                 if reason := staleness.reason(rule, wildcards, outputs.get(key, [])):

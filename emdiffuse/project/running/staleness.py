@@ -70,7 +70,7 @@ def _different_keys(first: Mapping[str, Any], second: Mapping[str, Any]) -> Iter
 class Staleness:
     """The verdicts on the results in a run's `folder`: one method per rule, with its wildcards as arguments.
 
-    `notify` shows a message.
+    For a restoration, the wildcard `model` is its label. `notify` shows a message.
     """
 
     def __init__(self, config: Config, folder: Path, notify: Callable[[str], None]) -> None:
@@ -81,7 +81,7 @@ class Staleness:
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
         self._model_link = cache(lambda model: model_link(layout.model(folder, model)))
         self._plan, self._result = cache(self._read_plan), cache(self._read_result)
-        self._restorations = {(item.dataset, item.model): item for item in config.restorations}
+        self._restorations = {(item.dataset, item.label): item for item in config.restorations}
 
     def reason(self, rule: str, wildcards: Mapping[str, str], outputs: Sequence[Path]) -> str | None:
         """Return why a job must run again, or None if its outputs are up to date or do not exist."""
@@ -179,7 +179,7 @@ class Staleness:
     def plan(self, dataset: str, model: str) -> str | None:
         """Judge the plan of a restoration. What it measured in its input is taken from the plan itself."""
         item, plan = self._restorations[dataset, model], self._plan(dataset, model)
-        description = self._description(model)
+        description = self._description(item.model)
         denoised = bool(item.sampler.denoise_first and plan.denoiser)
         final = {
             "sampler": complete_sampler(item, description, denoised, plan.grid.z.thick),
@@ -189,7 +189,7 @@ class Staleness:
         expected = restoration_link(
             item.model_copy(update=final),
             self._source(item),
-            self._model_link(model),
+            self._model_link(item.model),
             tissue,
             self._denoiser(item),
         )
@@ -200,7 +200,7 @@ class Staleness:
         checks = {
             "calibration changed": plan.hash != expected.hash,
             "reliable changed": plan.reliable != item.reliable,
-            "it was renamed": (plan.facts.dataset, plan.facts.model) != (dataset, model),
+            "it was renamed": (plan.facts.dataset, plan.facts.model) != (dataset, item.model),
             f"{plan.restored} was deleted": not plan.restored.exists(),
         }
         return next((reason for reason, applies in checks.items() if applies), None)
@@ -211,7 +211,8 @@ class Staleness:
         facts = self._result(dataset, model)
         threshold = (facts.get("reliability") or {}).get("threshold", plan.reliable)
         recorded = (facts["made"]["hash"], facts["dataset"], facts["model"], threshold)
-        return None if recorded == (plan.hash, dataset, model, plan.reliable) else "its plan changed"
+        expected = (plan.hash, dataset, self._restorations[dataset, model].model, plan.reliable)
+        return None if recorded == expected else "its plan changed"
 
     def calibrate(self, dataset: str, model: str) -> str | None:
         """Judge the calibration of a restoration."""
@@ -219,7 +220,7 @@ class Staleness:
         other = self.config.calibrated_on(item)
         assert other is not None and item.calibration is not None
         truth = self._registered(self.config.truth_store(other))
-        volumes = (self._restored(other.dataset, model), self._source(other), truth)
+        volumes = (self._restored(other.dataset, other.label), self._source(other), truth)
         expected = calibration_link(other.dataset, item.calibration, bool(other.second_scan), *volumes)
         return difference(read_link(recorded), expected, "calibration.{}".format)
 
@@ -238,15 +239,14 @@ class Staleness:
         link = read_link(recorded)
         baselines = read_link(layout.baselines(self.results, dataset, self.config.baselines(item)))
         reliable = None if link.settings["reliable"] is None else item.reliable
-        names = {**link.settings, "dataset": dataset, "model": model}
+        names = {**link.settings, "dataset": dataset, "model": item.model}
         return difference(link, evaluation_link(names, reliable, self._restored(dataset, model), baselines))
 
     def check(self, dataset: str, model: str) -> str | None:
         """Judge the check of a restoration without ground truth."""
         item, recorded = self._restorations[dataset, model], layout.check(self.results, dataset, model)
-        expected = check_link(
-            item, self._masked(self._source(item), dataset), self._model_link(model), self._denoiser(item)
-        )
+        source = self._masked(self._source(item), dataset)
+        expected = check_link(item, source, self._model_link(item.model), self._denoiser(item))
         return difference(read_link(recorded), expected)
 
     def report(self) -> str | None:

@@ -155,6 +155,18 @@ def test_dataset_may_have_several_restorations():
     assert apart.beside(apart.restorations[0]) == [], "another truth"
 
 
+def test_one_model_restores_a_dataset_twice_if_one_restoration_has_a_name():
+    first = DEMO["restorations"][0]
+    second = {**first, "sampler": {"texture": 1}}
+    with pytest.raises(ConfigError, match=r"restorations\.1: .* listed twice; .* a `name`"):
+        validate({**DEMO, "restorations": [first, second]})
+    config = validate({**DEMO, "restorations": [first, {**second, "name": "sample"}]})
+    mean, sample = config.restorations
+    assert (mean.label, sample.label) == (first["model"], "sample")
+    assert config.beside(mean) == [sample]
+    assert "name" not in mean.model_dump(), "an unused key changes no hash"
+
+
 def test_self_supervised_model_may_restore_its_training_data_without_samples():
     scans = {
         "source": "samples/islet/calibration.tif",
