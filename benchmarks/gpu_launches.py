@@ -23,14 +23,14 @@ from benchmarks.support.tables import Table
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import tiles_in
-from emdiffuse.enhance.decision import decide
+from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.progress import silenced
+from emdiffuse.stores.survey import Survey
 
 
 class Case(NamedTuple):

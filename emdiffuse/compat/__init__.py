@@ -1,6 +1,7 @@
 """Recognise what earlier versions left behind, where their files do not state it.
 
 * `model_versions` finds the version of a shipped model with which earlier work began.
+* `rules` gives the defaults by which stopped work and old models decide on their steps.
 * `unrecorded` knows the defaults of folders that do not record their settings, and results without a stamp.
 * `run_folders` protects the results in a workflow folder that lack a kept copy or a provenance.
 

@@ -17,7 +17,7 @@ import json
 import os
 from inspect import Signature
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, TypeVar, get_args
+from typing import Annotated, Any, ClassVar, Self, TypeVar, get_args
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 
@@ -43,6 +43,13 @@ class Section(BaseModel):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         cls.__signature__ = _DeferredSignature()  # type: ignore[assignment]
+
+    def but(self, **values: Any) -> Self:
+        """Return a copy with some values changed. Unlike `model_copy`, this refuses a misspelt key."""
+        unknown = values.keys() - type(self).model_fields.keys()
+        if unknown:
+            raise TypeError(f"{type(self).__name__} has no key {min(unknown)}")
+        return self.model_copy(update=values)
 
     def canonical(self, only: set[str] | None = None) -> str:
         """Return the section, or only some of its keys, as JSON with sorted keys.

@@ -32,6 +32,8 @@ from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.decision.decision import DENOISER
+from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.adapt_settings import (
     Limits,
     distils,
@@ -41,11 +43,9 @@ from emdiffuse.enhance.adapt_settings import (
     settings_for_planes,
     without_uncertainty,
 )
-from emdiffuse.enhance.decision import DENOISER
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
-from emdiffuse.enhance.request import plain_name
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.backups import FILES as MODEL_FILES

@@ -12,7 +12,7 @@ from emdiffuse.config import Tiling
 from emdiffuse.config.reading import ArrayName, Crop, Raw
 from emdiffuse.config.settings import Section
 from emdiffuse.config.shipped import as_typed
-from emdiffuse.enhance.request import plain_name
+from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.results import beside
 from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.runtime.system import shell_command

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from emdiffuse.config import LARGEST_FACTOR
 from emdiffuse.config.instruments import has_gaps, likely_instrument
+from emdiffuse.decision.steps import Enlarge
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.mentions import announce, warn_no_effect
@@ -29,7 +30,7 @@ def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool 
         return
     request = data.settings
     likely = likely_instrument(data.size[0] if all(data.known) else None, request.thickness > 0, displaced)
-    if request.model_named and not data.decision.step("fill"):
+    if request.model_named and not data.decision.fills_gaps:
         request = replace(request, model_named=False, denoiser=data.decision.model)
     better = with_settings(request, {"instrument": likely, "thickness": request.thickness or None})
     complete = command and command(better)
@@ -41,9 +42,9 @@ def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool 
 
 def _shortcomings(data: OpenedInput, displaced: bool) -> str:
     """Return what naming the instrument would change about a result; empty if nothing."""
-    if data.settings.instrument or not data.survey.stack or data.decision.step("enlarge"):
+    if data.settings.instrument or not data.survey.stack or data.decision.step(Enlarge):
         return ""
-    if not data.decision.step("fill"):
+    if not data.decision.fills_gaps:
         unfilled = has_gaps(factor := data.survey.factor) and factor <= LARGEST_FACTOR
         return f"the slices are {factor:.3g} pixels apart, but are only denoised" if unfilled else ""
     problems = ["count as thin, as in FIB-SEM"] if not data.settings.thickness else []

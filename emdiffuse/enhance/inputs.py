@@ -25,11 +25,12 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
 from emdiffuse.core.boxes import central_box
-from emdiffuse.enhance.decision import decide
-from emdiffuse.enhance.request import plain_name
+from emdiffuse.decision.decision import decide
+from emdiffuse.decision.request import plain_name
+from emdiffuse.decision.steps import Denoise
+from emdiffuse.decision.survey import survey
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.enhance.survey import survey
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
@@ -66,26 +67,26 @@ class OpenedInput:
         needs_spacing = volumetric and raw.shape[0] > 1 and bool(named or not raw.frames)
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
         factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
-        self.survey = survey(raw, factor, settings)
+        self.survey = survey(raw, factor, settings.depends_on_noise)
         self.decision = decision = decide(settings, self.survey)
         self.name = plain_name(Path(raw.name).stem, "image" if decision.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
-        self.inputs = [*paths, *raw.files, *(step.model for step in decision.steps if step.model)]
+        self.inputs = [*paths, *raw.files, *decision.models]
         self._require_suitable()
-        if decision.step("fill") and raw.files and not lazy:
+        if decision.fills_gaps and raw.files and not lazy:
             _warn_of_labels(raw)
-        if decision.steps[-1].name == "denoise" and any(map(is_result, paths)):
+        if isinstance(decision.steps[-1], Denoise) and any(map(is_result, paths)):
             warn_once("%s: this is already a result of emdiffuse; denoising it again loses detail", raw.name)
 
     def _require_suitable(self) -> None:
         """Refuse an input or a mask that a step would fail on, before any work is done."""
         raw, decision, reading = self.raw, self.decision, self.settings.reading
-        if decision.step("fill") and raw.shape[0] == 1:
+        if decision.fills_gaps and raw.shape[0] == 1:
             raise DataError(
                 f"{raw.name}: one image has no gaps between slices to fill; choose another model, such as "
                 "emdiffuse-n"
             )
-        if decision.step("fill") and not reading.positions:
+        if decision.fills_gaps and not reading.positions:
             pixel = min(self.size[1:])
             anisotropy_factor(
                 (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not self.lazy
@@ -120,7 +121,9 @@ class OpenedInput:
     @property
     def _is_converted_first(self) -> bool:
         """Whether slices are aligned after their conversion, as in a project; earlier work did it before."""
-        return bool(self.settings.follows_instrument and self.decision.alignment and not self.decision.images)
+        aligns_volume = self.decision.alignment is not None and not self.decision.images
+        has_instrument = self.settings.instrument is not None
+        return aligns_volume and has_instrument and self.settings.rules.converts_before_aligning
 
     @property
     def source_size(self) -> tuple[float, float, float]:
@@ -129,7 +132,7 @@ class OpenedInput:
 
     def is_displaced(self) -> bool:
         """Check, in seconds, whether gaps are filled between misaligned slices without the user's consent."""
-        if not self.decision.step("fill") or self.settings.align or self.settings.instrument:
+        if not self.decision.fills_gaps or self.settings.align or self.settings.instrument:
             return False
         if not self.raw.files:  # remote or lazily computed pixels are too expensive to check
             return False

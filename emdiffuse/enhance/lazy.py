@@ -29,16 +29,16 @@ from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import source_text
+from emdiffuse.decision.decision import decide
+from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
 from emdiffuse.enhance.command import enhance_command
-from emdiffuse.enhance.decision import decide
 from emdiffuse.enhance.hints import Command, log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput, source_of
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_settings
-from emdiffuse.enhance.steps import Decision
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright

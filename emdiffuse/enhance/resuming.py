@@ -16,10 +16,10 @@ from emdiffuse.compat.model_versions import continued_model
 from emdiffuse.compat.unrecorded import Defaults, earlier_defaults, watch_hash
 from emdiffuse.config import Tiling
 from emdiffuse.config.settings import Record, Section, added_field, parse_record
-from emdiffuse.enhance.decision import decide
+from emdiffuse.decision.decision import decide
+from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.enhance.steps import Decision
 from emdiffuse.models.description import model_link
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.planner import prepare

@@ -20,11 +20,11 @@ from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
-from emdiffuse.enhance.decision import decide
-from emdiffuse.enhance.request import Request
-from emdiffuse.enhance.survey import Survey
+from emdiffuse.decision.decision import decide
+from emdiffuse.decision.request import Request
 from emdiffuse.readers.labels import as_setting
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.survey import Survey
 
 
 class Enhancement(Request):

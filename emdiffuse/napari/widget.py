@@ -23,16 +23,16 @@ from emdiffuse.config import LARGEST_FACTOR
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.decision import DENOISER, default_model
+from emdiffuse.decision.decision import DENOISER, default_model
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement, defaults_of
-from emdiffuse.enhance.survey import Survey
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.napari.inputs import calibrate, in_nanometers, restore_layer, spacing_of
 from emdiffuse.napari.layers import add_restored, live_of
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.mentions import forwarded, python_wording
 from emdiffuse.runtime.progress import Stopped, clock, followed
+from emdiffuse.stores.survey import Survey
 
 OTHER = "Another model …"
 WIDTH = 420

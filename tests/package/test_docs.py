@@ -61,7 +61,7 @@ def workspace(tmp_path, samples, models, monkeypatch):
     monkeypatch.setattr(shipped, "SHIPPED_FOLDER", models)
     for module in ("patches.lateral", "training.result"):  # the small models have no versions
         monkeypatch.setattr(f"emdiffuse.{module}.RESTORER", "vemdiffuse")
-    monkeypatch.setattr("emdiffuse.enhance.decision.FILLER", models / "vemdiffuse")
+    monkeypatch.setattr("emdiffuse.decision.decision.FILLER", models / "vemdiffuse")
     monkeypatch.setitem(CORRECTING, "denoiser", "emdiffuse-n@1")
     monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 2)
     monkeypatch.chdir(tmp_path)

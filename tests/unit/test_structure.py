@@ -21,7 +21,18 @@ PACKAGE = ROOT / "emdiffuse"
 
 INTERFACES = {"cli", "enhance", "viewing", "napari", "project", "doctor"}
 STAGES = ["acquisition", "registration", "patches", "training", "restoration", "evaluation"]
-FOUNDATIONS = {"models", "readers", "writers", "stores", "imaging", "compat", "config", "runtime", "core"}
+FOUNDATIONS = {
+    "models",
+    "readers",
+    "writers",
+    "stores",
+    "imaging",
+    "decision",
+    "compat",
+    "config",
+    "runtime",
+    "core",
+}
 
 
 @functools.cache

@@ -10,13 +10,14 @@ from emdiffuse.acquisition.counts import has_few_counts
 from emdiffuse.config import LARGEST_FACTOR, Restoration
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.decision import decide
+from emdiffuse.decision.decision import decide
+from emdiffuse.decision.steps import Decision, Denoise
+from emdiffuse.decision.survey import survey
 from emdiffuse.enhance.settings import Enhancement, with_settings
-from emdiffuse.enhance.steps import Decision
-from emdiffuse.enhance.survey import Survey, survey
 from emdiffuse.project.creation.proposal import GivenModel, Proposal
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.readers import open_source
+from emdiffuse.stores.survey import Survey
 
 
 @dataclass(frozen=True)
@@ -33,12 +34,12 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
     request, measured = _request(data, proposal, denoiser), Survey()
     source = open_source(data.typed_path, images=data.kind == "images")
     if data.kind == "volume":
-        measured = survey(source, data.ratio, request)
+        measured = survey(source, data.ratio)
     decision = decide(request, measured)
     own, for_gaps = proposal.model_name, TASKS[proposal.model.task].volumetric
-    first = "denoiser" if for_gaps or (denoiser and decision.step("denoise")) else own
+    first = "denoiser" if for_gaps or (denoiser and decision.step(Denoise)) else own
     names = {"model": first}
-    if decision.step("fill"):
+    if decision.fills_gaps:
         names = {"model": own if for_gaps else "gaps"} | ({"denoiser": first} if decision.denoiser else {})
     if decision.images:
         data = replace(data, kind="images", alignment=None, thickness=None)

@@ -23,12 +23,12 @@ from typing import Any
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.enhance.decision import default_model
-from emdiffuse.enhance.survey import Survey
+from emdiffuse.decision.decision import default_model
 from emdiffuse.models.description import read_description
 from emdiffuse.project.creation.survey import RawData, as_given
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.survey import Survey
 from emdiffuse.training.recipes import Device, disturbances_of, recipe
 
 PATCH, MARGIN = 64, 16

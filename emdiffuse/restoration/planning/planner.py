@@ -22,6 +22,7 @@ from emdiffuse.config.shipped import model_file, model_folder, name_of
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.decision.decision import has_narrow_gaps
 from emdiffuse.imaging.noise import directional_noise_ratios, median_haar_noise_ratio
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import (
@@ -320,8 +321,7 @@ def resolve_sampler(
 def is_nearly_cubic(volume: Volume, model: Description, sampler: Sampler, denoiser: Path | None) -> bool:
     """Return whether narrow gaps are interpolated; uneven ones are only after a denoising step."""
     factor = slice_grid(volume).factor
-    regular = factor > 1 and not volume.facts.positions
-    return bool(regular or denoiser) and model.only_interpolates(factor, sampler)
+    return has_narrow_gaps(model, sampler, factor, bool(volume.facts.positions), denoiser is not None)
 
 
 def has_wide_gaps(grid: SliceGrid | ImageStack) -> bool:

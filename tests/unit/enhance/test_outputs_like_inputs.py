@@ -14,8 +14,8 @@ from PIL import Image
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Crop, Raw, Reading
+from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.enhance.request import plain_name
 from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.runtime.errors import ConfigError, DataError

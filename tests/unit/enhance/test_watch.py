@@ -16,14 +16,14 @@ from restoring import image_model
 from emdiffuse.compat.unrecorded import earlier_defaults, watch_hash
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
-from emdiffuse.enhance.decision import decide
+from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import NOT_REQUESTED
-from emdiffuse.enhance.survey import Survey
 from emdiffuse.enhance.watch import MARK, _claim_folder, _Watcher, watch
 from emdiffuse.models.description import model_link
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
+from emdiffuse.stores.survey import Survey
 
 
 @pytest.fixture(scope="module")

@@ -9,6 +9,7 @@ from fractions import Fraction
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
+from emdiffuse.compat.rules import DEFAULT_SWITCHES, Rules, rules_for
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import LONGEST_NAME
@@ -17,9 +18,6 @@ from emdiffuse.config.shipped import keeping_version, model_folder, name_of
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
-
-CHAIN = "chain"
-"""The default by which an instrument corrects and denoises every volume, whatever its size and its gaps."""
 
 
 @dataclass(frozen=True)
@@ -42,8 +40,7 @@ class Request:
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
     * tissue_mask: path of a mask outside which nothing is restored, or an `ArrayName`.
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
-    * default_switches: switches of the sampler that are on where they apply, unless the user sets them,
-      and `CHAIN`. Resumed work has those that it began with.
+    * default_switches: the defaults with which the work began; `rules` says what they mean.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
     * denoiser: folder of the model of the denoising step.
     """
@@ -63,13 +60,7 @@ class Request:
     place: tuple[float, float, float] | None = None
     model_named: bool = True
     precision: str = "auto"
-    default_switches: tuple[str, ...] = (
-        "hide_annotations",
-        "neighbours",
-        "denoise_first",
-        "smooth_uncertainty",
-        CHAIN,
-    )
+    default_switches: tuple[str, ...] = DEFAULT_SWITCHES
     tissue_mask: str | None = None
     instrument: Instrument | None = None
     denoiser: Path | None = None
@@ -98,19 +89,32 @@ class Request:
         return RestorationModel.load(self.model, resolve_device(self.device), self.precision)
 
     @property
-    def follows_instrument(self) -> bool:
-        """Whether there is an instrument, and `CHAIN` is in force."""
-        return bool(self.instrument) and CHAIN in self.default_switches
+    def rules(self) -> Rules:
+        """The defaults of the decision, which are today's except for earlier work and old models."""
+        names_one_model = self.model_named and not self.denoiser
+        return rules_for(self.default_switches, self.model if names_one_model else None)
+
+    @property
+    def adds_steps(self) -> bool:
+        """Whether there is an instrument, which corrects every volume and denoises noisy ones."""
+        return self.instrument is not None and self.rules.instrument_adds_steps
+
+    @property
+    def depends_on_noise(self) -> bool:
+        """Whether the noise of the input can change the steps."""
+        return self.rules.judges_noise and (self.instrument is not None or self.adjusts_denoising)
 
     @property
     def adjusts_denoising(self) -> bool:
         """Whether an option is given that needs a denoising step."""
         return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
 
-    def switch(self, key: str, applies: bool = True) -> bool | None:
-        """Return a switch of the sampler: as the user set it, or on if it is a default that `applies`."""
-        given: bool | None = getattr(self.sampler, key)
-        return True if given is None and applies and key in self.default_switches else given
+
+def switched(given: bool | None, default: bool) -> bool | None:
+    """Return a switch of the sampler as the user set it, or else on if that is its default."""
+    if given is None and default:
+        return True
+    return given
 
 
 def plain_name(text: str, otherwise: str) -> str:

@@ -1,20 +1,23 @@
 """The deciding function, as tables. No network is loaded."""
 
+import json
 from dataclasses import replace
 from itertools import combinations, product
 
 import pytest
 
-from emdiffuse.config.shipped import model_folder, name_of
-from emdiffuse.enhance.decision import decide
-from emdiffuse.enhance.request import CHAIN
+from emdiffuse.compat.rules import CHAIN, SAME_BY_NAME
+from emdiffuse.config.shipped import model_folder, name_of, newest
+from emdiffuse.decision.decision import decide
+from emdiffuse.decision.steps import Align, Correct, Denoise, DenoiseForNetwork, Fill
 from emdiffuse.enhance.settings import Enhancement, with_settings
-from emdiffuse.enhance.survey import Survey
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.survey import Survey
 
 NOISY, CLEAN, FAINT = (0.5,) * 4, (0.05,) * 4, (0.18,) * 4
 FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
 OWN = "emdiffuse-n@3"
+NAMES = {Correct: "correct", Align: "align", DenoiseForNetwork: "denoise"}
 
 
 def request(model=None, **options):
@@ -29,10 +32,9 @@ def summary(decision):
     """Name each step, or its model; `+` stands for neighbours, and `?` for the noisy slices alone."""
     words = []
     for step in decision.steps:
-        words.append(name_of(step.model) if step.model else step.name)
-        if step.name == "denoise":
-            some = step.model == decision.denoiser and not decision.sampler.denoise_first
-            words[-1] += "+" * bool(decision.sampler.neighbours) + "?" * some
+        words.append(NAMES.get(type(step)) or name_of(step.model))
+        if isinstance(step, Denoise):
+            words[-1] += "+" * step.neighbours + "?" * (step.slices == "noisy")
     return " ".join(words)
 
 
@@ -68,11 +70,11 @@ TABLE = [
     (FIB | {"denoise_first": True}, stack(4, CLEAN), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB | {"denoise_first": False}, stack(4), "correct align vemdiffuse"),
     (FIB | {"strength": 0, "align": False}, stack(4), "correct vemdiffuse"),
-    (FIB | {"model": "vemdiffuse"}, stack(1, CLEAN, missing=True), "correct align emdiffuse-n+? vemdiffuse"),
+    (FIB | {"model": "vemdiffuse"}, stack(1, CLEAN, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
     (SBF | {"model": "linear"}, stack(4), "correct align linear"),
     (SBF | {"model": "linear", "denoise_first": True}, stack(4), "correct align emdiffuse-n+ linear"),
-    (SBF | {"model": "emdiffuse-n"}, stack(4), "correct align emdiffuse-n"),
-    (SBF | {"model": "emdiffuse-n@7"}, stack(4), "align emdiffuse-n"),
+    (SBF | {"model": "emdiffuse-n"}, stack(4), "correct align emdiffuse-n+"),
+    (SBF | {"model": "emdiffuse-n@6"}, stack(4), "align emdiffuse-n@6"),
     (SBF | {"model": "vemdiffuse@3"}, stack(4), "correct align denoise vemdiffuse@3"),
     (SBF | {"model": "vemdiffuse@3", "denoiser": OWN}, stack(4), f"correct align {OWN}+ vemdiffuse@3"),
 ]
@@ -88,8 +90,8 @@ def test_steps(options, survey, expected):
 
 
 OPTIONS = {
-    "without": ("3", lambda d: d.request.reading.without and d.step("fill")),
-    "positions": ("0,9,20", lambda d: d.request.reading.positions and d.step("fill")),
+    "without": ("3", lambda d: d.request.reading.without and d.fills_gaps),
+    "positions": ("0,9,20", lambda d: d.request.reading.positions and d.fills_gaps),
     "crop": ({"y": (0, 32)}, lambda d: d.request.reading.crop),
     "tissue_mask": ("mask.tif", lambda d: d.request.tissue_mask),
     "damage_mask": ("mask.tif", lambda d: d.request.reading.damage_mask and not d.images),
@@ -97,12 +99,12 @@ OPTIONS = {
     "odd_slices": ("keep", lambda d: d.request.reading.odd_slices == "keep"),
     "particles": ("restore", lambda d: d.images),
     "align": (True, lambda d: d.alignment == "elastic"),
-    "thickness": (0.5, lambda d: d.step("fill")),
-    "even": (True, lambda d: d.sampler.even and d.step("fill")),
-    "denoiser": (OWN, lambda d: d.step("denoise").model == model_folder(OWN)),
+    "thickness": (0.5, lambda d: d.fills_gaps),
+    "even": (True, lambda d: d.sampler.even and d.fills_gaps),
+    "denoiser": (OWN, lambda d: d.step(Denoise).model == model_folder(OWN)),
     "neighbours": (False, lambda d: not d.sampler.neighbours),
     "strength": (0.7, lambda d: d.sampler.strength == 0.7),
-    "denoise_first": (True, lambda d: bool(d.sampler.denoise_first) == bool(d.step("fill"))),
+    "denoise_first": (True, lambda d: bool(d.sampler.denoise_first) == bool(d.fills_gaps)),
     "samples": (2, lambda d: d.sampler.samples == 2 and d.sampler.smooth_uncertainty),
     "seed": (1, lambda d: d.sampler.draws),
 }
@@ -117,9 +119,7 @@ def test_no_pair_of_options_cancels_a_step_or_each_other(instrument, factor):
         survey = stack(factor, uneven="positions" in pair, missing="without" in pair)
         decision = decide(request(instrument=instrument, **{key: OPTIONS[key][0] for key in pair}), survey)
         fills = factor > 1 or survey.uneven or survey.missing
-        assert [step.name for step in decision.steps] == ["correct", "align", "denoise", *["fill"] * fills], (
-            pair
-        )
+        assert list(map(type, decision.steps)) == [Correct, Align, Denoise, *[Fill] * fills], pair
         assert "?" not in summary(decision), pair
         assert set(dict(decision.unused)) == {key for key in pair if not OPTIONS[key][1](decision)}, pair
 
@@ -191,6 +191,30 @@ def test_earlier_work_keeps_its_steps():
     earlier = replace(now, default_switches=tuple(set(now.default_switches) - {CHAIN}))
     assert summary(decide(earlier, stack(4))) == "correct align denoise vemdiffuse"
     assert summary(decide(earlier, stack(1))) == "align emdiffuse-n+"
+
+
+@pytest.mark.parametrize("survey", [stack(1), stack(1, CLEAN, missing=True), stack(4), stack(4, CLEAN)])
+def test_shipped_model_gives_the_same_by_default_by_name_and_by_number(survey):
+    default = decide(request(**FIB), survey)
+    name = name_of(default.model)
+    for model in (name, f"{name}@{newest(name)}"):
+        named = decide(request(model, **FIB), survey)
+        assert named.restoration("a") == default.restoration("a") and named.lines == default.lines
+
+
+def test_stopped_work_of_a_numbered_version_keeps_its_steps():
+    now = request("vemdiffuse@5", **FIB)
+    earlier = replace(now, default_switches=tuple(set(now.default_switches) - {SAME_BY_NAME}))
+    assert decide(now, stack(4)).step(Denoise) and not decide(earlier, stack(4)).step(Denoise)
+
+
+def test_denoiser_that_learned_from_noisy_images_sees_no_neighbours(tmp_path):
+    own = tmp_path / "own"
+    own.mkdir()
+    description = json.loads((model_folder("emdiffuse-n") / "model.json").read_text())
+    (own / "model.json").write_text(json.dumps(description | {"learned_from": "second scan"}))
+    for survey in (stack(1), stack(4)):
+        assert not decide(request(**FIB, denoiser=own), survey).step(Denoise).neighbours
 
 
 def test_denoiser_must_denoise():

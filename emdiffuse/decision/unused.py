@@ -1,0 +1,89 @@
+"""Find the options that take no effect in a decision, so that none is ignored in silence."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from pathlib import Path
+
+from emdiffuse.config.shipped import name_of
+from emdiffuse.decision.steps import Asked, Decision, Denoise, DenoiseForNetwork
+from emdiffuse.models.description import read_description
+from emdiffuse.models.specs import LinearSpec
+from emdiffuse.stores.survey import Survey
+
+Unused = Iterator[tuple[str, str]]
+"""Names of options, each with the reason why it takes no effect."""
+
+
+def unused_options(decision: Decision[Asked], survey: Survey) -> tuple[tuple[str, str], ...]:
+    """Return each option that was given but takes no effect, with the reason."""
+    return tuple(chain(_of_volumes(decision, survey), _of_denoising(decision), _of_the_model(decision)))
+
+
+def _given(reason: str, **options: object) -> Unused:
+    return ((option, reason) for option, value in options.items() if value)
+
+
+def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
+    request = decision.request
+    reading = request.reading
+    default_thickness = request.instrument.thickness if request.instrument else 0
+    default_align = request.instrument.align if request.instrument else False
+
+    if not decision.fills_gaps:
+        yield from _given(
+            f"{name_of(decision.model)} fills no gaps between slices; vemdiffuse does",
+            thickness=request.thickness != default_thickness,
+            positions=reading.positions,
+            even=request.sampler.even,
+        )
+
+    no_volume = "only a volume is corrected and aligned"
+    if survey.stack:
+        no_volume += "; set `--instrument`"
+    if decision.images:
+        yield from _given(no_volume, repair=request.repair, odd_slices=reading.odd_slices == "correct")
+    if not decision.alignment:
+        yield from _given(no_volume, align=request.align not in (False, default_align))
+    if not decision.images:
+        yield from _given("it is for separate images", particles=reading.particles == "restore")
+
+
+def _of_denoising(decision: Decision[Asked]) -> Unused:
+    request = decision.request
+    sampler = request.sampler
+    forbidden = sampler.denoise_first is False
+    is_only_step = not (decision.fills_gaps or request.adds_steps)
+    switched_off = forbidden and not is_only_step
+    denoises = decision.step(Denoise) or decision.step(DenoiseForNetwork)
+
+    if switched_off or not denoises:
+        yield from _given("no step denoises", denoiser=request.denoiser, neighbours=sampler.neighbours)
+    if switched_off:
+        yield from _given("no step denoises", strength=sampler.strength < 1)
+    if is_only_step:
+        yield from _given(f"{name_of(decision.model)} is the only step", no_denoise_first=forbidden)
+    if request.model_named and request.model not in (Path(), decision.model):
+        yield "model", "`--denoiser` replaces it"
+
+
+def _of_the_model(decision: Decision[Asked]) -> Unused:
+    request = decision.request
+    sampler = request.sampler
+    model = read_description(decision.model)
+
+    if isinstance(model.network, LinearSpec):
+        yield from _given(
+            f"{name_of(decision.model)} only interpolates",
+            ensemble=sampler.ensemble > 1,
+            precision=request.precision != "auto",
+        )
+    if model.native and not sampler.draws:
+        yield from _given("no sample is drawn; see `--samples`", seed=sampler.seed)
+    if sampler.samples < 2:
+        yield from _given(
+            "only the spread of samples is smoothed", smooth_uncertainty=sampler.smooth_uncertainty
+        )
+    if not (request.voxel_size or request.factor):
+        yield from _given("no size is given", override=request.override)

@@ -1,0 +1,22 @@
+"""What the decision knows about an input. A converted volume keeps it, since raw data may be archived."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Survey:
+    """What was measured of an input; see `decision.survey`.
+
+    * stack: whether there are several slices; the frames of a movie are no stack.
+    * factor: mean distance between the slices in pixels; 1 if it is unknown.
+    * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
+    * noise: noise relative to the contrast in some windows; none if no step could depend on it.
+    """
+
+    stack: bool = False
+    factor: float = 1.0
+    uneven: bool = False
+    missing: bool = False
+    noise: tuple[float, ...] = ()
