@@ -22,9 +22,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from itertools import pairwise
+from math import ceil
 from pathlib import Path
+from typing import NamedTuple
 
-from emdiffuse.acquisition.pair_names import Roles, files_by_field, possible_roles
+from emdiffuse.acquisition.pair_names import Roles, Side, files_by_field, possible_roles
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice, parse_source
@@ -42,8 +44,10 @@ NUMBERED = re.compile(r"[\W_]*\d+$")
 SERIES = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
 PUBLISHED = re.compile(r"\dw_\d+$")
 LONGEST_SERIES = 20
-MOST_TRIED, SAMPLES = 6, 3
-"""Number of possible layouts whose images are compared, and of the pairs that are compared for each."""
+MOST_TRIED = 6
+"""Number of possible layouts whose images are compared."""
+SAMPLES = 3
+"""Number of pairs that are compared for each layout."""
 
 
 class NoPairsError(DataError):
@@ -75,7 +79,7 @@ class PairListing:
 
     def sample(self, count: int) -> tuple[Pair, ...]:
         """Return up to `count` pairs, spread evenly."""
-        return self.pairs[:: -(-len(self.pairs) // count)]
+        return self.pairs[:: ceil(len(self.pairs) / count)]
 
     def files(self) -> list[str]:
         """Return all files of the pairs."""
@@ -91,22 +95,34 @@ class PairListing:
                         f"{folder}: `pairs.{key}` names '{pattern}', but there is no such pair; their names "
                         f"are like '{self.pairs[0].name}'"
                     )
-            pairs = tuple(pair for pair in pairs if _is_named(pair.name, patterns) == (key == "only"))
+            keep_named = key == "only"
+            pairs = tuple(pair for pair in pairs if _is_named(pair.name, patterns) == keep_named)
         if not pairs:
             raise DataError(f"{folder}: `pairs.without` leaves no pair; shorten it")
         return replace(self, pairs=pairs)
 
     def summary(self) -> str:
         """Summarise the numbers of specimens, levels and pairs."""
-        counts = []
-        for noun in ("specimen", "level"):
-            values = {getattr(pair, noun) for pair in self.pairs} - {""}
-            kinds = {NUMBERED.sub("", value.rpartition("/")[2]) for value in values}  # cell_1, cell_2: cells
-            kind = kinds.pop() if len(kinds) == 1 and not kinds & values else ""
-            counts += [plural(len(values), kind.replace("_", " ") or noun)] if values else []
-        groups = [" x ".join(counts)] if counts else []
-        alone = f"; {plural(len(self.alone), 'image')} without a partner" if self.alone else ""
-        return f"found {', '.join([*groups, plural(len(self.pairs), 'pair')])}{alone}"
+        specimens = _counted({pair.specimen for pair in self.pairs}, "specimen")
+        levels = _counted({pair.level for pair in self.pairs}, "level")
+        groups = " x ".join(filter(None, [specimens, levels]))
+        text = plural(len(self.pairs), "pair")
+        if groups:
+            text = f"{groups}, {text}"
+        if self.alone:
+            text += f"; {plural(len(self.alone), 'image')} without a partner"
+        return f"found {text}"
+
+
+def _counted(names: set[str], noun: str) -> str:
+    """Count names in their own terms, such as "2 cells" for cell_1 and cell_2, or else as `noun`."""
+    names = names - {""}
+    if not names:
+        return ""
+    stems = {NUMBERED.sub("", name.rpartition("/")[2]) for name in names}
+    if len(stems) == 1 and stems.isdisjoint(names):
+        noun = stems.pop().replace("_", " ") or noun
+    return plural(len(names), noun)
 
 
 def _is_named(name: str, patterns: Sequence[str]) -> bool:
@@ -121,29 +137,42 @@ def _images_below(folder: Path) -> Iterator[Path]:
     """
     for parent, subfolders, names in os.walk(folder):
         subfolders[:] = [name for name in subfolders if not name.startswith(".")]
-        images = [Path(parent, name) for name in names if is_slice(Path(parent, name))]
-        yield from (image for image in images if not (DERIVED_NAME.search(image.name) and is_own(image)))
+        for name in names:
+            path = Path(parent, name)
+            if not is_slice(path):
+                continue
+            stray_result = DERIVED_NAME.search(name) and is_own(path)
+            if not stray_result:
+                yield path
 
 
 def pairs_in(folder: Path, roles: Roles | None = None, reading: Reading = AS_STORED) -> PairListing | None:
     """Return the pairs at a path that may also hold a volume or separate images, and None if it does."""
-    if not roles and (not folder.is_dir() or parse_source(str(folder)).kind != "image"):
+    if roles:
+        return find_pairs(folder, roles=roles, reading=reading)
+    if not folder.is_dir() or parse_source(str(folder)).kind != "image":
         return None
-    names = [path.name for path in folder.glob("*") if is_slice(path)]
-    numbered = len(names) > 1 and _are_slices(names) and not PUBLISHED.search(Path(names[0]).stem)
-    if numbered and not roles and (len(names) > 2 or _depth(folder / names[0], reading) == 1):
+    own_images = [path.name for path in folder.glob("*") if is_slice(path)]
+    if _is_numbered_stack(folder, own_images, reading):
         return None
     try:
-        return find_pairs(folder, roles=roles, reading=reading)
+        return find_pairs(folder, reading=reading)
+    except NoPairsError:
+        return None
     except DataError as error:
-        if roles:
-            raise
-        if not isinstance(error, NoPairsError):
-            if not names:
-                refuse_tiles_below(str(folder))
-                raise
+        if own_images:  # the folder can still be read as a volume or as separate images
             logger.warning("%s; they are not taken for pairs", error)
-    return None
+            return None
+        refuse_tiles_below(str(folder))
+        raise
+
+
+def _is_numbered_stack(folder: Path, names: list[str], reading: Reading) -> bool:
+    """Return whether the images in a folder are named like the slices of a volume."""
+    if len(names) < 2 or not _are_slices(names) or PUBLISHED.search(Path(names[0]).stem):
+        return False
+    # two stacks, such as 1us.tif and 30us.tif, may be a pair
+    return len(names) > 2 or _depth(folder / names[0], reading) == 1
 
 
 def pairs_of(dataset: Dataset) -> PairListing:
@@ -197,15 +226,19 @@ def find_pairs(
 
 def _detected(folder: Path, files: list[str], scale: int | None, reading: Reading) -> PairListing:
     """Return the pairs of a known layout, or else those that the images confirm."""
-    known = max((_by_pattern(folder, files, each) for each in PATTERNS), key=lambda each: len(each.pairs))
+    candidates = [_by_pattern(folder, files, pattern) for pattern in PATTERNS]
+    known = max(candidates, key=lambda listing: len(listing.pairs))
     if known.pairs:
-        flipped = _by_roles(folder, files, ("high", "low"))  # which may describe the speed or the noise
-        reverse = flipped.files() == known.files() and _input_side(flipped, reading) == 1
-        return flipped if reverse else known
+        # "high" and "low" may describe the speed or the noise, rather than the quality
+        flipped = _by_roles(folder, files, ("high", "low"))
+        if flipped.files() == known.files() and _input_side(flipped, reading) is Side.FIRST:
+            return flipped
+        return known
     series = _by_series(folder, files, scale)
-    if series.pairs and all(PUBLISHED.search(pair.name) for pair in series.pairs):
+    published = bool(series.pairs) and all(PUBLISHED.search(pair.name) for pair in series.pairs)
+    if published or _is_dwell_series(series, reading):
         return series
-    return series if _is_dwell_series(series, reading) else _by_content(folder, files, reading)
+    return _by_content(folder, files, reading)
 
 
 def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
@@ -213,75 +246,101 @@ def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
     fastest = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
     if not 0 < len(series.pairs) <= LONGEST_SERIES * len(fastest):
         return False
-    across = tuple(replace(one, fixed=other.moving) for one, other in pairwise(fastest))
-    if _input_side(PairListing(fastest, ()), reading) != 1:
+    if _input_side(PairListing(fastest, ()), reading) is not Side.FIRST:
         return False
-    return not (across and _input_side(PairListing(across, ()), reading))
+    across = tuple(replace(one, fixed=other.moving) for one, other in pairwise(fastest))
+    if not across:
+        return True
+    return _input_side(PairListing(across, ()), reading) in (Side.UNCLEAR, Side.UNRELATED)
 
 
 def _by_content(folder: Path, files: list[str], reading: Reading) -> PairListing:
     """Return the one way of pairing the files in which one side is noisier or coarser."""
     nested = all("/" in file for file in files)
     if not nested:  # a result beside its input is no target
-        files = [
-            path.relative_to(folder).as_posix() for path in without_own_files([folder / f for f in files])
-        ]
-    sides: dict[Roles, int | None] = {}
-    tried: set[object] = set()
-    for roles in possible_roles(files)[: MOST_TRIED**2]:
-        listing = _by_roles(folder, files, roles)
-        partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
-        enough = 3 * len(partners) >= (1 if nested else len(files))
-        if enough and partners not in tried and len(tried) < MOST_TRIED:
-            tried.add(partners)
-            sides[roles] = _input_side(listing, reading)
-            if sides[roles] and 2 * len(partners) == len(files):
-                break
-    clear = [(a, b) if side == 1 else (b, a) for (a, b), side in sides.items() if side]
+        raw = without_own_files([folder / file for file in files])
+        files = [path.relative_to(folder).as_posix() for path in raw]
+
+    clear: list[Roles] = []
+    unclear: list[Roles] = []
+    for (first, second), side in _compared_roles(folder, files, nested, reading):
+        if side is Side.FIRST:
+            clear.append((first, second))
+        elif side is Side.SECOND:
+            clear.append((second, first))
+        elif side is Side.UNCLEAR:
+            unclear.append((first, second))
     if len(clear) == 1:
         return _by_roles(folder, files, clear[0])
-    if possible := clear or [roles for roles, side in sides.items() if side == 0]:
-        names = " and ".join(
-            map(repr, dict.fromkeys(role for roles in clear or possible[:1] for role in roles))
-        )
+
+    possible = clear or unclear[:1]
+    if possible:
+        names = dict.fromkeys(role for roles in possible for role in roles)
         raise DataError(
-            f"{folder}: {names} show the same fields, but it is unclear which is the input and which the "
-            f"target; name both in this order, as in `roles: {list(possible[0])}`, or rename them to "
-            "noisy and clean"
+            f"{folder}: {' and '.join(map(repr, names))} show the same fields, but it is unclear which is "
+            f"the input and which the target; name both in this order, as in `roles: {list(possible[0])}`, "
+            "or rename them to noisy and clean"
         )
-    raise (DataError if nested and len({Path(file).parent for file in files}) > 1 else NoPairsError)(
+    message = (
         f"{folder}: these files match no known layout of image pairs that show the same field (the first is "
         f"{files[0]}); give partners the same name and number of pages, or describe it by `pattern`"
     )
+    subfolders = {Path(file).parent for file in files}
+    if nested and len(subfolders) > 1:  # such a folder can be nothing but pairs
+        raise DataError(message)
+    raise NoPairsError(message)
+
+
+def _compared_roles(
+    folder: Path, files: list[str], nested: bool, reading: Reading
+) -> Iterator[tuple[Roles, Side]]:
+    """Yield the likeliest ways of pairing the files, each with the side that its images show as the input."""
+    # among the files of one folder, a few names may match by chance
+    fewest_pairs = 1 if nested else len(files) / 3
+    tried: set[frozenset[frozenset[Path]]] = set()
+    for roles in possible_roles(files)[: MOST_TRIED**2]:
+        listing = _by_roles(folder, files, roles)
+        partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
+        if len(partners) < fewest_pairs or partners in tried:
+            continue
+        tried.add(partners)
+        side = _input_side(listing, reading)
+        yield roles, side
+        explains_all_files = side in (Side.FIRST, Side.SECOND) and 2 * len(partners) == len(files)
+        if explains_all_files or len(tried) == MOST_TRIED:
+            return
 
 
 def _are_slices(files: list[str]) -> bool:
     """Return whether names differ in nothing but one number."""
-    numbers = zip(*(re.findall(r"\d+", file) for file in files), strict=False)
-    alike = len({re.sub(r"\d+", "0", file) for file in files}) == 1
-    return alike and sum(len(set(column)) > 1 for column in numbers) < 2
+    if len({re.sub(r"\d+", "0", file) for file in files}) != 1:
+        return False
+    columns = zip(*(re.findall(r"\d+", file) for file in files), strict=True)
+    varying = [column for column in columns if len(set(column)) > 1]
+    return len(varying) < 2
 
 
-def _input_side(listing: PairListing, reading: Reading) -> int | None:
-    """Return the most common `pair_pixels.input_side` of some pairs."""
+def _input_side(listing: PairListing, reading: Reading) -> Side:
+    """Return the side that a clear majority of some pairs show as the input."""
     from emdiffuse.acquisition.pair_pixels import input_side  # imports OpenCV
 
     sides = [input_side((pair.moving, pair.fixed), reading) for pair in listing.sample(SAMPLES)]
-    related = [side for side in sides if side is not None]
-    if 2 * len(related) < len(sides):
-        return None
-    return round(sum(related) / len(related))
+    related = len(sides) - sides.count(Side.UNRELATED)
+    if related < len(sides) / 2:
+        return Side.UNRELATED
+    lead = sides.count(Side.FIRST) - sides.count(Side.SECOND)
+    if abs(lead) <= related / 2:
+        return Side.UNCLEAR
+    return Side.FIRST if lead > 0 else Side.SECOND
 
 
 def _by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
     """Pair the files whose names differ only in two roles."""
     moving, fixed = files_by_field(files, roles)
-    names = sorted(moving.keys() & fixed.keys())
-    pairs = (Pair(name, "", "", folder / moving[name], folder / fixed[name], name) for name in names)
-    both = moving | fixed
-    return PairListing(
-        tuple(pairs), tuple(sorted(both[name] for name in moving.keys() ^ fixed.keys())), roles
-    )
+    fields = sorted(moving.keys() & fixed.keys())
+    pairs = [Pair(field, "", "", folder / moving[field], folder / fixed[field], field) for field in fields]
+    alone = [file for field, file in (moving | fixed).items() if not (field in moving and field in fixed)]
+    return PairListing(tuple(pairs), tuple(sorted(alone)), roles)
 
 
 def _depth(path: Path, reading: Reading) -> int:
@@ -301,8 +360,11 @@ def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
         depth = _depth(pair.moving, reading)
         if depth == 1 or depth != _depth(pair.fixed, reading):
             return [pair]
-        chosen = range(depth)[slice(*(reading.crop and reading.crop.z) or (0, depth))]
-        if not (kept := [z for z in chosen if z not in reading.without]):
+        chosen = range(depth)
+        if reading.crop and reading.crop.z:
+            chosen = chosen[slice(*reading.crop.z)]
+        kept = [z for z in chosen if z not in reading.without]
+        if not kept:
             raise DataError(
                 f"{pair.moving}: `crop` and `without` leave none of its {depth} pages; correct them"
             )
@@ -316,22 +378,29 @@ def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
 def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequence[str]) -> PairListing:
     """Pair successive scans of each field: first and second, second and third, and so on."""
     patterns = PATTERNS if pattern is None else (pattern,)
-    listing = [
-        [_by_pattern(folder, files, known, ((a.lower(),), (b.lower(),))) for a, b in pairwise(scans)]
-        for known in patterns
+    steps = list(pairwise(scans))
+    candidates = [
+        [_by_pattern(folder, files, each, ((first.lower(),), (second.lower(),))) for first, second in steps]
+        for each in patterns
     ]
-    best = max(listing, key=lambda parts: sum(len(part.pairs) for part in parts))
-    pairs = [
-        replace(pair, name=f"{pair.name}/{a}-{b}")
-        for part, (a, b) in zip(best, pairwise(scans), strict=True)
-        for pair in part.pairs
-    ]
+    best = max(candidates, key=lambda parts: sum(len(part.pairs) for part in parts))
+    pairs = []
+    for part, (first, second) in zip(best, steps, strict=True):
+        pairs += [replace(pair, name=f"{pair.name}/{first}-{second}") for pair in part.pairs]
     if not pairs:
         raise DataError(
             f"{folder}: no two scans named {' and '.join(scans)} show the same field; the first file is "
             f"{files[0]}; describe the names by `pattern`, with {{role}} for the name of the scan"
         )
     return PairListing(tuple(pairs), tuple(dict.fromkeys(name for part in best for name in part.alone)))
+
+
+class _Place(NamedTuple):
+    """What a pattern says about a file, apart from its role."""
+
+    specimen: str
+    level: str
+    field: str
 
 
 def _by_pattern(
@@ -342,28 +411,42 @@ def _by_pattern(
 ) -> PairListing:
     """Match files against a pattern, and pair the two roles of each field."""
     expression = _expression(pattern)
-    sides: tuple[dict[tuple[str, str, str], str], ...] = ({}, {})
+    moving_words, fixed_words = roles
+    moving: dict[_Place, str] = {}
+    fixed: dict[_Place, str] = {}
     for file in files:
         match = expression.fullmatch(file)
-        if match and (role := match["role"].lower()) in (*roles[0], *roles[1]):
-            parts = match.groupdict()
-            key = (parts.get("specimen") or "", parts.get("level") or "", parts["field"])
-            sides[role in roles[1]][key] = file
-    moving, fixed = sides
-    pairs = []
-    for key in sorted(moving.keys() & fixed.keys()):
-        (specimen, level, field), name = key, "/".join(filter(None, key))
-        paths = folder / moving[key], folder / fixed[key]
-        pairs.append(Pair(name, specimen, level, *paths, f"{specimen}/{field}"))
-    alone = [side[key] for side in sides for key in sorted(side) if not (key in moving and key in fixed)]
+        if match is None:
+            continue
+        parts = match.groupdict()
+        place = _Place(parts.get("specimen", ""), parts.get("level", ""), parts["field"])
+        role = parts["role"].lower()
+        if role in fixed_words:
+            fixed[place] = file
+        elif role in moving_words:
+            moving[place] = file
+
+    complete = moving.keys() & fixed.keys()
+    pairs = [
+        Pair(
+            name="/".join(filter(None, place)),
+            specimen=place.specimen,
+            level=place.level,
+            moving=folder / moving[place],
+            fixed=folder / fixed[place],
+            field=f"{place.specimen}/{place.field}",
+        )
+        for place in sorted(complete)
+    ]
+    alone = [side[place] for side in (moving, fixed) for place in sorted(side.keys() - complete)]
     return PairListing(tuple(pairs), tuple(alone))
 
 
 def _expression(pattern: str) -> re.Pattern[str]:
     """Turn a pattern into a regular expression."""
     names = re.findall(r"\{(\w*)\}", pattern)
-    known = {"role", "field", "specimen", "level"}
-    if "role" not in names or "field" not in names or not set(names) <= known or len(set(names)) < len(names):
+    repeated = len(set(names)) < len(names)
+    if repeated or not {"role", "field"} <= set(names) <= {"role", "field", "specimen", "level"}:
         raise DataError(
             f"pattern '{pattern}': it must have {{role}} and {{field}}, once each, and may have {{specimen}} "
             "and {level}"
@@ -371,36 +454,59 @@ def _expression(pattern: str) -> re.Pattern[str]:
     text = re.escape(pattern)
     for name in names:
         text = text.replace(rf"\{{{name}\}}", f"(?P<{name}>[^/]+?)")
-    # a TIFF pattern matches all TIFF extensions; the known layouts match other image formats too
-    ending = Path(pattern).suffix.lower()
-    endings = [*SUFFIXES, *(PICTURES if pattern in PATTERNS else ())] if ending in SUFFIXES else [ending]
-    stem = text.removesuffix(re.escape(Path(pattern).suffix))
+    suffix = Path(pattern).suffix
+    endings = [suffix.lower()]
+    if pattern in PATTERNS:  # the known layouts match all image formats
+        endings = [*SUFFIXES, *PICTURES]
+    elif suffix.lower() in SUFFIXES:  # a TIFF pattern matches all TIFF extensions
+        endings = [*SUFFIXES]
+    stem = text.removesuffix(re.escape(suffix))
     return re.compile(f"{stem}(?i:{'|'.join(map(re.escape, endings))})")
 
 
 def _by_series(folder: Path, files: list[str], scale: int | None) -> PairListing:
     """Pair images of dwell-time series; the highest number at the highest magnification is clean."""
-    fields: dict[str, dict[int, dict[int, str]]] = {}  # field: {magnification: {number: file}}
-    for file in files:
-        if match := SERIES.fullmatch(file.rpartition(".")[0]):
-            field, magnification = match["stem"], 0
-            if magnified := MAGNIFIED.fullmatch(field):
-                field, magnification = magnified["field"].rstrip("_"), int(magnified["magnification"])
-            fields.setdefault(field, {}).setdefault(magnification, {})[int(match["number"])] = file
-    pairs, alone = [], []
-    for field, magnifications in sorted(fields.items()):
-        series = magnifications[max(magnifications)]
+    pairs = []
+    alone = []
+    for field, magnifications in sorted(_series_of_fields(files).items()):
+        highest = max(magnifications)
+        series = magnifications[highest]
         clean = series.pop(max(series))
-        coarse = magnifications.get(max(magnifications) // 2) if len(magnifications) > 1 else None
+        coarse = magnifications.get(highest // 2) if len(magnifications) > 1 else None
         if coarse is not None and scale is None:
             raise DataError(
                 f"{folder}: '{field}' was imaged at two magnifications; set `scale` of `pairs` to 1 for "
                 "denoising, or to 2 for super-resolution"
             )
         moving = coarse if coarse is not None and scale == 2 else series
-        region = field.rpartition("/")[0]
+        if not moving:
+            alone.append(clean)
         for number, file in sorted(moving.items()):
-            name, paths = Path(file).with_suffix("").as_posix(), (folder / file, folder / clean)
-            pairs.append(Pair(name, region, f"dwell_time_{number}", *paths, field, wide=moving is coarse))
-        alone += [] if moving else [clean]
+            pair = Pair(
+                name=Path(file).with_suffix("").as_posix(),
+                specimen=field.rpartition("/")[0],
+                level=f"dwell_time_{number}",
+                moving=folder / file,
+                fixed=folder / clean,
+                field=field,
+                wide=moving is coarse,
+            )
+            pairs.append(pair)
     return PairListing(tuple(pairs), tuple(alone))
+
+
+def _series_of_fields(files: list[str]) -> dict[str, dict[int, dict[int, str]]]:
+    """Return the files of dwell-time series by field, magnification (0 if unstated) and number."""
+    fields: dict[str, dict[int, dict[int, str]]] = {}
+    for file in files:
+        numbered = SERIES.fullmatch(file.rpartition(".")[0])
+        if numbered is None:
+            continue
+        field = numbered["stem"]
+        magnification = 0
+        if magnified := MAGNIFIED.fullmatch(field):
+            field = magnified["field"].rstrip("_")
+            magnification = int(magnified["magnification"])
+        series = fields.setdefault(field, {}).setdefault(magnification, {})
+        series[int(numbered["number"])] = file
+    return fields

@@ -9,81 +9,145 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from enum import Enum, auto
 from itertools import combinations
 from pathlib import Path
 from posixpath import dirname, splitext
 
 import numpy as np
 
+from emdiffuse.runtime.wording import natural_key
+
 Roles = tuple[str, str]
+FilesByField = dict[str, str]
 WORD = re.compile(r"[^\W\d_]+|\d+")
-MOST_WORDS, MOST_ROLES = 4, 4
-"""Most words of a role within a name, and most roles of one field; more are likely numbers of slices."""
+SEPARATORS = "_-. "
+MOST_WORDS = 4
+"""Most words of a role within a name."""
+MOST_ROLES = 4
+"""Most roles of one field; more are likely the numbers of slices."""
+
+
+class Side(Enum):
+    """Which of two images is the input, by being coarser or noisier."""
+
+    FIRST = auto()
+    SECOND = auto()
+    UNCLEAR = auto()
+    """They show the same field, with the same pixels and noise."""
+    UNRELATED = auto()
+    """They show different fields, or have different numbers of pages."""
 
 
 def possible_roles(files: Sequence[str]) -> list[Roles]:
     """Return the roles by which some files could be paired, those that pair most first."""
-    fields: dict[tuple[int, str], set[str]] = defaultdict(set)
+    roles_of_field: dict[tuple[int, str], set[str]] = defaultdict(set)
     for file in files:
+        depth = file.count("/")
         for role in _roles_in(file):
-            fields[file.count("/"), _field(file, role)].add(role)
-    few = (sorted(roles) for roles in fields.values() if len(roles) <= MOST_ROLES)
-    counts = Counter(both for roles in few for both in combinations(roles, 2))
+            roles_of_field[depth, _field(file, role)].add(role)
+
+    counts: Counter[Roles] = Counter()
+    for roles in roles_of_field.values():
+        if len(roles) <= MOST_ROLES:
+            counts.update(combinations(sorted(roles), 2))
     most = max(counts.values(), default=0)
     common = [roles for roles, count in counts.items() if 2 * count > most]
     common.sort(key=lambda roles: (-counts[roles], -len("".join(roles)), roles))
+
     folders = sorted({dirname(file) for file in files})
-    return [*([(folders[0], folders[1])] if len(folders) == 2 and all(folders) else []), *common]
+    if len(folders) == 2 and all(folders):
+        return [(folders[0], folders[1]), *common]
+    return common
 
 
-def files_by_field(files: Sequence[str], roles: Roles) -> list[dict[str, str]]:
+def files_by_field(files: Sequence[str], roles: Roles) -> list[FilesByField]:
     """Return the files of each role by their field. Two folders need not have names in common."""
-    sides: list[dict[str, str]] = [{}, {}]
+    sides: list[FilesByField] = [{}, {}]
     for file in files:
-        if found := set(roles) & {dirname(file) or "/", *_roles_in(file)}:
-            role = max(found, key=lambda role: (f"/{role}/" in f"/{file}", len(role), role))
+        role = _role_of(file, roles)
+        if role is not None:
             sides[roles.index(role)][_field(file, role)] = file
-    folders = [
-        sorted((f for f in files if role and dirname(f) == role), key=_natural_order) for role in roles
-    ]
-    return sides if sides[0].keys() & sides[1].keys() or not all(folders) else _by_number(folders) or sides
+    if sides[0].keys() & sides[1].keys():
+        return sides
+
+    folders = [_files_in(role, files) for role in roles]
+    if not all(folders):
+        return sides
+    return _by_number(folders) or _in_order(folders) or sides
 
 
-def _by_number(folders: Sequence[Sequence[str]]) -> list[dict[str, str]] | None:
-    """Pair the sorted files of two folders in order, or by their last numbers if one of these is missing."""
-    numbers = [[int(re.findall(r"\d+", f"0 {Path(file).stem}")[-1]) for file in files] for files in folders]
-    unique = all(len(set(side)) == len(side) for side in numbers)
-    shifted = np.array_equal(np.diff(numbers[0]), np.diff(numbers[1]))
-    if unique and not shifted and set(numbers[0]) & set(numbers[1]):
-        return [
-            dict(zip(map(str, keys), files, strict=True))
-            for keys, files in zip(numbers, folders, strict=True)
-        ]
+def _role_of(file: str, roles: Roles) -> str | None:
+    """Return which of two roles a path has. If it has both, a folder counts first, and then the longer."""
+    present = set(roles) & {dirname(file) or "/", *_roles_in(file)}
+    return max(present, key=lambda role: (_is_folder_of(role, file), len(role), role), default=None)
+
+
+def _is_folder_of(role: str, file: str) -> bool:
+    return f"/{role}/" in f"/{file}"
+
+
+def _files_in(folder: str, files: Sequence[str]) -> list[str]:
+    """Return the files that lie directly in a subfolder, in natural order."""
+    if not folder:
+        return []
+    inside = [file for file in files if dirname(file) == folder]
+    return sorted(inside, key=lambda file: natural_key(splitext(file)[0]))
+
+
+def _by_number(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
+    """Pair the sorted files of two folders by their last numbers; None if these do not name the fields."""
+    first, second = ([_last_number(file) for file in files] for files in folders)
+    unique = len(set(first)) == len(first) and len(set(second)) == len(second)
+    # numbers that advance in the same steps, such as 1, 2, 3 and 3, 4, 5, merely count the images
+    in_step = np.array_equal(np.diff(first), np.diff(second))
+    if not unique or in_step or set(first).isdisjoint(second):
+        return None
+    return [{str(_last_number(file)): file for file in files} for files in folders]
+
+
+def _in_order(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
+    """Pair the sorted files of two folders in order; None if their counts differ."""
     if len(folders[0]) != len(folders[1]):
         return None
-    names = [splitext(file)[0] for file in min(map(list, folders))]
-    return [dict(zip(names, files, strict=True)) for files in folders]
+    # the fields get the same names, whichever folder holds the inputs
+    fields = [splitext(file)[0] for file in min(map(list, folders))]
+    return [dict(zip(fields, files, strict=True)) for files in folders]
 
 
-def _natural_order(name: str) -> str:
-    """Return a key that sorts the numbers in a name by their values."""
-    return re.sub(r"\d+", lambda number: number[0].zfill(20), name)
+def _last_number(file: str) -> int:
+    """Return the last number in the name of a file, or 0 if it has none."""
+    numbers = re.findall(r"\d+", Path(file).stem)
+    return int(numbers[-1]) if numbers else 0
 
 
 def _roles_in(file: str) -> Iterator[str]:
-    """Yield the folders of a path, every short run of words in its name, and the empty role."""
+    """Yield the empty role, the folders of a path, and every short run of words in its name."""
     *folders, name = splitext(file)[0].split("/")
+    yield ""
+    yield from folders
     words = list(WORD.finditer(name))
-    yield from ("", *folders)
     for number, first in enumerate(words):
-        yield from (name[first.start() : last.end()] for last in words[number : number + MOST_WORDS])
+        for last in words[number : number + MOST_WORDS]:
+            yield name[first.start() : last.end()]
 
 
 def _field(file: str, role: str) -> str:
     """Return a path without its extension, the folder of a role, and the last mention of that role."""
-    folder, _, name = f"/{splitext(file)[0]}".replace(f"/{role}/", "/", 1).rpartition("/")
+    path = f"/{splitext(file)[0]}".replace(f"/{role}/", "/", 1)
+    folder, _, name = path.rpartition("/")
+    # in 1/1.tif, the second number is that of the field
+    numbered_folder = role.isdigit() and _is_folder_of(role, file)
+    if role and not numbered_folder:
+        name = _without_last_mention(name, role)
+    return f"{folder}/{name.strip(SEPARATORS)}".strip("/") or "field"
+
+
+def _without_last_mention(name: str, role: str) -> str:
+    """Remove a role from a name, where it last occurs as whole words."""
     edges = {edge for word in WORD.finditer(name) for edge in word.span()}
     starts = [start for start in edges if name.startswith(role, start) and start + len(role) in edges]
-    if role and starts and not (role.isdigit() and f"/{role}/" in f"/{file}"):
-        name = name[: max(starts)].rstrip("_-. ") + name[max(starts) + len(role) :]
-    return f"{folder}/{name.strip('_-. ')}".strip("/") or "field"
+    if not starts:
+        return name
+    start = max(starts)
+    return name[:start].rstrip(SEPARATORS) + name[start + len(role) :]

@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.frames.sources import open_side
+from emdiffuse.acquisition.pair_names import Side
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.core.boxes import central_slice
 from emdiffuse.imaging.matching import Match, match_field, resized
@@ -28,28 +29,48 @@ from emdiffuse.stores.pairs import SCALES
 
 SIZE_TOLERANCE = 0.02
 """Relative difference up to which two images have the same size."""
-COARSER, NOISIER = 1.2, 1.15
-"""Ratios of the pixel sizes, and of the noise, from which two images clearly differ in them."""
+COARSER = 1.2
+"""Ratio of the pixel sizes from which two images clearly differ in them."""
+NOISIER = 1.15
+"""Ratio of the noise from which two images clearly differ in it."""
 WINDOW = 4096
 """Largest side of the parts of two images that are read to find out whether they are a pair."""
 
 
-def input_side(paths: Sequence[Path], reading: Reading) -> int | None:
-    """Return 1 if the first of two files is coarser or noisier, -1 if the second is, and 0 if neither is.
-
-    Return None unless they show the same field, in as many pages.
-    """
+def input_side(paths: Sequence[Path], reading: Reading) -> Side:
+    """Return which of two files is the input."""
     sources = [open_side(path, reading) for path in paths]
     if sources[0].shape[0] != sources[1].shape[0]:
-        return None
-    z = sources[0].shape[0] // 2
-    a, b = (s.read(z, z + 1, *(central_slice(n, min(n, WINDOW)) for n in s.shape[1:]))[0] for s in sources)
-    directions = [(1, a, b), (-1, b, a)]
-    for sign, first, second in directions if a.size <= b.size else directions[::-1]:
-        if match := match_field(first, second, max(second.shape[1] / first.shape[1], 1)):
-            one, other = (row_difference_noise_ratio([image]) for image in (a, b))
-            return sign if match.ratio > COARSER else (one > NOISIER * other) - (other > NOISIER * one)
-    return None
+        return Side.UNRELATED
+    first, second = map(_middle, sources)
+
+    # the smaller image is more likely the coarse one, so it is tried first
+    directions = [(Side.FIRST, first, second), (Side.SECOND, second, first)]
+    if first.size > second.size:
+        directions.reverse()
+    for side, coarse, fine in directions:
+        match = match_field(coarse, fine, max(fine.shape[1] / coarse.shape[1], 1))
+        if match is not None:
+            return side if match.ratio > COARSER else _noisier(first, second)
+    return Side.UNRELATED
+
+
+def _middle(source: Source) -> NDArray[Any]:
+    """Read the centre (y, x) of the middle page."""
+    z = source.shape[0] // 2
+    rows, columns = (central_slice(length, min(length, WINDOW)) for length in source.shape[1:])
+    image: NDArray[Any] = source.read(z, z + 1, rows, columns)[0]
+    return image
+
+
+def _noisier(first: NDArray[Any], second: NDArray[Any]) -> Side:
+    first_noise = row_difference_noise_ratio([first])
+    second_noise = row_difference_noise_ratio([second])
+    if first_noise > NOISIER * second_noise:
+        return Side.FIRST
+    if second_noise > NOISIER * first_noise:
+        return Side.SECOND
+    return Side.UNCLEAR
 
 
 class PairImages(NamedTuple):
@@ -63,23 +84,13 @@ class PairImages(NamedTuple):
     @classmethod
     def read(cls, paths: Sequence[Path], page: int | None, wide: bool, reading: Reading) -> PairImages:
         """Read two images, or a page of two stacks; see `layouts.Pair`."""
-        sources, z = [open_side(path, reading) for path in paths], page or 0
-        images = []
-        for source in sources:
-            if page is None and source.shape[0] != 1:
-                raise DataError(
-                    f"{source.name}: expected a single image, but the file contains {source.shape[0]}; "
-                    "stacks are paired only with stacks of the same length"
-                )
-            if reading.data_bar == "auto":
-                source.look_for_data_bar()
-            images.append(image := source.read(z, z + 1)[0])
-            if image.min() == image.max():
-                raise DataError(f"{source.name}: every pixel is {image.flat[0]}; there is no image")
+        sources = [open_side(path, reading) for path in paths]
+        images = [_read_page(source, page, reading) for source in sources]
+        # both lose the larger of their data bars, so that they still show the same field
         bar = max(source.bar / source.shape[1] for source in sources)
         moving, fixed = (image[: floor(len(image) * (1 - bar))] for image in images)
         if wide and _fits(moving, fixed, 1):
-            moving = moving[tuple(central_slice(n, n // 2) for n in moving.shape)]
+            moving = moving[tuple(central_slice(length, length // 2) for length in moving.shape)]
         coarse, fine = (source.voxel_size[2] if source.voxel_size else None for source in sources)
         expected = coarse / fine if coarse and fine else fixed.shape[1] / moving.shape[1]
         return cls(moving, fixed, sources, match_field(moving, fixed, max(expected, 1)))
@@ -88,32 +99,58 @@ class PairImages(NamedTuple):
     def ratio(self) -> float:
         """Pixel size of the input over that of the target; small deviations are left to registration."""
         ratio = self.match.ratio if self.match else self.fixed.shape[1] / self.moving.shape[1]
-        near = (scale for scale in SCALES if 1 / COARSER <= ratio / scale <= COARSER)
-        return next((scale for scale in near if _fits(self.moving, self.fixed, scale)), ratio)
+        for scale in SCALES:
+            if 1 / COARSER <= ratio / scale <= COARSER and _fits(self.moving, self.fixed, scale):
+                return scale
+        return ratio
 
     @property
     def scale(self) -> int:
         """The whole ratio that suits the pair."""
-        return min(max(floor(self.ratio + 0.5), 2), SCALES[-1]) if self.ratio > COARSER else 1
+        if self.ratio <= COARSER:
+            return 1
+        nearest = floor(self.ratio + 0.5)
+        return min(max(nearest, 2), SCALES[-1])
 
     def at_scale(self, scale: int, crop: Crop | None) -> tuple[NDArray[Any], NDArray[Any]]:
         """Return input and target, the latter with `scale` times the pixels; `crop` is in input pixels."""
-        moving, fixed = self.moving, self.fixed
-        if self.match and (scale > 1) == (self.scale > 1):
-            if self.ratio != scale:
-                fixed = cast_to(resized(fixed, scale / self.ratio), fixed.dtype)
-        elif self.match or not _fits(moving, fixed, scale):
-            raise self.misfit(scale)
+        moving = self.moving
+        fixed = self._resampled_target(scale)
         if crop or not _fits(moving, fixed, scale):
-            corner = np.rint(self.match.corner if self.match else (0, 0)).astype(int)
-            wanted = np.array([getattr(crop, axis, None) or (0, max(moving.shape)) for axis in "yx"])
-            start = np.maximum(corner, wanted[:, 0])
-            stop = np.min([corner + np.array(fixed.shape) // scale, moving.shape, wanted[:, 1]], axis=0)
-            if (stop <= start).any():
-                raise DataError(f"{self.sources[0].name}: `crop` lies outside this pair's field; correct it")
-            moving = moving[tuple(map(slice, start, stop))]
-            fixed = fixed[tuple(map(slice, scale * (start - corner), scale * (stop - corner)))]
-        return moving, fixed if fixed.dtype == moving.dtype else _with_type_of(moving, fixed, scale)
+            moving, fixed = self._common_field(fixed, scale, crop)
+        if fixed.dtype != moving.dtype:
+            fixed = _with_type_of(moving, fixed, scale)
+        return moving, fixed
+
+    def _resampled_target(self, scale: int) -> NDArray[Any]:
+        """Return the target with pixels that are `scale` times as fine as those of the input."""
+        if self.match is None:  # only the sizes can vouch for the pair
+            if not _fits(self.moving, self.fixed, scale):
+                raise self.misfit(scale)
+            return self.fixed
+        same_task = (scale > 1) == (self.scale > 1)
+        if not same_task:
+            raise self.misfit(scale)
+        if self.ratio == scale:
+            return self.fixed
+        return cast_to(resized(self.fixed, scale / self.ratio), self.fixed.dtype)
+
+    def _common_field(
+        self, fixed: NDArray[Any], scale: int, crop: Crop | None
+    ) -> tuple[NDArray[Any], NDArray[Any]]:
+        """Crop the input and the resampled target to what both show within `crop`."""
+        # all of these are (y, x) in pixels of the input
+        corner = np.rint(self.match.corner if self.match else (0, 0)).astype(int)
+        far_corner = corner + np.array(fixed.shape) // scale
+        whole = (0, max(self.moving.shape))
+        wanted = np.array([getattr(crop, axis, None) or whole for axis in "yx"])
+        start = np.maximum(corner, wanted[:, 0])
+        stop = np.min([far_corner, self.moving.shape, wanted[:, 1]], axis=0)
+        if (stop <= start).any():
+            raise DataError(f"{self.sources[0].name}: `crop` lies outside this pair's field; correct it")
+        in_moving = tuple(map(slice, start, stop))
+        in_fixed = tuple(map(slice, scale * (start - corner), scale * (stop - corner)))
+        return self.moving[in_moving], fixed[in_fixed]
 
     def misfit(self, scale: int) -> DataError:
         """Return the error for a pair that does not have a scale."""
@@ -124,11 +161,29 @@ class PairImages(NamedTuple):
         )
 
 
+def _read_page(source: Source, page: int | None, reading: Reading) -> NDArray[Any]:
+    """Read a page (y, x) of a stack, or the only image of a file."""
+    if page is None and source.shape[0] != 1:
+        raise DataError(
+            f"{source.name}: expected a single image, but the file contains {source.shape[0]}; "
+            "stacks are paired only with stacks of the same length"
+        )
+    if reading.data_bar == "auto":
+        source.look_for_data_bar()
+    z = page or 0
+    image: NDArray[Any] = source.read(z, z + 1)[0]
+    if image.min() == image.max():
+        raise DataError(f"{source.name}: every pixel is {image.flat[0]}; there is no image")
+    return image
+
+
 def _fits(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> bool:
     return bool(np.allclose(np.divide(fixed.shape, moving.shape), scale, rtol=SIZE_TOLERANCE))
 
 
 def _with_type_of(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> NDArray[Any]:
     """Return a target with the type, brightness and contrast of its input, whose noise does not count."""
-    wanted, actual = (smoothed(image, 4) for image in (moving.astype(np.float32), resized(fixed, 1 / scale)))
-    return cast_to((fixed - actual.mean()) * (wanted.std() / actual.std()) + wanted.mean(), moving.dtype)
+    wanted = smoothed(moving.astype(np.float32), 4)
+    actual = smoothed(resized(fixed, 1 / scale), 4)
+    gain = wanted.std() / actual.std()
+    return cast_to((fixed - actual.mean()) * gain + wanted.mean(), moving.dtype)

@@ -15,8 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from emdiffuse.readers.contents import Image, Location
-from emdiffuse.readers.names import natural_key
 from emdiffuse.readers.reasons import Reason
+from emdiffuse.runtime.wording import natural_key
 
 MAX_DEPTH = 5
 """Depth of the search; a plate has its images at depth three."""

@@ -27,6 +27,7 @@ from emdiffuse.config.sources import ENDINGS, NUMBER, PACKED
 from emdiffuse.config.tiles import refuse_tiles
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.wording import natural_key
 
 _DIGITS = re.compile(r"(\d+)")
 LONG_INTERVAL = 1.8
@@ -92,11 +93,6 @@ def sort_slices(
     if increment > 1:
         logger.info("%s: slice numbers rise in steps of %d", source, increment)
     return [by_number.get(n) for n in expected]
-
-
-def natural_key(name: str) -> list[tuple[int, str]]:
-    """Return a natural sort key: image 2 before image 10."""
-    return [(int(part), "") if part.isdigit() else (0, part) for part in _DIGITS.split(name)]
 
 
 def _sort_by_time(source: str, files: Sequence[Path]) -> list[Path]:

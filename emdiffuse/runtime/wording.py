@@ -1,5 +1,6 @@
-"""Phrases that messages share."""
+"""Phrases that messages share, and the order in which people list names."""
 
+import re
 from collections.abc import Sequence
 from decimal import Decimal
 
@@ -18,3 +19,8 @@ def first_few(names: Sequence[object], most: int = 20) -> str:
 def significant(value: float) -> str:
     """Return a number with two significant digits and without an exponent."""
     return f"{Decimal(f'{value:.2g}'):f}"
+
+
+def natural_key(name: str) -> list[tuple[int, str]]:
+    """Return a natural sort key: image 2 before image 10."""
+    return [(int(part), "") if part.isdecimal() else (0, part) for part in re.split(r"(\d+)", name)]

@@ -99,6 +99,21 @@ def test_missing_file_shifts_no_partner_of_another_name(tmp_path, missing):
     assert len(pairs) == 5 - len(missing) and all(p.moving.stem[-1] == p.fixed.stem[-1] for p in pairs)
 
 
+@pytest.mark.parametrize("numbers", [(21, 22, 23), (9, 10, 11), (21, 25, 40)], ids=str)
+def test_files_without_common_names_are_paired_in_the_order_of_their_numbers(numbers):
+    scans = [f"fast/scan{number}.tif" for number in (8, 9, 10)]
+    targets = [f"slow/ref{number}.tif" for number in numbers]
+    first, second = files_by_field(sorted(scans + targets), ("fast", "slow"))
+    assert {first[name]: second[name] for name in first} == dict(zip(scans, targets, strict=True))
+
+
+@pytest.mark.parametrize(("coarse", "fine"), ["ab", "ba"])
+def test_coarser_image_is_the_input_whichever_comes_first(tmp_path, coarse, fine):
+    save(tmp_path / coarse / "1.tif", field(0))
+    save(tmp_path / fine / "1.tif", noisy(resized(field(0), 2)))
+    assert pairs_in(tmp_path).roles == (coarse, fine)
+
+
 def test_two_numbered_stacks_are_pairs_if_they_show_the_same_fields(tmp_path):
     save(tmp_path / "1us.tif", noisy(np.stack([field(0), field(1)])))
     save(tmp_path / "30us.tif", [field(0), field(1)])
