@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.checksums import file_checksums, require_state, state_of_files
 from emdiffuse.acquisition.layouts import Pair, PairListing, find_pairs
 from emdiffuse.acquisition.pair_pixels import COARSER, PairImages
+from emdiffuse.acquisition.pair_purpose import check_sides
 from emdiffuse.acquisition.provenance import pairs_settings
 from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.acquisition.statistics import Statistics
@@ -110,6 +111,7 @@ def acquire_pairs(
         return
     skipped = _unpaired(folder, listing.alone, keep_going)
     log_partners(folder, listing.pairs)
+    check_sides(folder, listing, reading)
     typical = typical_pair(listing, reading, scale)
     whole, dtype = scale or typical.scale, typical.moving.dtype
     if typical.ratio != whole:

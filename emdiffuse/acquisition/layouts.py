@@ -21,23 +21,20 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
-from itertools import pairwise
+from itertools import islice, pairwise
 from math import ceil
 from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.acquisition.pair_names import Roles, Side, files_by_field, possible_roles
+from emdiffuse.acquisition.pair_words import FIXED, MOVING, names_detectors
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import AS_STORED, Reading
-from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice, parse_source
-from emdiffuse.config.tiles import refuse_tiles_below
+from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, is_own, without_own_files
-from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.wording import plural
+from emdiffuse.runtime.wording import natural_key, plural
 
-MOVING = ("wf", "img", "image", "input", "noisy", "raw", "lr", "low", "moving")
-FIXED = ("gt", "target", "clean", "truth", "hr", "high", "fixed")
 PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{role}_{field}.tif")
 MAGNIFIED = re.compile(r"(?P<field>.*?)(?P<magnification>\d+)w")
 NUMBERED = re.compile(r"[\W_]*\d+$")
@@ -52,6 +49,44 @@ SAMPLES = 3
 
 class NoPairsError(DataError):
     """Raised if nothing suggests that a folder holds pairs."""
+
+
+class TwoMagnificationsError(DataError):
+    """Raised if a folder holds pairs both for denoising and for super-resolution."""
+
+
+class EqualScansError(DataError):
+    """Raised if the images of the roles `scans` show the same fields, with the same pixels and noise."""
+
+    def __init__(self, folder: Path, scans: Sequence[str]) -> None:
+        super().__init__(
+            f"{folder}: {' and '.join(map(repr, scans))} show the same fields with the same noise; to train "
+            "on repeated scans, use a project with `pairs.scans`, as `emdiffuse init` writes it, or if one "
+            f"side is the target after all, name it second, as in `roles: {list(scans[:2])}`"
+        )
+        self.scans = tuple(scans)
+
+
+class DetectorsError(DataError):
+    """Raised if the two `roles` of a listing seem to be detectors that recorded the same scan."""
+
+    def __init__(self, folder: Path, listing: PairListing, roles: Sequence[str]) -> None:
+        super().__init__(detectors_message(folder, listing, roles))
+        self.listing = listing
+
+
+def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) -> str:
+    """Say that a listing may come from two detectors, and how to select one."""
+    first = listing.pairs[0]
+    if first.moving.parent != first.fixed.parent and len({pair.fixed.parent for pair in listing.pairs}) == 1:
+        choices = f"{first.moving.parent} or {first.fixed.parent}"
+    else:
+        choices = f"by a pattern such as '{first.fixed.parent / f'*{roles[1]}*'}'"
+    return (
+        f"{folder}: '{roles[0]}' and '{roles[1]}' look like two detectors, which are no training pairs; "
+        f"select the images of one ({choices}), or if they are pairs, name the input and the target, as in "
+        f"`roles: {list(roles[:2])}`"
+    )
 
 
 @dataclass(frozen=True)
@@ -71,11 +106,15 @@ class Pair:
 
 @dataclass(frozen=True)
 class PairListing:
-    """The pairs of a folder, images without a partner, and the `roles` unless they are known words."""
+    """The pairs of a folder, images without a partner, and the `roles` unless they are known words.
+
+    If there are no clean images, `scans` holds the roles of the noisy ones instead.
+    """
 
     pairs: tuple[Pair, ...]
     alone: tuple[str, ...]
     roles: Roles | None = None
+    scans: tuple[str, ...] | None = None
 
     def sample(self, count: int) -> tuple[Pair, ...]:
         """Return up to `count` pairs, spread evenly."""
@@ -146,28 +185,7 @@ def _images_below(folder: Path) -> Iterator[Path]:
                 yield path
 
 
-def pairs_in(folder: Path, roles: Roles | None = None, reading: Reading = AS_STORED) -> PairListing | None:
-    """Return the pairs at a path that may also hold a volume or separate images, and None if it does."""
-    if roles:
-        return find_pairs(folder, roles=roles, reading=reading)
-    if not folder.is_dir() or parse_source(str(folder)).kind != "image":
-        return None
-    own_images = [path.name for path in folder.glob("*") if is_slice(path)]
-    if _is_numbered_stack(folder, own_images, reading):
-        return None
-    try:
-        return find_pairs(folder, reading=reading)
-    except NoPairsError:
-        return None
-    except DataError as error:
-        if own_images:  # the folder can still be read as a volume or as separate images
-            logger.warning("%s; they are not taken for pairs", error)
-            return None
-        refuse_tiles_below(str(folder))
-        raise
-
-
-def _is_numbered_stack(folder: Path, names: list[str], reading: Reading) -> bool:
+def is_numbered_stack(folder: Path, names: list[str], reading: Reading) -> bool:
     """Return whether the images in a folder are named like the slices of a volume."""
     if len(names) < 2 or not _are_slices(names) or PUBLISHED.search(Path(names[0]).stem):
         return False
@@ -192,10 +210,12 @@ def find_pairs(
     scans: Sequence[str] | None = None,
     roles: Roles | None = None,
     reading: Reading = AS_STORED,
+    pair_detectors: bool = True,
 ) -> PairListing:
     """Find the image pairs below a folder, sorted by name.
 
     In series with several magnifications, `scale` selects denoising (1) or super-resolution (2) pairs.
+    Without `pair_detectors`, roles that name two detectors are not tried.
     """
     if not folder.is_dir():
         raise DataError(f"{folder}: there is no such folder of image pairs; check the path")
@@ -220,11 +240,13 @@ def find_pairs(
                 f"{files[0]}); correct `roles`"
             )
     else:
-        listing = _detected(folder, files, scale, reading)
+        listing = _detected(folder, files, scale, reading, pair_detectors)
     return _page_by_page(listing, reading)
 
 
-def _detected(folder: Path, files: list[str], scale: int | None, reading: Reading) -> PairListing:
+def _detected(
+    folder: Path, files: list[str], scale: int | None, reading: Reading, pair_detectors: bool
+) -> PairListing:
     """Return the pairs of a known layout, or else those that the images confirm."""
     candidates = [_by_pattern(folder, files, pattern) for pattern in PATTERNS]
     known = max(candidates, key=lambda listing: len(listing.pairs))
@@ -238,7 +260,7 @@ def _detected(folder: Path, files: list[str], scale: int | None, reading: Readin
     published = bool(series.pairs) and all(PUBLISHED.search(pair.name) for pair in series.pairs)
     if published or _is_dwell_series(series, reading):
         return series
-    return _by_content(folder, files, reading)
+    return _by_content(folder, files, reading, pair_detectors)
 
 
 def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
@@ -254,33 +276,49 @@ def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
     return _input_side(PairListing(across, ()), reading) in (Side.UNCLEAR, Side.UNRELATED)
 
 
-def _by_content(folder: Path, files: list[str], reading: Reading) -> PairListing:
+def _by_content(folder: Path, files: list[str], reading: Reading, pair_detectors: bool) -> PairListing:
     """Return the one way of pairing the files in which one side is noisier or coarser."""
     nested = all("/" in file for file in files)
     if not nested:  # a result beside its input is no target
         raw = without_own_files([folder / file for file in files])
         files = [path.relative_to(folder).as_posix() for path in raw]
 
+    candidates = _candidates(folder, files, nested)
+    detectors = {
+        roles: each for roles, each in candidates.items() if names_detectors(roles) and not pair_detectors
+    }
+    candidates = {roles: each for roles, each in candidates.items() if roles not in detectors}
+
     clear: list[Roles] = []
     unclear: list[Roles] = []
-    for (first, second), side in _compared_roles(folder, files, nested, reading):
+    for (first, second), listing in islice(candidates.items(), MOST_TRIED):
+        side = _input_side(listing, reading)
         if side is Side.FIRST:
             clear.append((first, second))
         elif side is Side.SECOND:
             clear.append((second, first))
         elif side is Side.UNCLEAR:
             unclear.append((first, second))
+        explains_all_files = 2 * len(listing.pairs) == len(files)
+        if explains_all_files and side in (Side.FIRST, Side.SECOND):
+            break
     if len(clear) == 1:
         return _by_roles(folder, files, clear[0])
 
-    possible = clear or unclear[:1]
-    if possible:
-        names = dict.fromkeys(role for roles in possible for role in roles)
+    if clear:
+        names = dict.fromkeys(role for roles in clear for role in roles)
         raise DataError(
             f"{folder}: {' and '.join(map(repr, names))} show the same fields, but it is unclear which is "
-            f"the input and which the target; name both in this order, as in `roles: {list(possible[0])}`, "
+            f"the input and which the target; name both in this order, as in `roles: {list(clear[0])}`, "
             "or rename them to noisy and clean"
         )
+    if detectors:
+        roles, listing = next(iter(detectors.items()))
+        raise DetectorsError(folder, listing, roles)
+    if unclear:
+        # a third scan is paired with one of the first two
+        scans = {role for roles in unclear if not set(roles).isdisjoint(unclear[0]) for role in roles}
+        raise EqualScansError(folder, sorted(scans, key=natural_key))
     message = (
         f"{folder}: these files match no known layout of image pairs that show the same field (the first is "
         f"{files[0]}); give partners the same name and number of pages, or describe it by `pattern`"
@@ -291,24 +329,21 @@ def _by_content(folder: Path, files: list[str], reading: Reading) -> PairListing
     raise NoPairsError(message)
 
 
-def _compared_roles(
-    folder: Path, files: list[str], nested: bool, reading: Reading
-) -> Iterator[tuple[Roles, Side]]:
-    """Yield the likeliest ways of pairing the files, each with the side that its images show as the input."""
+def _candidates(folder: Path, files: list[str], nested: bool) -> dict[Roles, PairListing]:
+    """Return the different ways in which the names could be paired, the likeliest first."""
     # among the files of one folder, a few names may match by chance
     fewest_pairs = 1 if nested else len(files) / 3
-    tried: set[frozenset[frozenset[Path]]] = set()
+    candidates = {}
+    seen = set()
     for roles in possible_roles(files)[: MOST_TRIED**2]:
         listing = _by_roles(folder, files, roles)
         partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
-        if len(partners) < fewest_pairs or partners in tried:
-            continue
-        tried.add(partners)
-        side = _input_side(listing, reading)
-        yield roles, side
-        explains_all_files = side in (Side.FIRST, Side.SECOND) and 2 * len(partners) == len(files)
-        if explains_all_files or len(tried) == MOST_TRIED:
-            return
+        if len(partners) >= fewest_pairs and partners not in seen:
+            seen.add(partners)
+            candidates[roles] = listing
+        if len(candidates) == 2 * MOST_TRIED:  # some may be detectors
+            break
+    return candidates
 
 
 def _are_slices(files: list[str]) -> bool:
@@ -322,9 +357,9 @@ def _are_slices(files: list[str]) -> bool:
 
 def _input_side(listing: PairListing, reading: Reading) -> Side:
     """Return the side that a clear majority of some pairs show as the input."""
-    from emdiffuse.acquisition.pair_pixels import input_side  # imports OpenCV
+    from emdiffuse.acquisition.pair_pixels import compare_files  # imports OpenCV
 
-    sides = [input_side((pair.moving, pair.fixed), reading) for pair in listing.sample(SAMPLES)]
+    sides = [compare_files((pair.moving, pair.fixed), reading).side for pair in listing.sample(SAMPLES)]
     related = len(sides) - sides.count(Side.UNRELATED)
     if related < len(sides) / 2:
         return Side.UNRELATED
@@ -384,6 +419,8 @@ def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequen
         for each in patterns
     ]
     best = max(candidates, key=lambda parts: sum(len(part.pairs) for part in parts))
+    if pattern is None and not any(part.pairs for part in best):
+        best = [_by_roles(folder, files, roles) for roles in steps]
     pairs = []
     for part, (first, second) in zip(best, steps, strict=True):
         pairs += [replace(pair, name=f"{pair.name}/{first}-{second}") for pair in part.pairs]
@@ -392,7 +429,8 @@ def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequen
             f"{folder}: no two scans named {' and '.join(scans)} show the same field; the first file is "
             f"{files[0]}; describe the names by `pattern`, with {{role}} for the name of the scan"
         )
-    return PairListing(tuple(pairs), tuple(dict.fromkeys(name for part in best for name in part.alone)))
+    alone = dict.fromkeys(name for part in best for name in part.alone)
+    return PairListing(tuple(pairs), tuple(alone), scans=tuple(scans))
 
 
 class _Place(NamedTuple):
@@ -474,7 +512,7 @@ def _by_series(folder: Path, files: list[str], scale: int | None) -> PairListing
         clean = series.pop(max(series))
         coarse = magnifications.get(highest // 2) if len(magnifications) > 1 else None
         if coarse is not None and scale is None:
-            raise DataError(
+            raise TwoMagnificationsError(
                 f"{folder}: '{field}' was imaged at two magnifications; set `scale` of `pairs` to 1 for "
                 "denoising, or to 2 for super-resolution"
             )

@@ -33,16 +33,34 @@ COARSER = 1.2
 """Ratio of the pixel sizes from which two images clearly differ in them."""
 NOISIER = 1.15
 """Ratio of the noise from which two images clearly differ in it."""
+SHARPER = 1.15
+"""Ratio of fine to coarse contrast from which one image is clearly sharper than another."""
+SAME_GRAIN = 0.8
+"""Fraction of their finest variation that two images share if they stem from one scan."""
+TINY = 1e-20
 WINDOW = 4096
 """Largest side of the parts of two images that are read to find out whether they are a pair."""
 
 
-def input_side(paths: Sequence[Path], reading: Reading) -> Side:
-    """Return which of two files is the input."""
+class Likeness(NamedTuple):
+    """How two images compare. `side` is the input, and the other fields give the evidence."""
+
+    side: Side
+    coarser: bool = False
+    """Whether `side` has the larger pixels."""
+    noise_ratio: float = 1
+    """The noise of the second image over that of the first, each relative to its contrast."""
+    first_is_blurred: bool = False
+    copies: bool = False
+    """Whether the two have their noise in common, and so stem from one scan."""
+
+
+def compare_files(paths: Sequence[Path], reading: Reading) -> Likeness:
+    """Compare the middles of two files."""
     sources = [open_side(path, reading) for path in paths]
     if sources[0].shape[0] != sources[1].shape[0]:
-        return Side.UNRELATED
-    first, second = map(_middle, sources)
+        return Likeness(Side.UNRELATED)
+    first, second = (read_middle(source, source.shape[0] // 2, WINDOW) for source in sources)
 
     # the smaller image is more likely the coarse one, so it is tried first
     directions = [(Side.FIRST, first, second), (Side.SECOND, second, first)]
@@ -50,27 +68,57 @@ def input_side(paths: Sequence[Path], reading: Reading) -> Side:
         directions.reverse()
     for side, coarse, fine in directions:
         match = match_field(coarse, fine, max(fine.shape[1] / coarse.shape[1], 1))
-        if match is not None:
-            return side if match.ratio > COARSER else _noisier(first, second)
-    return Side.UNRELATED
+        if match is None:
+            continue
+        if match.ratio > COARSER:
+            return Likeness(side, coarser=True)
+        corner = np.rint(match.corner).astype(int)
+        return _compare_noise(first, second, corner if side is Side.FIRST else -corner)
+    return Likeness(Side.UNRELATED)
 
 
-def _middle(source: Source) -> NDArray[Any]:
-    """Read the centre (y, x) of the middle page."""
-    z = source.shape[0] // 2
-    rows, columns = (central_slice(length, min(length, WINDOW)) for length in source.shape[1:])
-    image: NDArray[Any] = source.read(z, z + 1, rows, columns)[0]
+def read_middle(source: Source, page: int, side: int) -> NDArray[Any]:
+    """Read the centre (y, x) of a page, at most `side` pixels wide."""
+    rows, columns = (central_slice(length, min(length, side)) for length in source.shape[1:])
+    image: NDArray[Any] = source.read(page, page + 1, rows, columns)[0]
     return image
 
 
-def _noisier(first: NDArray[Any], second: NDArray[Any]) -> Side:
+def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[Any]) -> Likeness:
+    """Compare images with the same pixels. The `corner` (y, x) of the second is in pixels of the first."""
     first_noise = row_difference_noise_ratio([first])
     second_noise = row_difference_noise_ratio([second])
+    side = Side.UNCLEAR
     if first_noise > NOISIER * second_noise:
-        return Side.FIRST
-    if second_noise > NOISIER * first_noise:
-        return Side.SECOND
-    return Side.UNCLEAR
+        side = Side.FIRST
+    elif second_noise > NOISIER * first_noise:
+        side = Side.SECOND
+
+    start = np.maximum(corner, 0)
+    stop = np.minimum(first.shape, corner + second.shape)
+    first = first[tuple(map(slice, start, stop))].astype(np.float32)
+    second = second[tuple(map(slice, start - corner, stop - corner))].astype(np.float32)
+    # Noise in the second image leaves these gains equal, whereas detail that the first lacks raises one.
+    fine_gain = _gain(_band(first, 1, 2), _band(second, 1, 2))
+    coarse_gain = _gain(_band(first, 4, 8), _band(second, 4, 8))
+    grain = [np.diff(image, 2, axis=0) for image in (first, second)]
+    shared_grain = _gain(grain[0], grain[1]) * _gain(grain[1], grain[0])  # their correlation, squared
+    return Likeness(
+        side,
+        noise_ratio=second_noise / max(first_noise, TINY),
+        first_is_blurred=fine_gain > SHARPER * coarse_gain,
+        copies=shared_grain > SAME_GRAIN,
+    )
+
+
+def _band(image: NDArray[np.float32], fine: float, coarse: float) -> NDArray[Any]:
+    """Return the structure between two scales, in pixels."""
+    return smoothed(image, fine) - smoothed(image, coarse)
+
+
+def _gain(image: NDArray[Any], other: NDArray[Any]) -> float:
+    """Return the factor by which an image of zero mean best predicts another."""
+    return float(np.mean(image * other)) / max(float(np.mean(image**2)), TINY)
 
 
 class PairImages(NamedTuple):

@@ -25,7 +25,8 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
-from emdiffuse.acquisition.layouts import PairListing, pairs_in
+from emdiffuse.acquisition.layouts import PairListing
+from emdiffuse.acquisition.pair_purpose import pairs_in
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Augmentation, Model, anisotropy_factor
 from emdiffuse.config.migrations import migrate, numbered
@@ -93,7 +94,7 @@ def adapt(
     resolve_device(settings.device)  # check before the work begins
     reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_KEYS})
     limits = limits_of(minutes, seed)
-    if pairs := pairs_in(Path(source), roles, reading):
+    if pairs := pairs_in(Path(source), roles, reading, expects_volume=bool(settings.instrument)):
         _warn_of_volume_options(settings, stacks=pairs.pairs[0].page is not None)
         _adapt_to_pairs(Path(source), pairs, out, replace(settings, reading=reading), limits, overwrite)
     else:

@@ -235,6 +235,7 @@ def test_voxel_size_accepts_one_or_three_numbers():
 NAMES = {
     "mon volume (1) #2": "mon volume (1) #2", "modèle": "modèle", "2024": "2024", "yes": "yes", "null": "null",
     "-5deg": "-5deg", "1e3": "1e3", "# a": "# a", "a, b": "a_ b", "x{z}=5%": "x_z_5", "v1.2": "v1.2",
+    "liver 10:32:05": "liver 10_32_05", "Lepr<db>": "Lepr_db",
 }  # fmt: skip
 
 

@@ -22,7 +22,7 @@ from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.project.creation.entries import entry_for
 from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for, with_recipe
-from emdiffuse.project.creation.survey import Kind, RawData, survey, with_unique_names
+from emdiffuse.project.creation.survey import Kind, RawData, first_scans, survey, with_unique_names
 from emdiffuse.project.creation.write import (
     MAX_INLINE_DATASETS,
     Cluster,
@@ -91,7 +91,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     proposal = with_recipe(proposal, _training_device(options.cluster, gpus))
     logger.info("%s", proposal.reason)
     for data in datasets:
-        if data not in (*proposal.restored, *proposal.training, *proposal.thinned):
+        if data not in proposal.used:
             logger.warning(
                 "%s: left out, as this model cannot use it; run init again for it", data.typed_path
             )
@@ -179,10 +179,21 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
             "for all, or once for each"
         )
     sizes = options.sizes * len(options.raw) if len(options.sizes) == 1 else options.sizes
+    # beside other data, the instrument may be meant for those
+    expects_volume = options.instrument is not None and len(options.raw) == 1
     datasets = []
     for path, size in zip_longest(options.raw, sizes):
-        inspected = survey(path, folder, _may_be_separate(options, size), options.roles)
+        inspected = survey(
+            path,
+            folder,
+            _may_be_separate(options, size),
+            options.roles,
+            expects_volume,
+            trains=options.model is None,
+        )
         datasets += [replace(data, size=size or data.size) for data in inspected]
+    if all(data.keys.scans for data in datasets):  # there is nothing else to restore
+        datasets += [scan for data in datasets for scan in first_scans(data, folder)]
     return with_unique_names(datasets)
 
 

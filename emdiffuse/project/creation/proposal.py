@@ -4,7 +4,8 @@ Conventions
 -----------
 * Anisotropic volumes get their gaps filled. Isotropic volumes are training data for that; one on its own is
   denoised. Images are restored.
-* Pairs are training data, except for a few that are held out to evaluate the model.
+* Pairs are training data, except for those that are held out to evaluate the model: the owner's own test
+  data, or else a few. Each kind of pairs trains a model of its own, and the first restores the other data.
 * A shipped model is fine-tuned on every device, and kept unless the result is better.
 * Images alone are assumed to be noisy, and the shipped denoiser restores them. On request, a denoiser learns
   from them instead.
@@ -14,12 +15,14 @@ Conventions
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.acquisition.pair_words import names_test
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
@@ -68,7 +71,8 @@ class Proposal:
     """A proposed configuration.
 
     `training` data are not restored. `thinned` volumes are reduced to every `THINNING`-th slice, restored,
-    and compared with the original. `reason` explains the choice in one sentence.
+    and compared with the original. `reason` explains the choice in one sentence. `tests` are pairs that only
+    evaluate the model. `further` holds a proposal for each other kind of pairs.
     """
 
     model: GivenModel | ModelToTrain
@@ -76,11 +80,36 @@ class Proposal:
     training: tuple[RawData, ...] = ()
     thinned: tuple[RawData, ...] = ()
     reason: str = ""
+    tests: tuple[RawData, ...] = ()
+    further: tuple[Proposal, ...] = ()
+
+    @property
+    def parts(self) -> tuple[Proposal, ...]:
+        """The proposal of each model, beginning with this one."""
+        return (self, *self.further)
+
+    @property
+    def used(self) -> list[RawData]:
+        """All data that have a purpose."""
+        return [
+            data
+            for part in self.parts
+            for data in (*part.restored, *part.training, *part.thinned, *part.tests)
+        ]
 
     @property
     def tested(self) -> list[RawData]:
-        """The training data of which some pairs are held out."""
-        return [data for data in self.training if held_out(data)]
+        """The training data of which some pairs are held out and scored, which needs clean images."""
+        scored = [data for data in self.training if not data.keys.scans]
+        if self.tests or any(data.own_test for data in scored):
+            return [data for data in scored if data.own_test]
+        return [data for data in scored if held_out(data)]
+
+    @property
+    def test_scales(self) -> dict[str, int]:
+        """The names of the datasets of pairs that evaluate the model, each with its scale."""
+        parts = {f"{data.name}_test": data.scale for data in self.tested}
+        return parts | {data.name: data.scale for data in self.tests}
 
     @property
     def model_name(self) -> str:
@@ -98,8 +127,12 @@ def named_model(model: str | None, folder: Path) -> GivenModel | None:
 
 def held_out(data: RawData) -> list[str]:
     """Return the names that select the pairs to hold out; none unless others remain for training."""
-    count = min(ceil(len(data.groups) * HELD_OUT_FRACTION), MAX_HELD_OUT) if len(data.groups) > 1 else 0
-    return [name for group in data.groups[len(data.groups) - count :] for name in group]
+    if data.own_test:
+        return list(data.own_test)
+    if len(data.groups) < 2:
+        return []
+    count = min(ceil(len(data.groups) * HELD_OUT_FRACTION), MAX_HELD_OUT)
+    return [name for group in data.groups[-count:] for name in group]
 
 
 def _supervised(
@@ -111,6 +144,7 @@ def _supervised(
 def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     """Add the settings for training on the proposed data; gaps are trained like those that will be filled."""
     model = proposal.model
+    proposal = replace(proposal, further=tuple(with_recipe(part, device) for part in proposal.further))
     if isinstance(model, GivenModel) or model.noisy:
         return proposal
     volumetric, training = TASKS[model.task].volumetric, proposal.training or proposal.restored
@@ -215,18 +249,49 @@ def _with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposa
 
 
 def _from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> Proposal:
-    """Propose to learn from pairs, to restore images or the slices of volumes."""
-    tested = any(map(held_out, pairs))
-    if not restored and not tested:
+    """Propose a model for each kind of pairs; the first restores images or the slices of volumes."""
+    kinds = defaultdict(list)
+    for data in pairs:
+        kinds[data.scale, bool(data.keys.scans)].append(data)
+    parts: list[Proposal] = []
+    for kind in kinds.values():
+        parts.append(_from_one_kind(kind, taken=[part.model_name for part in parts]))
+    if not restored and not any(part.test_scales for part in parts):
         raise ConfigError(
             f"{pairs[0].typed_path}: a single field to learn from, and nothing to restore; add images or a "
             "volume with another --raw"
         )
-    task = "emdiffuse-r" if pairs[0].scale > 1 else "emdiffuse-n"
-    name = "sharpen" if task == "emdiffuse-r" else "denoise"
-    reason = f"a model learns from the pairs ({TASKS[task].title})"
-    reason += ", and is evaluated on some that are held out" if tested else ""
-    return Proposal(_supervised(name, task, pairs), restored, pairs, reason=reason)
+    reason = "; ".join(part.reason for part in parts)
+    if restored and len(parts) > 1:
+        reason += f"; '{parts[0].model_name}' restores the other data"
+    return replace(parts[0], restored=restored, reason=reason, further=tuple(parts[1:]))
+
+
+def _from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> Proposal:
+    """Propose a model for pairs of one scale, under a name that is not `taken`."""
+    scale = pairs[0].scale
+    repeated = bool(pairs[0].keys.scans)
+    tests = tuple(data for data in pairs if names_test(Path(data.typed_path).name))
+    if len(tests) == len(pairs):
+        tests = ()
+    training = tuple(data for data in pairs if data not in tests)
+
+    task = "emdiffuse-r" if scale > 1 else "emdiffuse-n"
+    name = "sharpen" if scale > 1 else "denoise"
+    if name in taken:
+        name += "_scans" if repeated else f"_{scale}x"
+    model = ModelToTrain(name, task, tuple(data.name for data in training), noisy=repeated)
+    learner = f"'{name}'" if taken else "a model"
+    if repeated:
+        reason = (
+            f"the scans are equally noisy, so {learner} learns to predict one from the other (Noise2Noise)"
+        )
+        return Proposal(model, (), training, reason=reason)
+    proposal = Proposal(model, (), training, tests=tests)
+    reason = f"{learner} learns from the pairs ({TASKS[task].title})"
+    if proposal.test_scales:
+        reason += ", and is evaluated on some that are held out"
+    return replace(proposal, reason=reason)
 
 
 def _for_gaps(anisotropic: tuple[RawData, ...], isotropic: tuple[RawData, ...]) -> Proposal:

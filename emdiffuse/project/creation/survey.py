@@ -11,39 +11,51 @@ from __future__ import annotations
 
 import os
 import re
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
-import numpy as np
-from numpy.typing import NDArray
-
+from emdiffuse.acquisition.continuity import are_unrelated
+from emdiffuse.acquisition.frames.sources import open_side
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
-from emdiffuse.acquisition.layouts import NoPairsError, Pair, pairs_in
+from emdiffuse.acquisition.layouts import NoPairsError, Pair, PairListing
 from emdiffuse.acquisition.pair_names import Roles
+from emdiffuse.acquisition.pair_purpose import check_sides, kinds_of_pairs_in
+from emdiffuse.acquisition.pair_words import kept_for_testing
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
+from emdiffuse.config.reading import AS_STORED
 from emdiffuse.config.sources import is_slice, parse_source
-from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers import open_source
-from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import REMEDY, UnequalSectionsError
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
-from emdiffuse.runtime.wording import plural
+from emdiffuse.runtime.wording import first_few, plural
 
 Kind = Literal["volume", "images", "pairs"]
 UNKNOWN: Size = (None, None, None)
 MIN_SPECIMENS = 3
 """Number of specimens from which whole ones can be spared for testing."""
-PAIRS, WINDOW = 5, 512
-"""Number of pairs of consecutive slices that are compared, and the side of their window in the tissue."""
-RELATED = 1.5
-"""Similarity above which two images show the same field; that of unrelated ones is 1.0 to 1.3."""
+MOST_SUBFOLDERS = 20
+"""Number of subfolders up to which each is checked for pairs of another scale."""
+
+
+@dataclass(frozen=True)
+class PairsKeys:
+    """The keys of `pairs` in the configuration, apart from `roles`, that a folder needs.
+
+    `only` selects the pairs of one kind, and `scale` is stated if the images do not tell it.
+    """
+
+    scans: tuple[str, ...] | None = None
+    scale: int | None = None
+    only: tuple[str, ...] = ()
+    keep_going: bool = False
 
 
 @dataclass(frozen=True)
@@ -53,7 +65,8 @@ class RawData:
     `source` is the path for the configuration, `typed_path` the one for messages. For pairs, `shape` is their
     number followed by the shape of a clean image, and `scale` the ratio of the two pixel sizes. `stretched`
     pixels will be made square. `size` is a placeholder unless `sized`. `thickness` is a fraction of
-    the slice spacing. `groups` lists, for each specimen or field, the names that select its pairs.
+    the slice spacing. `groups` lists, for each specimen or field, the names that select its pairs, and
+    `own_test` those that the owner keeps for testing. `first_scans` are the files of the first repeated scan.
     `alignment` is the method for the configuration, if the default would not do.
     """
 
@@ -73,6 +86,9 @@ class RawData:
     instrument: Instrument | None = None
     alignment: str | None = None
     float32: bool = False
+    keys: PairsKeys = PairsKeys()
+    own_test: tuple[str, ...] = ()
+    first_scans: tuple[str, ...] = ()
 
     @property
     def ratio(self) -> float:
@@ -111,18 +127,24 @@ class RawData:
 
 
 def survey(
-    path: str, folder: Path, separate: bool | None = None, roles: Roles | None = None
+    path: str,
+    folder: Path,
+    separate: bool | None = None,
+    roles: Roles | None = None,
+    expects_volume: bool = False,
+    trains: bool = True,
 ) -> list[RawData]:
     """Inspect a file, folder, pattern or URL; sources are made relative to the workflow `folder`.
 
     `separate` says whether numbered files of equal size are datasets of their own; None looks at them. The
-    `roles` of pairs apply if the folder has such names.
+    `roles` of pairs apply if the folder has such names. `expects_volume` says that the user has described the
+    path as a volume, and `trains` that no model is given.
     """
     directory = Path(path)
     if not directory.is_dir() or parse_source(path).kind != "image":
         return [_inspect_source(path, folder)]
-    if pairs := _inspect_pairs(directory, folder, roles):
-        return [pairs]
+    if pairs := _inspect_pairs(directory, folder, roles, expects_volume, trains):
+        return pairs
     parts = [str(part) for part in without_own_files(sorted(filter(_is_data, directory.iterdir())))]
     try:
         stack = _inspect_source(path, folder)
@@ -133,7 +155,7 @@ def survey(
             logger.warning("%s: the files differ in size, so each is a dataset; %s", path, REMEDY)
         return [_inspect_source(part, folder) for part in parts]
     undecided = separate is None and len(parts) > 1 and stack.size[0] in (None, stack.size[1])
-    if undecided and _are_unrelated(open_source(path)):
+    if undecided and are_unrelated(open_source(path)):
         separate = True
         logger.info(
             "%s: consecutive files show different fields, so each is a dataset; if they are the slices of "
@@ -144,29 +166,6 @@ def survey(
     return [_inspect_source(part, folder) for part in parts] if separate else [stack]
 
 
-def _are_unrelated(stack: Source) -> bool:
-    """Return whether most of some pairs of consecutive slices have no structure in common."""
-    stack.look_for_data_bar()
-    windows = central_windows(stack.voxels, range(stack.shape[0] - 1), WINDOW, PAIRS, stack.valid)
-    similarities = [_similarity(*stack.read(z, z + 2, y, x)) for z, y, x in windows]
-    return bool(windows) and float(np.median(similarities)) < RELATED
-
-
-def _similarity(first: NDArray[Any], second: NDArray[Any]) -> float:
-    """Return the highest correlation of two images at any shift, relative to that expected by chance.
-
-    The spectrum is whitened, so that shading and data bars count little, and limited to low frequencies, so
-    that noise does not hide the structure. Blank images count as similar.
-    """
-    taper = np.outer(*map(np.hanning, first.shape))
-    spectra = [np.fft.rfft2((image - image.mean()) * taper) for image in (first, second)]
-    cross = spectra[0] * spectra[1].conj()
-    frequency = np.hypot(np.fft.fftfreq(len(first))[:, None], np.fft.rfftfreq(first.shape[1]))
-    surface = np.fft.irfft2(cross / (np.abs(cross) + 1e-12) * (frequency < 0.2), first.shape)
-    chance = surface.std() * np.sqrt(2 * np.log(surface.size))
-    return float(surface.max() / chance) if chance > 0 else np.inf
-
-
 def _inspect_source(path: str, folder: Path) -> RawData:
     source = open_source(path)
     size = source.voxel_size or UNKNOWN
@@ -174,21 +173,85 @@ def _inspect_source(path: str, folder: Path) -> RawData:
     return RawData(path, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size)
 
 
-def _inspect_pairs(directory: Path, folder: Path, roles: Roles | None) -> RawData | None:
-    """Look for image pairs: one noisy or coarse, the other clean."""
+def first_scans(data: RawData, folder: Path) -> list[RawData]:
+    """Return the first of some repeated scans, as images to restore."""
+    scans = [_inspect_source(path, folder) for path in data.first_scans]
+    return [replace(scan, kind="images", size=data.size) for scan in scans]
+
+
+def _inspect_pairs(
+    directory: Path, folder: Path, roles: Roles | None, expects_volume: bool, trains: bool
+) -> list[RawData]:
+    """Look for image pairs, and return a dataset for each kind."""
     try:
-        listing = pairs_in(directory, roles)
-    except NoPairsError:
-        listing = pairs_in(directory)
-    if listing is None:
-        return None
-    typical = typical_pair(listing)
-    log_partners(str(directory), listing.pairs)
-    _, target = typical.at_scale(typical.scale, None)
-    shape, size = (len(listing.pairs), *target.shape), typical.sources[1].voxel_size or UNKNOWN
+        listings = kinds_of_pairs_in(directory, roles, AS_STORED, expects_volume, for_project=trains)
+    except NoPairsError:  # the roles are meant for another folder
+        listings = kinds_of_pairs_in(directory, None, AS_STORED, expects_volume, for_project=trains)
+    if len(listings) > 1:  # a series with two magnifications
+        kinds = [(listing, PairsKeys(scale=scale)) for scale, listing in enumerate(listings, 1)]
+    else:
+        kinds = [kind for listing in listings for kind in _divide_by_scale(directory, listing)]
+    datasets = [_describe_pairs(directory, folder, listing, keys) for listing, keys in kinds]
+    if len(datasets) > 1:
+        datasets = [replace(data, name=f"{data.name}_{data.scale}x") for data in datasets]
+    return datasets
+
+
+def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairListing, PairsKeys]]:
+    """Divide pairs whose subfolders differ in the ratio of their sizes."""
+    whole = [(listing, PairsKeys(scans=listing.scans))]
+    examples = {pair.name.partition("/")[0]: pair for pair in listing.pairs}
+    in_subfolders = all((directory / name).is_dir() for name in examples)
+    if listing.scans or not in_subfolders or len(examples) > MOST_SUBFOLDERS:
+        return whole
+    subfolders = defaultdict(list)
+    for name, pair in examples.items():
+        coarse, fine = (open_side(path, AS_STORED).shape[2] for path in (pair.moving, pair.fixed))
+        subfolders[round(fine / coarse)].append(name)
+    if len(subfolders) == 1:
+        return whole
+    selections = [tuple(names) for _, names in sorted(subfolders.items())]
+    return [(listing.select({"only": names}, directory), PairsKeys(only=names)) for names in selections]
+
+
+def _describe_pairs(directory: Path, folder: Path, listing: PairListing, keys: PairsKeys) -> RawData:
+    """Return the dataset for pairs of one kind."""
     path = str(directory)
-    data = RawData(path, _name(path), as_given(path, folder), "pairs", shape, target.dtype.name, size)
-    return replace(data, scale=typical.scale, groups=_independent_groups(listing.pairs), roles=listing.roles)
+    check_sides(directory, listing)
+    typical = typical_pair(listing)
+    log_partners(path, listing.pairs)
+    _, target = typical.at_scale(typical.scale, None)
+    if typical.scale > 2:
+        keys = replace(keys, scale=typical.scale)
+
+    names = [pair.name for pair in listing.pairs]
+    marks = kept_for_testing([*names, *listing.alone])
+    own_test = tuple(dict.fromkeys(marks[name] for name in names if name in marks))
+    if all(name in marks for name in names):
+        own_test = ()
+    if own_test:
+        logger.info("%s: %s will not be trained on, as its name asks", path, first_few(own_test, 3))
+    if listing.alone and all(file in marks for file in listing.alone):  # test images without targets
+        keys = replace(keys, keep_going=True)
+
+    scans: dict[str, str] = {}
+    for pair in listing.pairs if listing.scans else ():
+        scans.setdefault(pair.field, str(pair.moving))
+    return RawData(
+        typed_path=path,
+        name=_name(path),
+        source=as_given(path, folder),
+        kind="pairs",
+        shape=(len(listing.pairs), *target.shape),
+        dtype=target.dtype.name,
+        size=typical.sources[1].voxel_size or UNKNOWN,
+        scale=typical.scale,
+        groups=_independent_groups(listing.pairs),
+        roles=listing.roles,
+        keys=keys,
+        own_test=own_test,
+        first_scans=tuple(dict.fromkeys(scans.values())),
+    )
 
 
 def _independent_groups(pairs: Sequence[Pair]) -> tuple[tuple[str, ...], ...]:
@@ -209,7 +272,10 @@ def _is_data(path: Path) -> bool:
 
 def _name(path: str) -> str:
     """Return a name for a dataset: that of the file, made valid."""
-    stem = re.split(r"[/:]", path.rstrip("/*"))[-1]
+    source = parse_source(path)
+    # an array within a file is named after the array; any other colon is part of a name
+    location = source.inside or as_posix(source.path)
+    stem = location.rstrip("/*").rpartition("/")[2]
     stem = re.sub(r"(\.ome)?\.\w+$", "", stem)
     return allowed_name(stem)
 

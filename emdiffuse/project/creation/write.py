@@ -27,6 +27,8 @@ from emdiffuse.version import __version__
 
 MAX_INLINE_DATASETS = 1
 """Maximum number of restored datasets in the configuration itself; more are written to a sheet."""
+SHIPPED_ZOOM = 2
+"""Largest ratio of the pixel sizes at which a shipped model restores pairs."""
 FORMULA = ("=", "+", "-", "@")
 """First characters by which spreadsheets recognise a formula."""
 SNAKEMAKE_NAMES = ("attempt", "branch", "collect", "evaluate", "exists", "lookup", "threads", "wildcards")
@@ -69,8 +71,10 @@ def _render(template: str, **values: object) -> str:
 def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel | None, sheet: bool) -> str:
     """Return ``config.yaml``."""
     listed = () if sheet else proposal.restored
-    training = [data for data in proposal.training if data not in listed]
-    model = proposal.model
+    training = [
+        data for part in proposal.parts for data in (*part.training, *part.tests) if data not in listed
+    ]
+    tested = [data for part in proposal.parts for data in part.tested]
     alike = {entry.restoration.model_copy(update={"dataset": "*"}) for entry in entries}
     if sheet and len(alike) == 1:
         entries = [replace(entries[0], restoration=alike.pop())]
@@ -79,8 +83,9 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
         "gaps": GivenModel("vemdiffuse", "vemdiffuse-i"),
     }
     needed = {name for entry in entries for name in entry.restoration.models} - {proposal.model_name}
-    shown = [data.name for data in (*proposal.restored, *proposal.thinned, *proposal.tested)]
-    shipped = shipped_model_for(model.task)
+    shown = [data.name for data in (*proposal.restored, *proposal.thinned, *tested)]
+    shown += [data.name for part in proposal.parts for data in part.tests]
+    rivals = _rivals(proposal)
     return _render(
         "config.yaml.j2",
         version=__version__,
@@ -88,22 +93,40 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
         sheet=sheet,
         datasets=[*listed, *training, *(data for data in proposal.thinned if data not in training)],
         thinned=proposal.thinned,
-        tested=proposal.tested,
-        compared=[
-            *(f"{data.name}_thin" for data in proposal.thinned),
-            *(f"{data.name}_test" for data in proposal.tested if data.scale <= 2),  # the shipped zoom
-        ],
-        shipped=shipped,
-        shipped_task=SHIPPED[shipped],
+        tested=tested,
+        parts=proposal.parts,
+        rivals=rivals,
         factor=THINNING,
-        model=model,
         model_name=proposal.model_name,
-        title=TASKS[model.task].title,
+        tasks=TASKS,
         entries=entries,
         others={name: others[name] for name in sorted(needed)},
-        noisy=isinstance(model, ModelToTrain) and model.noisy,
+        noisy=isinstance(proposal.model, ModelToTrain) and proposal.model.noisy,
         title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
     )
+
+
+@dataclass(frozen=True)
+class _Rival:
+    """A shipped model, and the test data on which it is compared with a trained one."""
+
+    name: str
+    weights: str
+    task: str
+    datasets: list[str]
+
+
+def _rivals(proposal: Proposal) -> list[_Rival]:
+    """Return the shipped model of each task that has test data."""
+    rivals: list[_Rival] = []
+    for part in proposal.parts:
+        datasets = [f"{data.name}_thin" for data in part.thinned]
+        datasets += [name for name, scale in part.test_scales.items() if scale <= SHIPPED_ZOOM]
+        if datasets:
+            name = f"shipped_{part.model_name}" if rivals else "shipped"
+            weights = shipped_model_for(part.model.task)
+            rivals.append(_Rival(name, weights, SHIPPED[weights], datasets))
+    return rivals
 
 
 def _yaml_line(value: object) -> str:

@@ -1,0 +1,193 @@
+"""`init` takes a folder of matching images for what its owner means by it."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+import tifffile
+from scipy.ndimage import gaussian_filter
+
+from emdiffuse.acquisition.layouts import find_pairs, pairs_of
+from emdiffuse.acquisition.pair_purpose import pairs_in
+from emdiffuse.acquisition.pair_words import kept_for_testing
+from emdiffuse.config import read_config
+from emdiffuse.config.instruments import Instrument
+from emdiffuse.imaging.matching import resized
+from emdiffuse.project.creation.initialise import InitOptions, initialise
+from emdiffuse.project.creation.proposal import GivenModel
+from emdiffuse.runtime import machine
+from emdiffuse.runtime.errors import DataError
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(machine, "partitions", list)
+    monkeypatch.setattr(machine, "gpus", list)
+    monkeypatch.chdir(tmp_path)
+
+
+def field(number, side=96):
+    values = gaussian_filter(np.random.default_rng(number).normal(size=(side, side)), 2)
+    return 128 + 25 * values / values.std()
+
+
+def save(name, image, noise=0):
+    values = image + np.random.default_rng(list(name.encode())).normal(0, noise, image.shape)
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    tifffile.imwrite(name, values.round().clip(0, 255).astype(np.uint8))
+
+
+def save_pairs(form, numbers=range(3), zoom=1):
+    for number in numbers:
+        save(form.format(role="noisy", n=number), resized(field(number, 96 * zoom), 1 / zoom), 10)
+        save(form.format(role="clean", n=number), field(number, 96 * zoom), 1)
+
+
+def save_detectors(form, names, noises=(12, 3)):
+    for z in range(5):
+        for name, noise in zip(names, noises, strict=True):
+            save(form.format(role=name, z=z), 0.7 * field(9) + 0.3 * field(z), noise)
+
+
+def project(*raw, **options):
+    initialise(Path(), InitOptions(raw, ((4, 4, 4),), **options))
+    return read_config(Path("config.yaml"))
+
+
+def files_of(config, *datasets):
+    return {file for name in datasets for file in pairs_of(config.datasets[name]).files()}
+
+
+@pytest.mark.parametrize(
+    ("form", "names", "noises"),
+    [
+        ("run/{role}/slice_{z}.tif", ("ESB", "SE2"), (12, 3)),
+        ("run/{role}/slice_{z}.tif", ("BSD", "InLens"), (8, 8)),
+        ("run/s{z}_{role}.tif", ("ch0", "ch1"), (12, 3)),
+        ("run/{role}/slice_{z}.tif", ("upper", "lower"), (12, 3)),
+    ],
+)
+def test_two_detectors_are_pairs_only_on_request(form, names, noises):
+    save_detectors(form, names, noises)
+    with pytest.raises(DataError, match="two detectors"):
+        project("run", instrument=Instrument("fib-sem"))
+    assert project("run", roles=names).datasets["run"].pairs.roles == names
+
+
+def test_configuration_may_still_pair_two_detectors():
+    save_detectors("run/{role}/slice_{z}.tif", ("ESB", "SE2"))
+    assert find_pairs(Path("run")).roles == ("ESB", "SE2")
+
+
+@pytest.mark.parametrize(("names", "doubted"), [(("fast", "slow"), False), (("upper", "lower"), True)])
+def test_slices_that_were_scanned_twice_are_doubted_only_without_telling_names(names, doubted, caplog):
+    save_detectors("run/{role}/slice_{z}.tif", names)
+    assert pairs_in(Path("run")).roles == names
+    assert ("two detectors" in caplog.text) == doubted
+
+
+def test_pairs_of_each_detector_are_found():
+    for detector in ("BSE", "SE"):
+        for number in range(2):
+            save(f"run/{detector}/fast/{number}.tif", field(number), 20 if detector == "BSE" else 10)
+            save(f"run/{detector}/slow/{number}.tif", field(number), 4 if detector == "BSE" else 2)
+    assert pairs_in(Path("run")).roles == ("fast", "slow")
+
+
+@pytest.mark.parametrize(
+    ("form", "raw"),
+    [
+        ("data/{part}/{{role}}/{{n}}.tif", ["data"]),
+        ("data/{{role}}/{part}/{{n}}.tif", ["data"]),
+        ("data/{{role}}/{part}_{{n}}.tif", ["data"]),
+        ("data/{part}/{{role}}/{{n}}.tif", ["data/test", "data/train"]),
+    ],
+)
+def test_own_test_data_are_scored_and_not_trained_on(form, raw):
+    save_pairs(form.format(part="train"))
+    save_pairs(form.format(part="test"), (3, 4))
+    config = project(*raw)
+    assert files_of(config, *config.models["denoise"].datasets) == _files_with("train")
+    assert files_of(config, *(item.dataset for item in config.restorations)) == _files_with("test")
+
+
+def _files_with(word):
+    return {str(path) for path in Path("data").rglob("*.tif") if word in str(path)}
+
+
+def test_only_telling_names_are_kept_for_testing():
+    assert kept_for_testing(["a/1", "TestSet/1", "a/val/2"]) == {"TestSet/1": "TestSet", "a/val/2": "a/val"}
+    assert not kept_for_testing(["testis/1", "liver/dose_test_1", "contest/1"])
+    assert not kept_for_testing(["train_val/1", "train/1"])
+    assert not kept_for_testing(["test/1", "test/2"])
+
+
+@pytest.mark.parametrize(
+    ("form", "scans"),
+    [
+        ("data/{scan}/{n}.tif", ("A", "B")),
+        ("data/{scan}/{n}.tif", ("A", "B", "C")),
+        ("data/f{n}-{scan}.tif", "ab"),
+    ],
+)
+def test_equally_noisy_scans_predict_each_other(form, scans):
+    for number in range(3):
+        for scan in scans:
+            save(form.format(scan=scan, n=number), field(number), 10)
+    config = project("data")
+    assert len(config.datasets["data"].pairs.scans) == len(scans) and config.learns_from_noisy("denoise")
+    assert len(files_of(config, "data")) == 3 * len(scans)
+    assert len(config.restorations) == 3
+
+
+def test_scans_in_one_folder_are_restored_by_a_given_model():
+    for number, scan in np.ndindex(2, 2):
+        save(f"data/f{number}-{'ab'[scan]}.tif", field(number), 10)
+    assert len(project("data", model=GivenModel("emdiffuse-n", "emdiffuse-n")).restorations) == 4
+
+
+@pytest.mark.parametrize(
+    ("blur", "noises", "warning"),
+    [(0, (15, 2), None), (0, (2, 15), "far noisier"), (0, (10, 10), "as noisy"), (1.5, (0, 3), None)],
+)
+def test_named_sides_are_checked(blur, noises, warning, caplog):
+    for number in range(2):
+        save(f"data/a/{number}.tif", gaussian_filter(field(number), blur), noises[0])
+        save(f"data/b/{number}.tif", field(number), noises[1])
+    project("data", roles=("a", "b"))
+    warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert len(warnings) == bool(warning) and all(warning in text for text in warnings)
+
+
+def test_inputs_with_finer_pixels_are_refused():
+    save_pairs("data/{role}/{n}.tif", zoom=2)
+    with pytest.raises(DataError, match=r"larger pixels.*\['noisy', 'clean'\]"):
+        project("data", roles=("clean", "noisy"))
+
+
+@pytest.mark.parametrize("raw", [["data/dwell", "data/zoom"], ["data"]])
+def test_each_kind_of_pairs_trains_its_own_model(raw):
+    save_pairs("data/dwell/{role}/{n}.tif")
+    save_pairs("data/zoom/{role}/{n}.tif", zoom=2)
+    config = project(*raw)
+    for name, task, word in (("denoise", "emdiffuse-n", "dwell"), ("sharpen", "emdiffuse-r", "zoom")):
+        model = config.models[name]
+        (scored,) = (item for item in config.restorations if item.model == name)
+        trained, tested = files_of(config, *model.datasets), files_of(config, scored.dataset)
+        assert model.task == task and trained.isdisjoint(tested) and trained | tested == _files_with(word)
+        assert [config.models[item.model].weights for item in config.beside(scored)] == [task]
+
+
+def test_series_with_two_magnifications_trains_two_models():
+    for number in range(2):
+        wide = field(number, 192)
+        save(f"data/{number}/Brain__2w_01.tif", resized(wide, 0.5), 3)
+        save(f"data/{number}/Brain__4w_04.tif", wide[48:144, 48:144], 10)
+        save(f"data/{number}/Brain__4w_09.tif", wide[48:144, 48:144], 1)
+    config = project("data")
+    scales = {
+        name: config.datasets[model.datasets[0]].pairs.scale
+        for name, model in config.models.items()
+        if model.datasets
+    }
+    assert scales == {"denoise": 1, "sharpen": 2}
