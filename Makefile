@@ -111,7 +111,7 @@ lint: env $(SAMPLES)
 	snakemake --lint
 
 lock:  ## Record the installed versions, once the tests pass with them.
-	$(BIN)/python tests/package/locking.py > requirements.lock
+	$(BIN)/python tests/package/locking.py
 
 slurm-start:  ## A real two-node cluster on loopback (needs slurm-wlm and munge, and root).
 	tests/cluster/cluster.sh start

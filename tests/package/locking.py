@@ -1,6 +1,6 @@
 """The lock file: every package used by the project and its tests, in the installed version.
 
-``python tests/package/locking.py > requirements.lock`` updates it.
+``python tests/package/locking.py`` updates it, and the conda environment that is derived from it.
 """
 
 import tomllib
@@ -13,7 +13,31 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 OWN = "emdiffuse"
-PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+ROOT = Path(__file__).parents[2]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+LOCK = ROOT / "requirements.lock"
+LOCK_HEADER = """\
+# All packages of emdiffuse[test] as the tests ran with them: Python 3.11, Linux, x86-64.
+# Written by `make lock`; install with `pip install --constraint requirements.lock emdiffuse`.
+"""
+CONDA = ROOT / "workflow/envs/emdiffuse.yaml"
+CONDA_HEADER = """\
+# The dependencies of emdiffuse[cluster,formats,pairs] in the versions of requirements.lock.
+# Written by `make lock`. To use it outside the workflow:
+#   conda env create -f workflow/envs/emdiffuse.yaml && conda run -n emdiffuse pip install --no-deps -e .
+name: emdiffuse
+channels:
+  - conda-forge
+variables:
+  PYTHONNOUSERSITE: "1"  # packages in ~/.local would take precedence
+dependencies:
+  - python =3.11
+  - pip
+  - pip:
+"""
+CONDA_EXTRAS = frozenset({"cluster", "formats", "pairs"})
+CUDA = ("cuda-", "nvidia-", "triton")
+"""How the names of the packages begin that only PyTorch's build for CUDA needs."""
 
 
 def asked(extras: frozenset[str]) -> list[Requirement]:
@@ -66,11 +90,21 @@ def locked(text: str) -> dict[str, str | None]:
     }
 
 
+def conda_entry(package: str, version: str) -> str:
+    """Return the line of a package in the conda environment, limited to the platforms that have it."""
+    pin = f"{package}=={version}"
+    markers = {canonicalize_name(each.name): each.marker for each in asked(CONDA_EXTRAS)}
+    marker = "sys_platform == 'linux'" if package.startswith(CUDA) else markers.get(package)
+    if marker:
+        pin += " ; " + str(marker).replace('"', "'")
+    return f'      - "{pin}"'
+
+
 def main() -> None:
-    print("# All packages of emdiffuse[test] as the tests ran with them: Python 3.11, Linux, x86-64.")
-    print("# Written by `make lock`; install with `pip install --constraint requirements.lock emdiffuse`.")
-    for name, version in sorted(closure().items()):
-        print(entry(name, version))
+    lines = [entry(name, version) for name, version in sorted(closure().items())]
+    LOCK.write_text(LOCK_HEADER + "\n".join(lines) + "\n")
+    lines = [conda_entry(name, version) for name, version in sorted(closure(CONDA_EXTRAS).items())]
+    CONDA.write_text(CONDA_HEADER + "\n".join(lines) + "\n")
 
 
 if __name__ == "__main__":

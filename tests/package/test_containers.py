@@ -69,5 +69,5 @@ def test_apptainer_definition_has_all_sections(section):
 
 
 def test_workflow_uses_the_image_of_the_definition():
-    image = re.search(r'EMDIFFUSE_IMAGE", "(\S+)"\)', (ROOT / "workflow/Snakefile").read_text())
+    image = re.search(r'EMDIFFUSE_IMAGE"\) or "(\S+)"', (ROOT / "workflow/Snakefile").read_text())
     assert image is not None and f"apptainer build {image[1]} apptainer.def" in APPTAINER

@@ -1,10 +1,11 @@
-"""Lower bounds and platform markers. `lowest.py` installs the bounds and runs tests with them."""
+"""Lower bounds, platform markers and the conda environment. `lowest.py` runs tests with the bounds."""
 
 import re
 
 import pytest
+import yaml
 from helpers import ROOT
-from locking import PROJECT, asked
+from locking import CONDA, CONDA_EXTRAS, CUDA, LOCK, PROJECT, asked, closure, locked
 
 REQUIREMENTS = {each.name: each for each in asked(frozenset(PROJECT["optional-dependencies"]) - {"test"})}
 TOO_OLD = {
@@ -37,3 +38,18 @@ def test_workflow_requires_the_same_snakemake_as_the_package():
 @pytest.mark.parametrize(("machine", "needed"), [("aarch64", False), ("arm64", True), ("x86_64", True)])
 def test_neuroglancer_is_required_only_where_it_has_wheels(machine, needed):
     assert REQUIREMENTS["neuroglancer"].marker.evaluate({"platform_machine": machine}) is needed
+
+
+def test_conda_environment_has_the_locked_version_of_all_that_jobs_need():
+    python, _, others = yaml.safe_load(CONDA.read_text())["dependencies"]
+    assert python == "python =" + re.search(r"Python (3\.\d+)", LOCK.read_text())[1]
+    lock = {line.partition(" ;")[0] for line in LOCK.read_text().splitlines()}
+    pins = {line.partition(" ;")[0] for line in others["pip"]}
+    assert pins <= lock, "run `make lock`"
+
+    # Another Python, or another build of PyTorch, needs packages that are not locked.
+    needed = {name for name in closure(CONDA_EXTRAS) if not name.startswith(CUDA)} & locked(
+        LOCK.read_text()
+    ).keys()
+    assert {"mrcfile", "torchvision", "submitit"} <= needed
+    assert needed <= {pin.partition("==")[0] for pin in pins}, "run `make lock`"

@@ -1,4 +1,4 @@
-"""The structure of the project: imports in one direction only, and a matching conda environment."""
+"""The structure of the project: imports in one direction only."""
 
 import ast
 import functools
@@ -12,7 +12,6 @@ from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
-import yaml
 from compat.keys import RECORDED, always_written
 
 ROOT = Path(__file__).parents[2]
@@ -134,18 +133,6 @@ def test_snakemake_is_only_read_outside_the_one_patch():
     attributes = [node for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
     of_others = [node for node in attributes if ast.unparse(node.value) != "self"]
     assert not [node.attr for node in of_others if node.attr[0] == "_" or isinstance(node.ctx, ast.Store)]
-
-
-def test_conda_environment_has_the_dependencies_of_the_package():
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    environment = yaml.safe_load((ROOT / "workflow/envs/emdiffuse.yaml").read_text())
-    conda = [entry for entry in environment["dependencies"] if isinstance(entry, str)]
-    pip = next(entry["pip"] for entry in environment["dependencies"] if isinstance(entry, dict))
-    tested = re.search(r"Python (3\.\d+)", (ROOT / "requirements.lock").read_text())
-    assert tested and f"python ={tested[1]}" in conda
-    extras = project["optional-dependencies"]
-    chain = [*project["dependencies"], *extras["workflow"], *extras["cluster"], *extras["pairs"]]
-    assert sorted(pip) == sorted(set(chain) - {"emdiffuse[workflow]"})
 
 
 @pytest.mark.slow

@@ -15,10 +15,8 @@ import yaml
 from helpers import ROOT
 from small_project import Project, snakemake
 
-from emdiffuse.config import Config
 from emdiffuse.config.shipped import SHIPPED_FOLDER
 from emdiffuse.project.rules import PARTS, RULES
-from emdiffuse.project.running.containers import bind_folders, configure_apptainer
 from emdiffuse.project.running.staleness import Staleness
 
 LATER = ("restore", "stitch", "pyramid")
@@ -100,25 +98,6 @@ def test_workflow_runs_in_any_folder(tmp_path, samples):
     assert done.returncode == 0 and "rule evaluate:" in done.stdout + done.stderr, done.stderr
 
 
-def test_conda_environment_gets_the_repository_or_the_installed_package(tmp_path):
-    """The package is on no package index."""
-    script = ["sh", ROOT / "workflow/envs/emdiffuse.post-deploy.sh"]
-    environment = fake(tmp_path / "bin", "python", 'echo "$@"')
-    environment |= {"EMDIFFUSE_SOURCE": str(ROOT), "EMDIFFUSE_PACKAGE": str(ROOT / "emdiffuse")}
-    done = subprocess.run(script, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True)
-    assert done.stdout == f"-m pip install --no-deps --editable {ROOT}\n"
-    package = tmp_path / "installed/emdiffuse"
-    for name, text in {"__init__.py": "", "cli.py": "def run_program(): print('restored')"}.items():
-        package.mkdir(parents=True, exist_ok=True)
-        (package / name).write_text(text)
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "env"], check=True)
-    environment |= {"EMDIFFUSE_SOURCE": str(tmp_path), "EMDIFFUSE_PACKAGE": str(package)}
-    environment["PATH"] = os.pathsep.join([str(tmp_path / "env/bin"), os.environ["PATH"]])
-    subprocess.run(script, cwd=tmp_path, env=environment, check=True)
-    alone = {key: value for key, value in environment.items() if key != "PYTHONPATH"}
-    assert subprocess.check_output(["emdiffuse"], env=alone, cwd=tmp_path, text=True) == "restored\n"
-
-
 def test_profiles_do_not_override_planned_memory():
     for path in sorted((ROOT / "profiles").glob("*/profile.yaml")):
         asked = yaml.safe_load(path.read_text()).get("set-resources", {})
@@ -144,89 +123,6 @@ def test_names_with_braces_spaces_lines_and_accents_run_through_snakemake(tmp_pa
     done = snakemake([*command, "--configfile", "config.yaml", "--until", "plan"], cwd=folder, env=commands)
     assert done.returncode == 0, done.stderr
     assert (folder / "results/restored/-5deg modèle.v1/denoise v1.2 é/plan.json").is_file()
-
-
-CONDA = """
-case "$*" in
-  --version) echo "conda 25.9.1" ;;
-  "clean "*) ;;
-  "info --json") echo '{"conda_prefix": "PREFIX", "platform": "linux-64"}' ;;
-  "config --get channel_priority --json") echo '{"get": {"channel_priority": "strict"}}' ;;
-  "env create "*)
-    while [ "$1" != --prefix ]; do [ "$1" = --file ] && cp "$2" PREFIX/asked.yaml; shift; done
-    mkdir -p "$2/bin"
-    { echo '#!/bin/sh'; echo 'echo "$0 $@" >> PREFIX/ran'; } > "$2/bin/python"
-    chmod +x "$2/bin/python" ;;
-  *) echo "unexpected: $*" >&2; exit 1 ;;
-esac
-"""
-"""A stand-in for conda, which needs a channel: it creates environments whose python records its calls."""
-
-
-def test_snakemake_sets_up_conda_in_any_folder(tmp_path, commands, samples):
-    """Snakemake creates the environment from our file, and our script then installs the package there."""
-    prefix, run = tmp_path / "conda", tmp_path / "run"
-    (prefix / "bin").mkdir(parents=True)
-    (prefix / "bin/activate").write_text('export PATH="$1/bin:$PATH"\n')
-    run.mkdir()
-    (run / "config").symlink_to(ROOT / ".test/config")
-    (run / "samples").symlink_to(samples)
-    fake(tmp_path / "bin", "conda", CONDA.replace("PREFIX", str(prefix)))
-    environment = with_fakes(tmp_path / "bin", commands)
-    command = ["snakemake", "--snakefile", ROOT / "workflow/Snakefile", "--cores", "1"]
-    options = ["--directory", run, "--sdm", "conda", "--conda-create-envs-only"]
-    done = subprocess.run([*command, *options], cwd="/", env=environment, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert (prefix / "asked.yaml").read_text() == (ROOT / "workflow/envs/emdiffuse.yaml").read_text()
-    python, *arguments = (prefix / "ran").read_text().split()
-    assert Path(python).is_relative_to(run / ".snakemake/conda")
-    assert arguments == ["-m", "pip", "install", "--no-deps", "--editable", str(ROOT)]
-
-
-APPTAINER = """
-[ "$1" = --version ] && echo "apptainer version 1.3.4" && exit
-while [ "$1" != emdiffuse.sif ]; do shift; done
-shift
-echo "$APPTAINER_BIND" >> "$RAN.options"
-echo "$@" >> "$RAN"
-exec "$@"
-"""
-"""A stand-in for apptainer: it runs commands outside any image, and records them."""
-
-
-def test_jobs_run_in_the_container_except_training(tmp_path, specimen, commands):
-    """The image lacks the SLURM client that submits training jobs, and sees only the folders bound to it."""
-    environment = fake(tmp_path / "bin", "apptainer", APPTAINER) | {"RAN": str(tmp_path / "ran")}
-    path = f"{tmp_path / 'bin'}{os.pathsep}{commands['PATH']}"
-    project = Project(tmp_path / "run", specimen, {**environment, **commands, "PATH": path})
-    (project.folder / "emdiffuse.sif").touch()
-    project.run("--sdm", "apptainer", "--until", "train")
-    ran, options = (tmp_path / "ran").read_text(), (tmp_path / "ran.options").read_text()
-    assert "logs/patches/" in ran and "logs/train/" not in ran
-    assert all(str(tmp_path / "raw") in line.split(",") for line in options.splitlines())
-    assert (project.folder / "experiments/gap v1.2/best/model.json").exists()
-
-
-def test_container_binds_patterns_and_linked_results(tmp_path, monkeypatch):
-    for name in ("data/run", "scratch"):
-        (tmp_path / name).mkdir(parents=True)
-    monkeypatch.chdir(tmp_path / "data/run")
-    Path("results").symlink_to(tmp_path / "scratch")
-    models = {"m": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}}
-    config = Config.model_validate(
-        {"datasets": {"a": {"source": f"{tmp_path}/data/*.tif"}}, "models": models}
-    )
-    assert bind_folders(config, Path()) == [tmp_path / "data", tmp_path / "scratch"]
-
-
-def test_container_binds_folders_whose_names_have_separators(tmp_path, monkeypatch):
-    (folder := tmp_path / "a,b 12:30").mkdir()
-    monkeypatch.setattr(os, "environ", {"APPTAINER_BIND": "/scratch"})
-    models = {"m": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}}
-    config = Config.model_validate({"datasets": {"a": {"source": f"{folder}/*.tif"}}, "models": models})
-    for _ in range(2):  # in the main process, and again in a job
-        configure_apptainer(config, Path())
-    assert os.environ["APPTAINER_BIND"] == rf"/scratch,{tmp_path}/a\,b 12\:30"
 
 
 def test_several_jobs_convert_and_align_a_volume_on_request(tmp_path, specimen, commands):

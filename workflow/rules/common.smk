@@ -5,7 +5,7 @@ import re
 import sys
 from pathlib import Path
 
-# With `--sdm conda` the package is installed for the jobs only, so import it from its source here.
+# A clone's workflow also runs if only the dependencies of the package are installed.
 SOURCE = (
     Path(workflow.current_basedir.get_path_or_uri(secret_free=True))
     .resolve()
@@ -22,10 +22,8 @@ from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.run import add_command_to_path
 from emdiffuse.project.running.snapshot import as_argument
 
-# For envs/emdiffuse.post-deploy.sh, which Snakemake runs from a copy.
-os.environ.update(
-    EMDIFFUSE_SOURCE=str(SOURCE), EMDIFFUSE_PACKAGE=str(Path(emdiffuse.__file__).parent)
-)
+# With `--sdm conda`, jobs import this very package; see envs/emdiffuse.post-deploy.sh.
+os.environ["EMDIFFUSE_PACKAGE"] = str(Path(emdiffuse.__file__).parent)
 add_command_to_path()
 
 

@@ -23,9 +23,9 @@ rule train:
     localrule: SCHEDULING.submits_training or IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    # The image has no SLURM client to submit the training with.
+    # The image has no SLURM client to submit a training with.
     container:
-        None
+        None if SCHEDULING.submits_training else IMAGE
     threads: 8  # or all cores of a smaller machine; more do not speed up a small network
     resources:
         **requests("train"),

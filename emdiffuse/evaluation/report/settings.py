@@ -10,9 +10,10 @@ from typing import Any
 
 from emdiffuse.config import Config, Restoration
 from emdiffuse.evaluation.report.captions import model_name, restoration_name
+from emdiffuse.version import __version__
 
 PACKAGES = (
-    *("emdiffuse", "torch", "numpy", "scipy", "zarr", "tensorstore", "ome-zarr", "opencv-python-headless"),
+    *("torch", "numpy", "scipy", "zarr", "tensorstore", "ome-zarr", "opencv-python-headless"),
     *("imagecodecs", "snakemake"),
 )
 
@@ -34,7 +35,7 @@ def parameters(config: Config, restorations: Sequence[Restoration]) -> list[dict
 
 def versions() -> dict[str, str]:
     """Return the versions of Python and of the libraries that the numbers depend on."""
-    installed = {"Python": platform.python_version()}
+    installed = {"Python": platform.python_version(), "emdiffuse": __version__}
     for package in PACKAGES:
         with suppress(PackageNotFoundError):
             installed[package] = version(package)

@@ -1,38 +1,131 @@
-"""Options for jobs that run with `--sdm apptainer`.
+"""Prepare the containers of `--sdm apptainer`, and check that their image has this very emdiffuse.
 
-By default a container sees only the working directory and ``/tmp``, and no GPU.
+By default a container sees only the working directory and ``/tmp``, and no GPU, but it inherits all
+environment variables.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import shlex
+import shutil
+import subprocess
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
+from emdiffuse.runtime.errors import LaunchError
+from emdiffuse.version import __version__, build_digest
 
 DRIVER = Path("/dev/nvidiactl")
 """Exists where NVIDIA's driver is loaded."""
 MAX_BINDS = 50
 """More folders than this are replaced by their parents, since all are named in one argument."""
+PROGRAMS = ("APPTAINER", "SINGULARITY")
+"""Apptainer and its predecessor, as they are called in environment variables."""
+OWN_PACKAGES = {"PYTHONPATH": "", "PYTHONHOME": "", "PYTHONNOUSERSITE": "1"}
+"""Variables that keep the host's packages, such as those of environment modules, out of a container."""
+APPTAINER_FAILED = 255
+"""The exit code of Apptainer if it cannot start a container."""
+PRINT_BUILD = """
+from emdiffuse import version
+digest = version.build_digest() if hasattr(version, "build_digest") else "unknown"
+print("emdiffuse", version.__version__, digest)
+"""
+"""A program that identifies any version of emdiffuse, also those that had no digest."""
+BUILD_COMMAND = "`apptainer build emdiffuse.sif apptainer.def`"
+
+
+class ContainerDidNotStart(LaunchError):
+    """Raised if Apptainer fails on this machine, although it may work on the nodes of a cluster."""
+
+
+@dataclass(frozen=True)
+class Image:
+    """An image under the `name` that the user gave it, which may be an address, and its `path` on disk."""
+
+    name: str
+    path: Path
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether Snakemake downloads the image, which a dry run does not."""
+        return "://" in self.name and not self.name.startswith("file://")
+
+
+def require_same_build(image: Image, options: str) -> None:
+    """Raise LaunchError unless a container with these options of Apptainer runs this build of emdiffuse."""
+    if not image.path.exists():
+        raise LaunchError(
+            f"the image {image.path.absolute()} does not exist; build it in the repository of emdiffuse with "
+            f"{BUILD_COMMAND}, and set EMDIFFUSE_IMAGE to its path"
+        )
+    version, digest = _build_in(image, options)
+    if version != __version__:
+        difference = f"has emdiffuse {version}, but the workflow is that of {__version__}"
+    elif digest != build_digest():
+        difference = f"has another build of emdiffuse {version} than the workflow, with other code or models"
+    else:
+        return
+    remedy = f"build it again with {BUILD_COMMAND} from the source that you installed"
+    raise LaunchError(f"the image {image.name} {difference}; {remedy}, or set EMDIFFUSE_IMAGE to another one")
+
+
+def _build_in(image: Image, options: str) -> tuple[str, str]:
+    """Return the version and the digest of the emdiffuse in an image."""
+    program = "apptainer" if shutil.which("apptainer") else "singularity"
+    # Without -P, Python would import a clone in the working directory.
+    arguments = shlex.join(["--home", str(Path.cwd()), str(image.path), "python", "-P", "-c", PRINT_BUILD])
+    # The options pass through a shell, as those of a job do.
+    done = subprocess.run(
+        f"{program} exec {options} {arguments}",
+        shell=True,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        encoding="utf-8",
+        errors="replace",
+    )
+    answer = re.search(r"^emdiffuse (\S+) (\w+)$", done.stdout, re.MULTILINE)
+    if answer:
+        return answer[1], answer[2]
+
+    last_line = done.stderr.strip().rpartition("\n")[2]
+    reason = " ".join(last_line.split())
+    lacks_python = '"python"' in reason  # Apptainer reports this as a failure of its own
+    if done.returncode == APPTAINER_FAILED and not lacks_python:
+        raise ContainerDidNotStart(
+            f"{program} cannot start the image {image.name} on this machine ({reason}); "
+            "check EMDIFFUSE_IMAGE and `apptainer-args`"
+        )
+    raise LaunchError(
+        f"the image {image.name} cannot run emdiffuse ({reason}); set EMDIFFUSE_IMAGE to one that was built "
+        f"with {BUILD_COMMAND}"
+    )
 
 
 def configure_apptainer(config: Config, run: Path) -> None:
-    """Let containers see the folders of raw data and models, and the GPU of this machine.
+    """Let containers see the folders of raw data and models and this machine's GPU, but not its packages.
 
-    Apptainer and Singularity, its predecessor, read these options from the environment, where commas and
-    colons are separators unless they are escaped.
+    Apptainer reads these options from the environment, where commas and colons are separators unless they are
+    escaped.
     """
     folders = [re.sub("([,:])", r"\\\1", str(folder)) for folder in bind_folders(config, run)]
-    for program in ("APPTAINER", "SINGULARITY"):
+    for program in PROGRAMS:
         given = os.environ.get(f"{program}_BIND", "")  # a job inherits those of the main process
         added = [folder for folder in folders if f",{folder}," not in f",{given},"]
         os.environ[f"{program}_BIND"] = ",".join(filter(None, [given, *added]))
         if DRIVER.exists():
             os.environ.setdefault(f"{program}_NV", "1")
+
+    for variable, value in OWN_PACKAGES.items():
+        names = [f"{program}ENV_{variable}" for program in PROGRAMS]
+        is_set_by_user = any(name in os.environ for name in names)
+        if not is_set_by_user:
+            os.environ.update(dict.fromkeys(names, value))
 
 
 def bind_folders(config: Config, run: Path) -> list[Path]:

@@ -229,6 +229,7 @@ class MainProcess(Listener):
         run.find_jobs()
         run.require_producers()
         run.require_extras()
+        run.require_images()
         jobs = {
             n: job for n, job in run.jobs.items() if n not in self._admitted and job is not self._jobs.get(n)
         }

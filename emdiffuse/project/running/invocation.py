@@ -10,7 +10,7 @@ from __future__ import annotations
 import io
 import os
 import sys
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from contextlib import redirect_stderr, suppress
 from functools import cached_property, partial
 from itertools import count
@@ -22,6 +22,7 @@ from snakemake.resources import Resource
 from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
 
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, merged
+from emdiffuse.project.running.containers import Image
 from emdiffuse.project.running.snapshot import Snapshot
 from emdiffuse.runtime.paths import absolute
 
@@ -83,6 +84,20 @@ class Invocation:
     def uses_containers(self) -> bool:
         """Whether jobs run in Apptainer."""
         return DeploymentMethod.APPTAINER in self._workflow.deployment_settings.deployment_method
+
+    @property
+    def apptainer_options(self) -> str:
+        """The value of ``--apptainer-args``."""
+        return self._workflow.deployment_settings.apptainer_args or ""
+
+    def images(self, numbers: Collection[int]) -> set[Image]:
+        """Return the images of those among some jobs that still have to run in a container."""
+        images = set()
+        for job in self._workflow.dag.needrun_jobs():
+            if job.jobid in numbers and job.container_img_path:
+                path = os.path.expandvars(job.container_img_path)  # Snakemake passes it to a shell
+                images.add(Image(job.container_img_url, Path(path).expanduser()))
+        return images
 
     @property
     def deploys_software(self) -> bool:

@@ -19,11 +19,12 @@ from snakemake.logging import logger
 
 from emdiffuse.config import Config
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, stop
+from emdiffuse.project.running.containers import ContainerDidNotStart, Image, require_same_build
 from emdiffuse.project.running.invocation import PlannedJob, invocation_of
 from emdiffuse.project.running.jobs import Job, JobRecord, is_newer, subject
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.project.running.reruns import Reruns
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 
@@ -45,6 +46,7 @@ class Run:
         self.planned: dict[int, PlannedJob] = {}
         self.jobs: dict[int, Job] = {}
         self._raw: dict[str, RawInput] = {}
+        self._checked_images: set[Image] = set()
         self.causes: set[str] = set()
         self.awaited: dict[str, str] = {}
 
@@ -127,6 +129,21 @@ class Run:
                 require_extra("pairs", "Registering image pairs")
             except EmdiffuseError as error:
                 stop(error)
+
+    def require_images(self) -> None:
+        """Exit if the image of some jobs is missing, or has another emdiffuse. A dry run only warns."""
+        for image in self.invocation.images(self.jobs) - self._checked_images:
+            self._checked_images.add(image)
+            if image.is_remote and not image.path.exists():
+                continue
+            logger.info(f"Checking the image {image.name}.")
+            try:
+                require_same_build(image, self.invocation.apptainer_options)
+            except LaunchError as error:
+                may_start_on_nodes = isinstance(error, ContainerDidNotStart) and self.invocation.submits
+                if not (self.invocation.is_dry_run or may_start_on_nodes):
+                    stop(error)
+                logger.warning(f"warning: {error}")
 
     def external_inputs(self, files: Iterable[Path]) -> list[str]:
         """Return external files as inputs, to which the `prefix` of a module does not apply.
