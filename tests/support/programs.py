@@ -20,6 +20,8 @@ REMEDIES = {
     "Xvfb": "apt-get install xvfb",
     "Chromium": "apt-get install chromium",
     "SLURM": "apt-get install slurm-wlm munge && make slurm-start",
+    "debootstrap": "apt-get install debootstrap",
+    "micromamba": "install micromamba as its manual describes",
     "a CUDA build of PyTorch": "make env TORCH=cu130",
     DATA: f"export {DATA}=FOLDER, with the real data that CONTRIBUTING.md lists",
 }
