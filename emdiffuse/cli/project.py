@@ -1,4 +1,4 @@
-"""Commands that set up and monitor a workflow: init, doctor, estimate and progress."""
+"""Commands that set up and monitor a workflow: init, doctor, estimate, progress and clean."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from emdiffuse.cli.values import parse_roles
 from emdiffuse.config import read_config
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.voxel_sizes import parse_voxel_size
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
+from emdiffuse.runtime.wording import plural
 
 WATCH_SECONDS, DISK_UPDATES = 5, 60
 """Time between the updates of `progress --watch`, and updates between its measurements of disk use."""
@@ -169,6 +171,44 @@ def progress(
         if last:
             return
         time.sleep(WATCH_SECONDS)
+
+
+@app.command(rich_help_panel=PROJECTS)
+def clean(
+    folder: Annotated[Path, typer.Argument(help="The folder of a run.")] = Path(),
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Delete without asking.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be deleted.")] = False,
+) -> None:
+    """Free disk space: list the converted volumes, registered volumes and patches, and delete them.
+
+    Raw data, models and results are never touched, and finished results stay finished. A store is made again
+    if later work needs it.
+    """
+    from emdiffuse.project.running.cleaning import Cleaning, listing
+    from emdiffuse.project.running.folder import entered, hold_lock
+    from emdiffuse.project.running.progress import run_folder
+
+    folder, results = run_folder(folder if folder.name else folder.absolute())
+    if not results.is_dir():
+        raise StoreError(f"{results}: there is no such folder; give the folder of a run that has results")
+    with entered(folder) as (config, run):
+        if not dry_run:
+            hold_lock(Path.cwd())
+        cleaning = Cleaning(config, run)
+        stores = cleaning.stores()
+        print(listing(stores), flush=True)
+        unneeded = [store.path for store in stores if not store.kept]
+        if dry_run or not unneeded:
+            return
+        if not (yes or _confirms("Delete them?")):
+            print("Nothing was deleted. To delete these stores, add --yes.")
+            return
+        cleaning.delete(unneeded)
+    print(f"Deleted {plural(len(unneeded), 'store')}.")
+
+
+def _confirms(question: str) -> bool:
+    return bool(sys.stdin and sys.stdin.isatty()) and typer.confirm(question, err=True)
 
 
 def _ask(question: str, default: str) -> str:

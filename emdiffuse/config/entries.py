@@ -161,6 +161,13 @@ class Entries(Section):
         assert name is not None
         return f"{name}/truth" if self.datasets[name].pairs else name
 
+    def shown_stores(self, item: Restoration) -> list[str]:
+        """Return the names of the registered stores that the report shows beside a restoration."""
+        names = [] if item.real_slices else [self.input_store(item)]
+        if self.truth(item):
+            names.append(self.truth_store(item))
+        return names
+
     def zoom(self, model: Model) -> Literal[3, 4] | None:
         """Return the magnification that a model will learn, if its datasets state one above 2."""
         datasets = [self.datasets[name] for name in model.datasets if model.task == "emdiffuse-r"]

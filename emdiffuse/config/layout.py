@@ -63,6 +63,16 @@ def check(results: Path, dataset: str, model: str) -> Path:
     return results / "checks" / dataset / f"{model}.json"
 
 
+def excerpt(results: Path, dataset: str, model: str) -> Path:
+    """Return the file with the part of a restoration's input and ground truth that the report shows."""
+    return results / "excerpts" / "restored" / dataset / f"{model}.npz"
+
+
+def kept_metadata(results: Path, store: Path) -> Path:
+    """Return the folder with a copy of the ``zarr.json`` of an intermediate store, which outlasts it."""
+    return results / "excerpts" / store.relative_to(results).with_suffix("").with_suffix(".metadata")
+
+
 def report(results: Path) -> Path:
     """Return the report; its numbers have the suffixes ``.json`` and ``.csv``."""
     return results / "report.html"

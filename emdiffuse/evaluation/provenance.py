@@ -5,6 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from zipfile import BadZipFile
+
+import numpy as np
 
 from emdiffuse.config import Calibration, Config, Restoration, layout
 from emdiffuse.runtime.errors import StoreError
@@ -35,14 +38,47 @@ def check_link(settings: Restoration, source: Link, *models: Link | None) -> Lin
     return made_by("check", settings.dataset, {"sampler": sampler}, source, *filter(None, models))
 
 
+def excerpt_hash(config: Config, item: Restoration, results: Path) -> str:
+    """Return a hash of the results that an excerpt for the report belongs to."""
+    paths = [layout.restored(results, item.dataset, item.label)]
+    if config.truth(item):
+        paths.append(layout.evaluation(results, item.dataset, item.label))
+    return digest(_hashes(paths))
+
+
+def has_excerpt(config: Config, item: Restoration, results: Path) -> bool:
+    """Return whether a restoration has an excerpt that belongs to its present results."""
+    try:
+        with np.load(layout.excerpt(results, item.dataset, item.label)) as excerpt:
+            return bool(excerpt["hash"] == excerpt_hash(config, item, results))
+    except (OSError, EOFError, ValueError, KeyError, BadZipFile):
+        return False
+
+
+def has_stores(config: Config, item: Restoration, results: Path) -> bool:
+    """Return whether the stores of a restoration's input and ground truth exist."""
+    stores = [layout.registered(results, name) for name in config.shown_stores(item)]
+    return all((store / "zarr.json").exists() for store in stores)
+
+
+def needs_excerpt(config: Config, item: Restoration, results: Path) -> bool:
+    """Return whether the report shows a restoration from its excerpt, because a store was deleted."""
+    return not has_stores(config, item, results) and has_excerpt(config, item, results)
+
+
 def report_hash(config: Config, results: Path) -> str:
     """Return a hash of the configuration and of all results that a report shows."""
     paths = [layout.alignment_quality(results, name) for name in sorted(config.datasets)]
     for item in config.restorations:
         parts = (layout.restored, layout.evaluation, layout.check)
         paths += [path(results, item.dataset, item.label) for path in parts]
+    return digest(config, _hashes(paths))
+
+
+def _hashes(paths: list[Path]) -> list[str]:
+    """Return the hashes of those results that exist."""
     hashes = []
     for path in paths:
         with suppress(StoreError):
             hashes.append(read_link(path).hash)
-    return digest(config, hashes)
+    return hashes

@@ -73,3 +73,5 @@ RULES = {
 }
 """In the order of the pipeline. For `patches` and `report`, a slice stands for a patch and a restoration."""
 PARTS = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
+INTERMEDIATE = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARTS)
+"""The rules whose stores may be deleted once the results are finished."""

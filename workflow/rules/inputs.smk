@@ -1,4 +1,5 @@
 # The input files of the rules: one function per input, in pipeline order.
+from emdiffuse.evaluation.provenance import needs_excerpt
 
 
 def raw_files(wildcards):
@@ -122,8 +123,13 @@ def restored_volumes(wildcards):
     return [file_of(RESTORED, item) for item in CONFIG.restorations]
 
 
-def restoration_inputs(wildcards):
-    return list(dict.fromkeys(map(source_of, CONFIG.restorations)))
+def shown_stores(wildcards):
+    """Return the inputs and ground truths of the restorations, except those deleted after an excerpt was kept."""
+    files = []
+    for item in CONFIG.restorations:
+        if not needs_excerpt(CONFIG, item, FOLDERS["results"]):
+            files += map(registered, CONFIG.shown_stores(item))
+    return list(dict.fromkeys(files))
 
 
 def alignments(wildcards):
@@ -131,11 +137,6 @@ def alignments(wildcards):
     names = [item.dataset for item in CONFIG.restorations]
     names += [name for model in CONFIG.models.values() for name in model.datasets]
     return expand([QUALITY, QUALITY_FIGURE], dataset=list(dict.fromkeys(names)))
-
-
-def truths(wildcards):
-    names = set(map(CONFIG.truth_store, filter(CONFIG.truth, CONFIG.restorations)))
-    return [registered(name) for name in sorted(names)]
 
 
 def training_histories(wildcards):

@@ -4,9 +4,8 @@
 rule report:
     input:
         restored=restored_volumes,
-        inputs=restoration_inputs,
+        inputs=shown_stores,
         alignments=alignments,
-        truths=truths,
         histories=training_histories,
         evaluations=evaluations,
         checks=checks,

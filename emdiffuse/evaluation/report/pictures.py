@@ -63,6 +63,7 @@ class View:
 
     `box` is the region (z, y, x). The three planes meet at `middle`, whose z lies mid-gap. `contrast` holds
     the intensities shown as black and white, and `smoothing` the filter that the evaluation tuned.
+    `sample` is the xy plane as one sample of the diffusion model, if that is shown.
     """
 
     volumes: dict[str, Volume]
@@ -71,6 +72,7 @@ class View:
     middle: tuple[int, ...]
     contrast: tuple[float, float]
     smoothing: Smoothing | None = None
+    sample: NDArray[np.float32] | None = None
 
     @property
     def images(self) -> bool:
@@ -136,38 +138,61 @@ def open_view(config: Config, item: Restoration, results: Path, scores: dict[str
 
     The shifts of the truth and the tuned filter are taken from the `scores`, if these are an evaluation.
     """
-    restored = layout.restored(results, item.dataset, item.label)
     source = layout.registered(results, config.input_store(item))
     if item.real_slices:
         source = layout.restored(results, item.dataset, item.real_slices)
-    volumes = {
-        "input": open_volume(source),
-        "restored": _with_denoising(open_volume(restored), restored.with_name("plan.json")),
-    }
-    if truth := config.truth(item):
+    volumes = {"input": open_volume(source), **open_results(config, item, results)}
+    if config.truth(item):
         unmoved = open_volume(layout.registered(results, config.truth_store(item)))
         volumes["truth"] = view_of(unmoved, shifts=np.array(scores.get("truth_shifts", [])))
-    if (restored / "uncertainty" / "zarr.json").exists():
-        volumes["uncertainty"] = open_volume(restored / "uncertainty")
+    grid = grid_of(volumes["input"], config.models[item.model].task)
+
+    z = _middle_slice(grid)
+    slices = central_slice(grid.length, side)
+    if not slices.start <= z < slices.stop:  # the only gaps lie near one end
+        first = min(max(z - side // 2, 0), grid.length - side)
+        slices = slice(first, first + side)
+    window = tissue_field(volumes["restored"].array, side)
+    box = tuple(range(part.start, part.stop) for part in (slices, *window))
+    middle = (z, *((part.start + part.stop) // 2 for part in window))
+    return View(volumes, grid, box, middle, _contrast(volumes, window), smoothing_of(scores))
+
+
+def open_results(config: Config, item: Restoration, results: Path) -> dict[str, Volume]:
+    """Open a restored volume, its uncertainty, and the other restorations that are shown beside it."""
+    store = layout.restored(results, item.dataset, item.label)
+    restored = _with_denoising(open_volume(store), store.with_name("plan.json"))
+    volumes = {"restored": restored}
+    if (store / "uncertainty" / "zarr.json").exists():
+        volumes["uncertainty"] = open_volume(store / "uncertainty")
     for other in config.beside(item):
         result = open_volume(layout.restored(results, other.dataset, other.label))
-        if result.array.shape == volumes["restored"].array.shape:  # models may enlarge by different factors
+        if result.array.shape == restored.array.shape:  # models may enlarge by different factors
             volumes[beside(other.label)] = result
-    grid = grid_of(volumes["input"], config.models[item.model].task)
-    shape = (grid.length, *volumes["restored"].array.shape[1:])
-    sides = central_slice(shape[0], side), *tissue_field(volumes["restored"].array, side)
-    box = tuple(range(part.start, part.stop) for part in sides)
+    return volumes
+
+
+def smoothing_of(scores: dict[str, Any]) -> Smoothing | None:
+    """Return the filter that was tuned against the ground truth, if the scores are an evaluation."""
+    return Smoothing(**scores["smoothing"]) if "smoothing" in scores else None
+
+
+def _middle_slice(grid: SliceGrid | ImageStack) -> int:
+    """Return the slice in the middle of the middle gap, or the middle slice if none is generated."""
     filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
     generated = grid.generated(filled[len(filled) // 2]) if filled else range(grid.length)
-    middle = (generated[len(generated) // 2], *((r.start + r.stop) // 2 for r in box[1:]))
-    reference = volumes["truth" if truth else "input"].array
-    scale = 1 if truth else shape[1] // volumes["input"].array.shape[1]
-    window = [slice(r.start // scale, -(-r.stop // scale)) for r in box[1:]]
+    return generated[len(generated) // 2]
+
+
+def _contrast(volumes: dict[str, Volume], window: Sequence[slice]) -> tuple[float, float]:
+    """Return the intensities to show as black and white, from the ground truth or else the input."""
+    reference = volumes.get("truth", volumes["input"]).array
+    scale = 1 if "truth" in volumes else volumes["restored"].array.shape[1] // reference.shape[1]
+    window = [slice(side.start // scale, math.ceil(side.stop / scale)) for side in window]
     chosen = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))
     sample = [reference[(slice(z, z + 1), *window)] for z in chosen.tolist()]
     low, high = figures.display_range(np.concatenate(sample))
-    smoothing = Smoothing(**scores["smoothing"]) if "smoothing" in scores else None
-    return View(volumes, grid, box, middle, (low, high if high > low else low + 1), smoothing)
+    return low, high if high > low else low + 1
 
 
 def _with_denoising(restored: Volume, plan: Path) -> Volume:

@@ -62,8 +62,11 @@ def _preparation(config: Config, results: Path) -> Work:
             yield "Conversion", "Simulated anisotropic slices for {}.", name
         elif config.datasets[name].degrade:
             yield "Conversion", "Simulated noisy or coarse scans for {}.", name
+        store = layout.registered(results, name)
+        if not (store / "zarr.json").exists():
+            store = layout.kept_metadata(results, store)
         with suppress(StoreError):  # a ground truth of pairs has no such store
-            yield from _alignment(name, read_record(layout.registered(results, name)))
+            yield from _alignment(name, read_record(store))
 
 
 def _short(source: str) -> str:

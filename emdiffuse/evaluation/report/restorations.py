@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +15,11 @@ from numpy.typing import NDArray
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.core.slice_grid import ImageStack
+from emdiffuse.evaluation.methods import is_beside
+from emdiffuse.evaluation.provenance import needs_excerpt
 from emdiffuse.evaluation.report import pictures
 from emdiffuse.evaluation.report.captions import model_name, unversioned
+from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_excerpt, open_excerpt
 from emdiffuse.evaluation.report.files import read_evaluation, read_result
 from emdiffuse.evaluation.report.methods import describe
 from emdiffuse.evaluation.report.overview import overview_row
@@ -41,6 +46,8 @@ CARDS = 3
 """Maximum number of restorations that are pictured on the first screen."""
 THUMBNAIL_SIDE, THUMBNAIL_BYTES = 64, 2_400
 """Side of a thumbnail in pixels, and the budget of a pair of them."""
+MAX_BESIDE = 2
+"""Maximum number of other restorations of a dataset that are pictured beside one; the viewer has all."""
 PERIOD = 8
 """Distance between hatching lines, in pixels."""
 
@@ -57,16 +64,15 @@ def gather(
     detailed = sorted(range(len(items)), key=lambda index: not entries[index]["warns"])[:DETAILED]
     budget -= CARDS * pictures.CARD_BYTES
 
-    def opened(index: int, side: int) -> View:
-        view = open_view(config, items[index], results, entries[index]["result"], side)
+    def described(index: int, view: View) -> None:
         methods = describe(config.models[items[index].model], view, trained)
         entries[index] |= {"facts": view.facts, "methods": methods}
-        return view
 
     if len(items) > DETAILED:
         step = math.ceil(len(items) * THUMBNAIL_BYTES / (budget // 2))
         for index, entry in enumerate(entries):
-            view = opened(index, THUMBNAIL_SIDE)
+            view = _thumbnail_view(config, items[index], results, entry["result"], index in detailed)
+            described(index, view)
             if index % step == 0:
                 entry["thumbnails"] = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
@@ -77,10 +83,38 @@ def gather(
 
     for done, index in enumerate(sorted(detailed, key=voxels)):  # small ones leave budget for the rest
         share = budget // (len(detailed) - done)
-        view = opened(index, pictures.affordable_side(share))
+        side = pictures.affordable_side(share)
+        view = _detailed_view(config, items[index], results, entries[index]["result"], side)
+        described(index, view)
         entries[index] |= _details(config, items[index], results, entries[index], view, share)
         budget -= entries[index]["bytes"]
     return entries
+
+
+def _thumbnail_view(
+    config: Config, item: Restoration, results: Path, scores: dict[str, Any], is_detailed: bool
+) -> View:
+    """Return a small view of a restoration. It is kept as the excerpt, unless a larger one follows."""
+    if needs_excerpt(config, item, results):
+        return open_excerpt(config, item, results, scores, THUMBNAIL_SIDE)
+    view = open_view(config, item, results, scores, THUMBNAIL_SIDE)
+    if not is_detailed:
+        with suppress(*NOT_WRITABLE):
+            keep_excerpt(config, item, results, view)
+    return view
+
+
+def _detailed_view(
+    config: Config, item: Restoration, results: Path, scores: dict[str, Any], side: int
+) -> View:
+    """Return the view for the section of a restoration, and keep it as the excerpt."""
+    if needs_excerpt(config, item, results):
+        return open_excerpt(config, item, results, scores, side)
+    view = open_view(config, item, results, scores, side)
+    view = replace(view, sample=diffusion_sample(view))
+    with suppress(*NOT_WRITABLE):
+        keep_excerpt(config, item, results, view)
+    return view
 
 
 def _row(
@@ -103,8 +137,9 @@ def _details(
     result, facts, used = row["result"], view.facts, 0
     section: dict[str, Any] = {}
     if "best" in result:
-        others = [scores for other in config.beside(item) if (scores := read_evaluation(results, other))]
-        section["evaluation"] = evaluation = with_others(result, others)
+        scores = [read_evaluation(results, other) for other in config.beside(item)]
+        evaluation = with_others(result, list(filter(None, scores)))
+        section["evaluation"] = evaluation
         section["conclusion"] = f"{verdict(evaluation)} {surpassing(evaluation)}"
         section["table"] = metric_table(evaluation)
     elif result:
@@ -113,7 +148,10 @@ def _details(
         used = picture_bytes(section["check"]["image"])
     computed = ("input",) if view.images else ("input", view.baseline)
     names = [name for name in pictures.COLUMNS if name in computed or name in view.volumes]
-    versions = {"empty": hatched(view), "sample": diffusion_sample(view)}
+    others = [name for name in view.volumes if is_beside(name)][:MAX_BESIDE]
+    after = names.index("restored") + 1
+    names[after:after] = others
+    versions = {"empty": hatched(view), "sample": view.sample}
     rows, white = pictures.panels(view, names, (budget - used) // 4, versions)
     used += sum(picture_bytes(cell["image"]) for panel in rows for cell in panel["cells"])
     task = config.models[item.model].task
@@ -123,6 +161,7 @@ def _details(
     return section | {
         "view": view,
         "images": view.images,
+        "path": layout.restored(layout.RESULTS, item.dataset, item.label).as_posix(),
         "card": pictures.card(view, section.get("evaluation")),
         "sentences": _sentences(config, item, view) + sentence(facts, view.images),
         "estimator": result.get("estimator") or facts.estimator,

@@ -78,8 +78,16 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         "step": (high - low) / 255,
         "slices": _titles(view, region[0]),
         "volume": not view.images,
-        "left": "input" if view.images else view.baseline,
+        "left": _first_rival(view),
     }
+
+
+def _first_rival(view: View) -> str:
+    """Return what the viewer first shows beside the result: without ground truth, another restoration."""
+    others = list(filter(is_beside, view.volumes))
+    if others and "truth" not in view.volumes:
+        return others[0]
+    return "input" if view.images else view.baseline
 
 
 def _interpolations(

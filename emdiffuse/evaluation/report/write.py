@@ -11,16 +11,18 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from functools import cache
 from pathlib import Path
 
 import jinja2
 
-from emdiffuse.config import Config
+from emdiffuse.config import Config, Restoration
 from emdiffuse.evaluation.methods import label
-from emdiffuse.evaluation.provenance import report_hash
+from emdiffuse.evaluation.provenance import has_stores, report_hash
 from emdiffuse.evaluation.report.captions import caveats
+from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_metadata
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import methods, references, trained_model
 from emdiffuse.evaluation.report.overview import summary
@@ -50,6 +52,8 @@ def write_report(
     require_free(out, overwrite=None)
     for suffix in (".html", ".csv", ".json"):
         require_free(out.with_suffix(suffix), overwrite=None)
+    with suppress(*NOT_WRITABLE):
+        keep_metadata(config, results)
     aligned = alignments(config, results)
     histories = {
         name: read_json(experiments / name / "best" / "metrics.json")
@@ -107,6 +111,13 @@ def write_report(
     write_json(out.with_suffix(".json"), numbers)
     write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[1], report_rows(evaluations)))
     write_atomically(out, page)
+
+
+def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path) -> None:
+    """Keep the excerpts that a report of the finished restorations would, without writing it."""
+    shown = tuple(item for item in finished if has_stores(config, item, results))
+    config = config.model_copy(update={"restorations": shown})
+    gather(config, results, IMAGE_BUDGET * 3 // 4, tested={}, trained={})
 
 
 @cache

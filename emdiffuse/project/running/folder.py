@@ -1,12 +1,17 @@
-"""Protect the folder of a run: against a second run, and against Snakemake's removal of outputs."""
+"""Enter the folder of a run, and protect it against a second run and Snakemake's removal of outputs."""
 
 from __future__ import annotations
 
+import os
 import shutil
+from collections.abc import Iterator
+from contextlib import chdir, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import IO
 
+from emdiffuse.config import Config
+from emdiffuse.project.running.jobs import JobRecord
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.locks import lock
@@ -14,6 +19,15 @@ from emdiffuse.runtime.system import lock_descriptor
 from emdiffuse.stores.provenance import kept_copy
 
 LOCK = Path(".snakemake/emdiffuse.lock")
+
+
+@contextmanager
+def entered(folder: Path) -> Iterator[tuple[Config, Path]]:
+    """Work where the latest run of a folder did; yield its configuration as it is now, and the folder."""
+    origin, prefix = JobRecord(folder).origin()
+    workdir = folder if prefix.is_absolute() else folder.absolute().joinpath(*[".."] * len(prefix.parts))
+    with chdir(os.path.normpath(workdir)):
+        yield origin.validated(origin.read(), prefix), prefix
 
 
 @cache  # keeps the file open, and so the lock

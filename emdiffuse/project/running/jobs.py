@@ -128,7 +128,8 @@ class JobRecord:
     def begin(self, origin: Origin) -> None:
         """Replace the record of the previous run."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
-        self._write("w", [{"origin": asdict(origin), "prefix": str(self.folder)}])
+        files = [_relative(file) for file in origin.files]  # so that a copy of the folder reads its own
+        self._write("w", [{"origin": asdict(Origin(files, origin.values)), "prefix": str(self.folder)}])
 
     def add(self, jobs: Iterable[Job]) -> None:
         """Describe jobs that have joined the run."""
@@ -182,6 +183,13 @@ class JobRecord:
     def _write(self, mode: str, events: Iterable[dict[str, Any]]) -> None:
         with self.path.open(mode, encoding="utf-8") as file:
             file.write("".join(f"{json.dumps(event, default=str)}\n" for event in events))
+
+
+def _relative(file: str) -> str:
+    """Return the path of a file from the working directory, if it lies inside."""
+    with suppress(ValueError):
+        return str(Path(file).relative_to(Path.cwd()))
+    return file
 
 
 def subject(wildcards: Mapping[str, str]) -> str:

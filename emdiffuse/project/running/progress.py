@@ -12,7 +12,7 @@ import shutil
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import chdir, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, NamedTuple, get_args
@@ -21,7 +21,7 @@ from tqdm import tqdm
 
 from emdiffuse.config import layout
 from emdiffuse.project.rules import PARTS, RULES
-from emdiffuse.project.running.folder import is_running
+from emdiffuse.project.running.folder import entered, is_running
 from emdiffuse.project.running.jobs import Job, JobRecord, is_newer
 from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.restoration.output.written import completion
@@ -275,14 +275,11 @@ def _describe(stages: list[Stage]) -> str:
 
 def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[Key]) -> dict[Key, str]:
     """Return why some of the stages that are `done` are out of date; `jobs` are those of the latest run."""
-    origin, prefix = JobRecord(folder).origin()
-    workdir = folder if prefix.is_absolute() else folder.absolute().joinpath(*[".."] * len(prefix.parts))
     recorded = {(job.name, job.rule): job for job in jobs}
     outputs = {key: [Path(file).absolute() for file in job.outputs] for key, job in recorded.items()}
     reasons = {}
     try:
-        with chdir(os.path.normpath(workdir)):
-            config = origin.validated(origin.read(), prefix)
+        with entered(folder) as (config, prefix):
             staleness = Staleness(config, prefix, lambda message: None)
             names = {*config.datasets, *config.models, "report"}
             names |= {f"{item.dataset}/{item.label}" for item in config.restorations}

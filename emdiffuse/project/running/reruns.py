@@ -4,11 +4,15 @@ Snakemake's own triggers compare modification times and the metadata in ``.snake
 in a copied project, rerun everything after an upgrade, and miss a changed setting once ``.snakemake`` is
 gone, and no public interface turns them off for single rules. So `DAG.reason` is wrapped. If a version of
 Snakemake lacks what this needs, its own triggers decide, after a warning.
+
+Snakemake also reruns every job behind one that runs. An intermediate store that is made again only because it
+was deleted changes no result, so `DAG.update_needrun` is wrapped to hide the jobs behind it.
 """
 
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cache, partial
@@ -17,7 +21,7 @@ from typing import Any, Literal, NamedTuple
 
 from snakemake.logging import logger
 
-from emdiffuse.project.rules import RULES
+from emdiffuse.project.rules import INTERMEDIATE, PARTS, RULES
 
 Changes = Literal["nothing", "execution", "result"]
 """What a user has changed with ``use rule ... with:``. Inputs and parameters change the result."""
@@ -91,6 +95,51 @@ class Reruns:
             return verdicts.setdefault((job.name, *job.output), kinds[self.rules[rule].changes](judge))
 
         DAG.reason = lambda dag, job: original(dag, job) if judged(job) is None else judged(job)
+        self._wrap_update(judged)
+
+    def _wrap_update(self, judged: Callable[[Any], Any]) -> None:
+        """Let a deleted store that is made again trigger no job; `judged` gives the `Reason` of ours."""
+        from snakemake.dag import DAG
+
+        original = DAG.update_needrun
+        # The first verdict stands: Snakemake asks again once it has chained unrelated jobs into groups.
+        unchanged: dict[tuple[str, ...], bool] = {}
+
+        def is_unchanged(dag: Any, job: Any) -> bool:
+            """Return whether a job would make what it has made before."""
+            key = (job.name, *job.output)
+            if key not in unchanged:
+                unchanged[key] = (
+                    self._is_left_to_judge(job)
+                    and not _is_forced(dag, job)
+                    and (self.original_name(job.name) in INTERMEDIATE or all(map(os.path.exists, job.output)))
+                    and all(is_unchanged(dag, earlier) for earlier in dag.job_dependencies(job))
+                    and not judged(job).judge()
+                )
+            return unchanged[key]
+
+        async def update_needrun(dag: Any, *arguments: Any, **options: Any) -> None:
+            stores = [job for job in dag.jobs if self.original_name(job.name) in INTERMEDIATE]
+            hidden = {job: dag.depending[job] for job in stores if is_unchanged(dag, job)}
+            for job, followers in hidden.items():
+                dag.depending[job] = {
+                    later: files for later, files in followers.items() if self._follows(job, later)
+                }
+            try:
+                await original(dag, *arguments, **options)
+            finally:
+                dag.depending.update(hidden)
+
+        DAG.update_needrun = update_needrun
+
+    def _is_left_to_judge(self, job: Any) -> bool:
+        rule = self.original_name(job.name)
+        return rule is not None and self.rules[rule].changes == "nothing"
+
+    def _follows(self, job: Any, later: Any) -> bool:
+        """Return whether a job runs whenever an earlier one does: a user's, or another part of one store."""
+        is_part = self.original_name(job.name) in PARTS or self.original_name(later.name) in PARTS
+        return is_part or not self._is_left_to_judge(later)
 
     def _changes(self) -> Changes:
         """Return what the ``use rule`` statements that are being evaluated change."""
@@ -111,6 +160,10 @@ class Reruns:
         self._is_known = False
         self.rules.update({name: UsedRule(name, "result") for name in RULES})
         self._originals = {name: name for name in RULES}
+
+
+def _is_forced(dag: Any, job: Any) -> bool:
+    return job.rule in dag.forcerules or not dag.forcefiles.isdisjoint(job.output)
 
 
 def _reason_classes() -> dict[Changes, type]:

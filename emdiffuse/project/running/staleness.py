@@ -117,6 +117,9 @@ class Staleness:
             return reason
         stores = [layout.acquired(self.results, dataset), layout.registered(self.results, dataset)]
         stores += [layout.restored(self.results, *key) for key in self._restorations if key[0] == dataset]
+        kept = layout.kept_metadata(self.results, stores[0])
+        if not _is_finished(stores[0]) and _is_finished(kept) and read_link(kept).hash == recorded.hash:
+            stores.insert(1, kept)
         return files.change(next(filter(_is_finished, stores), stores[0]))
 
     keep_every = degrade = acquire
@@ -269,12 +272,19 @@ class Staleness:
         store = layout.acquired(self.results, dataset)
         if _is_finished(store):
             return read_link(store)
-        return read_link(layout.alignment_quality(self.results, dataset)).inputs[0]
+        quality = layout.alignment_quality(self.results, dataset)
+        if quality.exists():
+            return read_link(quality).inputs[0]
+        return read_link(layout.kept_metadata(self.results, store))  # only other datasets were made from it
 
     def _registered(self, dataset: str) -> Link:
         store = layout.registered(self.results, dataset)
         if _is_finished(store):
             return read_link(store)
+        pairs, _, part = dataset.partition("/")
+        if part:
+            images, truth = split_links(pairs, self.config.alignment(pairs), self._acquired(pairs))
+            return images if part == "input" else truth
         return self._remembered[read_record(layout.alignment_quality(self.results, dataset))["registered"]]
 
     def _patches(self, model: str) -> Link:
