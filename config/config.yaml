@@ -4,7 +4,8 @@
 #   * A real SEM image of a pancreatic islet is super-resolved after halving its resolution, and denoised after adding streaky
 #     noise, which the shipped denoiser does not know. It is fine-tuned on a pair that RAFT registers, and its uncertainty
 #     is calibrated to intervals.
-# No model was trained on the regions on which it is evaluated. `emdiffuse schema` explains every key.
+# No model has seen the ground truth against which it is evaluated. `emdiffuse schema` explains every key.
+# For your own data, start from config/volumes.yaml or config/pairs.yaml.
 # config/demo-real.yaml runs on real volumes and real noise, and config/demo-train.yaml trains from scratch.
 datasets:
   specimen:

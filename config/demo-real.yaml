@@ -1,5 +1,5 @@
-# All four tasks on real data (`make demo-real`, see resources/README.md). No model was trained on the regions on which it is
-# evaluated.
+# All four tasks on real data (`make demo-real`, see resources/README.md). No model has seen the ground truth against which
+# it is evaluated.
 #   * A FIB-SEM volume of the Drosophila medulla is thinned to every 6th slice. The shipped model restores it, and so does a
 #     copy that is fine-tuned on the thinned volume itself.
 #   * Slices of the same volume are denoised after adding noise, and super-resolved after halving their resolution.

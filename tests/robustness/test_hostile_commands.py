@@ -73,6 +73,7 @@ GOOD = {
     "samples": "samples examples",
     "schema": "schema",
     "progress": "progress results",
+    "clean": "clean no --dry-run",
     "view": "view volume.ome.zarr --host 127.0.0.1 --port 0",
     "init": "init folder --raw no.tif --voxel-size 10,10,10 --model model --partition p --gpu-partition g "
     "--account a --yes",

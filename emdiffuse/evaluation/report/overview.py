@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import Any, NamedTuple
 
 from emdiffuse.config import Config, Restoration
 from emdiffuse.config.tasks import TASKS
@@ -11,7 +11,46 @@ from emdiffuse.evaluation.report.captions import nature, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_beside
 from emdiffuse.evaluation.report.verdicts import gains_of, verdict_of, warning_of
 from emdiffuse.evaluation.verdict import Gain, overall, percent
-from emdiffuse.runtime.wording import plural
+
+
+class Finding(NamedTuple):
+    """The predicate of a sentence on restorations: its verb in the singular and plural, and the rest."""
+
+    singular: str
+    plural: str
+    rest: str
+
+    def of(self, count: int) -> str:
+        """Return the predicate for a number of restorations."""
+        return f"{self.singular if count == 1 else self.plural} {self.rest}"
+
+
+AGAINST_TRUTH = {
+    "better": Finding("is", "are", "better than the best classical method"),
+    "worse": Finding("is", "are", "worse than the best classical method"),
+    "same": Finding("is", "are", "not clearly different from the best classical method"),
+    "mixed": Finding(
+        "is", "are", "better than the best classical method in one measure but worse in another"
+    ),
+    "equal": Finding("equals", "equal", "the ground truth"),
+    "unknown": Finding("has", "have", "too little data for a verdict"),
+    "unmeasured": Finding("has", "have", "no ground truth to be compared with"),
+}
+ON_LEFT_OUT_SLICES = {
+    "better": "better than interpolation",
+    "worse": "worse than interpolation",
+    "same": "about as well as interpolation",
+    "mixed": "better than interpolation in one measure but worse in another",
+}
+ON_REMOVED_NOISE = {
+    "better": Finding("is", "are", "estimated to be better than a Gaussian filter"),
+    "worse": Finding("is", "are", "estimated to be worse than a Gaussian filter"),
+    "same": Finding("is", "are", "estimated to be about as good as a Gaussian filter"),
+    "mixed": Finding("is", "are", "better than a Gaussian filter in one measure but worse in another"),
+    "warning": Finding("has", "have", "a warning about the denoising"),
+    "unmeasured": Finding("shows", "show", "no fault in a check of the removed noise"),
+}
+"""The findings by outcome: against a ground truth, and in the two checks without one."""
 
 
 def overview_row(
@@ -35,38 +74,35 @@ def overview_row(
         "shipped": shipped,
         "repeats": bool(shipped and shipped.identical and shipped_beside(config, item)),
         "warns": outcome in ("worse", "warning"),
-        "tested": result.get("kind", "none") != "none",
         "trust": _trust(item, result),
     }
 
 
 def summary(rows: list[dict[str, Any]]) -> str:
-    """Return one sentence that compares the restorations with the best classical methods.
+    """Return one sentence that compares the restorations with the best classical methods."""
+    counts = Counter(map(_finding, rows))
+    if len(counts) == 1:
+        (finding,) = counts
+        subject = {1: "The restoration", 2: "Both restorations"}.get(
+            len(rows), f"All {len(rows)} restorations"
+        )
+        sentence = f"{subject} {finding.of(len(rows))}."
+    else:
+        *others, last = [f"{count} {finding.of(count)}" for finding, count in counts.most_common()]
+        sentence = f"Of {len(rows)} restorations, {', '.join(others)}, and {last}."
+    return " ".join([sentence, *_training_summary(rows)])
 
-    A row that only repeats the shipped model's is not counted as another outcome.
-    """
-    kinds = (f"{row['outcome']} in a test" if row["tested"] else row["outcome"] for row in rows)
-    counts = Counter("repeated" if row["repeats"] else kind for row, kind in zip(rows, kinds, strict=True))
-    descriptions = {
-        "better": "better than the best classical method",
-        "worse": "worse",
-        "same": "not clearly different",
-        "mixed": "with mixed results",
-        "equal": "equal to the ground truth",
-        "unknown": "measured on too little data to tell",
-        "better in a test": "better than the best classical method in a test without ground truth",
-        "worse in a test": "worse in a test without ground truth",
-        "same in a test": "not clearly different in a test without ground truth",
-        "mixed in a test": "with mixed results in a test without ground truth",
-        "unknown in a test": "checked on too little data to tell",
-        "warning in a test": "denoised with a warning",
-        "unmeasured in a test": "denoised and checked without a warning",
-        "unmeasured": "without ground truth",
-        "repeated": "identical to that of the shipped model",
-    }
-    parts = [f"{counts[kind]} {description}" for kind, description in descriptions.items() if counts[kind]]
-    total = plural(len(rows), "restoration")
-    return " ".join([f"{total}: {', '.join(parts)}.", *_training_summary(rows)])
+
+def _finding(row: dict[str, Any]) -> Finding:
+    """Return what is known about a restoration. One that repeats the shipped model's is no new evidence."""
+    if row["repeats"]:
+        return Finding("is", "are", "identical to that of the shipped model")
+    test, outcome = row["result"].get("kind"), row["outcome"]
+    if test == "left-out slices" and outcome in ON_LEFT_OUT_SLICES:
+        return Finding("predicts", "predict", f"left-out slices {ON_LEFT_OUT_SLICES[outcome]}")
+    if test == "removed noise" and outcome in ON_REMOVED_NOISE:
+        return ON_REMOVED_NOISE[outcome]
+    return AGAINST_TRUTH[outcome]
 
 
 def _training_summary(rows: list[dict[str, Any]]) -> list[str]:
@@ -93,8 +129,9 @@ def _task_summary(config: Config, item: Restoration) -> str:
 def _trust(item: Restoration, result: dict[str, Any]) -> str:
     """Describe the uncertainty of a restoration, with the observed coverage of its intervals if known."""
     if item.calibration is None:
-        predicted = "Predicted error" * item.sampler.uncertainty
-        return f"Spread of {item.sampler.samples} samples" if item.sampler.samples > 1 else predicted
+        if item.sampler.samples > 1:
+            return f"Spread of {item.sampler.samples} samples"
+        return "Predicted error" if item.sampler.uncertainty else ""
     promised = 1 - item.calibration.alpha
     intervals = f"Calibrated {percent(promised)} intervals"
     coverage = (result.get("trust") or {}).get("coverage")

@@ -456,7 +456,10 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     assert rows[0]["verdict"] == "Not measured: no ground truth" and rows[0]["trust"] == ""
     assert rows[1]["outcome"] == "better" and rows[1]["done"] == "gaps between slices filled"
     assert rows[1]["trust"] == "Calibrated 90 % intervals, which contain only 80.0 % of the true values"
-    assert summary(rows) == "2 restorations: 1 better than the best classical method, 1 without ground truth."
+    assert summary(rows) == (
+        "Of 2 restorations, 1 has no ground truth to be compared with, and 1 is better than the best "
+        "classical method."
+    )
     tests = [
         {"kind": "left-out slices", "verdict": "worse", "gain": -0.42, "interval": [-0.6, -0.2]},
         {"kind": "removed noise", "weakening": 0.08},
@@ -469,10 +472,8 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
         "Not measured: too little to test on",
     ]
     assert rows[0]["gains"][0].amount == "-0.42 dB" and rows[0]["gains"][0].interval == "-0.60 to -0.20"
-    assert (
-        "1 worse in a test without ground truth, 1 denoised and checked without a warning, 1 "
-        "without" in summary(rows)
-    )
+    assert summary(rows[:1]) == "The restoration predicts left-out slices worse than interpolation."
+    assert summary(rows[1:2] * 3) == "All 3 restorations show no fault in a check of the removed noise."
 
 
 @pytest.mark.parametrize(("gain", "listed", "successes"), [(0.0, 2, 1), (0.0, 1, 1), (0.3, 2, 2)])
@@ -483,8 +484,8 @@ def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
     better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
     over_shipped = {"net": Gain("PSNR", "the shipped model", gain, gain, gain)}
     rows = [overview_row(config, item, better, over_shipped.get(item.model)) for item in config.restorations]
-    assert f": {successes} better than" in summary(rows)
-    assert ("1 identical" in summary(rows)) == (successes < listed)
+    assert summary(rows).startswith("Both restorations are better") == (successes == 2)
+    assert ("1 is identical" in summary(rows)) == (successes < listed)
 
 
 def test_pictures_say_what_is_simulated(tmp_path):
