@@ -43,6 +43,7 @@ nav:
       - Plug in a network or a loss: how-to/plug-ins.md
       - View volumes: how-to/viewing.md
       - Use the workflow in your own Snakefile: how-to/snakemake.md
+      - Conda and containers: how-to/containers.md
       - Common problems: how-to/problems.md
   - Explanation:
       - The method: explanation/method.md

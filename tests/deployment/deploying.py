@@ -51,7 +51,7 @@ def create_project(user: OrdinaryUser, name: str) -> Path:
 
 
 def restored_voxels(project: Path) -> np.ndarray:
-    return zarr.open_array(project / "results/restored/thick/own/restored.ome.zarr/0", mode="r")[:]
+    return zarr.open_array(project / "results/restored/thick/own/restored.ome.zarr/restored/0")[:]
 
 
 def install_program(user: OrdinaryUser, name: str) -> Path:

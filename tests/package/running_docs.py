@@ -24,8 +24,11 @@ from emdiffuse.config import Dataset, Model, Restoration
 from emdiffuse.config.settings import parse
 
 SHOWN = {
+    "apptainer",
     "cd",
+    "docker",
     "emdiffuse",
+    "export",
     "git",
     "make",
     "napari",
