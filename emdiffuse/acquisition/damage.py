@@ -37,6 +37,8 @@ LINE, SHORT_LINE, ANGLES = 65, 45, 24
 are hardly larger than that; and their number."""
 BAND, SATURATION = 1.9, 2.5
 """Mean difference along a band, and the limit for each pixel, as multiples of the usual difference."""
+EDGE_MOTION, NEW_LINE = 8, 0.5
+"""Pixels by which a straight edge may jitter, and the difference by which a band must exceed it."""
 USUAL = (0.3, 0.85)
 """Limits of the usual difference between slices; above the upper one, they have nothing in common."""
 MAX_CONTRAST_RATIO = 2.0
@@ -165,7 +167,9 @@ def damaged_region(slices: Sequence[Appearance]) -> Mask | None:
     darkest, brightest = (extreme([first, second, *measured], axis=0) for extreme in (np.min, np.max))
     excess = (image - np.clip(image, darkest, brightest)) * compared
     covered = [inside(identity(image.shape) + shift[:, None, None], image.shape) for shift in shifts]
-    damaged = _bands(excess * np.all(covered, axis=0) / max(usual, USUAL[0]))  # a margin is no band
+    unit = max(usual, USUAL[0])
+    neighbours = [other / unit for other in (first, second, *measured)]
+    damaged = _bands(excess * np.all(covered, axis=0) / unit, image / unit, neighbours)  # a margin is no band
     for sign, limit in ((1, max(before.high, after.high)), (-1, -min(before.low, after.low))):
         nearby = cv2.dilate(np.maximum(sign * darkest, sign * brightest), np.ones((2 * MOTION + 1,) * 2))
         evidence = np.maximum(sign * image - limit, 0) * (sign * image - nearby > CORE) * compared
@@ -176,15 +180,28 @@ def damaged_region(slices: Sequence[Appearance]) -> Mask | None:
     return dilate(damaged, MARGIN) if 0 < damaged.sum() <= MAX_AREA * compared.sum() else None
 
 
-def _bands(excess: Image) -> Mask:
+def _bands(excess: Image, image: Image, neighbours: Sequence[Image]) -> Mask:
     """Return the long straight lines along which a slice differs from both neighbours in the same sense."""
     clipped = np.clip(excess[::2, ::2], -SATURATION, SATURATION)
     bands = np.zeros(clipped.shape, np.uint8)
     for line in _lines(LINE if min(clipped.shape) > 1.25 * LINE else SHORT_LINE):
         centres = np.abs(cv2.filter2D(clipped, -1, line, borderType=cv2.BORDER_CONSTANT)) > BAND
         if centres.any():
+            centres &= _is_new_line(line, image, neighbours)
             bands[cv2.dilate(centres.view(np.uint8), (line > 0).view(np.uint8)) > 0] = 1
     return np.asarray(cv2.resize(bands, excess.shape[::-1], interpolation=cv2.INTER_NEAREST) > 0)
+
+
+def _is_new_line(line: Image, image: Image, neighbours: Sequence[Image]) -> Mask:
+    """Return where no neighbour has a line of the same brightness nearby, in every second pixel.
+
+    A straight edge that all slices show, such as that of a platinum cap, seems to be a band when it jitters.
+    """
+    own, *others = (cv2.filter2D(each[::2, ::2], -1, line) for each in (image, *neighbours))
+    nearby = np.ones((EDGE_MOTION + 1, EDGE_MOTION + 1))
+    darkest = cv2.erode(np.min(others, axis=0), nearby)
+    brightest = cv2.dilate(np.max(others, axis=0), nearby)
+    return np.asarray((own < darkest - NEW_LINE) | (own > brightest + NEW_LINE))
 
 
 @cache

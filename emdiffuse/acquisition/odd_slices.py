@@ -7,6 +7,7 @@
   minority is odd. Slices that have too little in common with their neighbours are never reported.
 * Blank and partly empty slices are found from the contrast in a grid of cells, and repeated block faces from
   an unusually small difference to the preceding slice.
+* A verdict depends only on the slices nearby (`PART`), except that the majority sets the normal polarity.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ from emdiffuse.imaging.morphology import dilate
 from emdiffuse.imaging.phase_correlation import spectrum_of
 from emdiffuse.imaging.warping import Image
 
+PART, PART_MARGIN = 64, 32
+"""Number of slices that are judged together, and of those on each side that they are judged with."""
 CONTEXT = 8
 """Number of slices on each side that define the expected contrast and difference."""
 SIGNIFICANCE = 6.5
@@ -60,6 +63,9 @@ SCALES = np.exp(0.05 * np.delete(np.arange(-14, 15), 14))
 """Relative magnifications to try, from 0.5 to 2."""
 MIN_LOG_SCALE = 0.15
 """Smaller differences of magnification are left to affine alignment."""
+RESIN_CONTRAST, RESIN_SHARE = 0.3, 0.15
+"""Fraction of a slice's high contrast below which a cell is resin, and the share of such cells above which
+its magnification is not judged."""
 WEAK_PEAK, MAX_SEARCHES = 0.6, 8
 """Fraction of the usual peak below which neighbours are searched for a scale, and the most searches."""
 
@@ -92,6 +98,30 @@ def find_odd_slices(
 
     The stack continues beyond the slices `cuts`, so a run that reaches them may be the majority.
     """
+    unusable: dict[str, Slices] = {}
+    unmatched: Slices = ()
+    heights: dict[Pair, tuple[float, ...]] = {}
+    for part, group in groupby(slices, lambda z: z // PART):
+        own = set(group)
+        window = range(part * PART - PART_MARGIN, (part + 1) * PART + PART_MARGIN)
+        nearby = {z: slices[z] for z in window if z in slices}
+        inner_ends = {min(nearby), max(nearby)} - {min(slices), max(slices)}
+        odd, part_heights = _judge_part(nearby, reread, {*cuts, *inner_ends})
+        for kind, zs in odd.unusable.items():
+            unusable[kind] = unusable.get(kind, ()) + tuple(z for z in zs if z in own)
+        unmatched += tuple(z for z in odd.unmatched if z in own)
+        heights |= {pair: peaks for pair, peaks in part_heights.items() if pair[1] in own}
+    incomparable = {z for kind, zs in unusable.items() if kind != "repeated" for z in zs}
+    inverted: Slices = ()
+    if heights:
+        inverted = _inverted([z for z in slices if z not in incomparable], heights, reread, cuts)
+    return OddSlices(inverted, {kind: zs for kind, zs in unusable.items() if zs}, unmatched)
+
+
+def _judge_part(
+    slices: Mapping[int, Comparison], reread: Reread, cuts: Collection[int]
+) -> tuple[OddSlices, Heights]:
+    """Return the unusable and the unmatched among some slices, and their peak heights above the noise."""
     contrasts = {z: compared.contrast for z, compared in slices.items()}
     heights: Heights = {pair: peaks for each in slices.values() for pair, peaks in each.heights.items()}
     differences = {pair: value for each in slices.values() for pair, value in each.differences.items()}
@@ -100,20 +130,18 @@ def find_odd_slices(
     unusable = _empty(contrasts, matching, min(PARTLY_EMPTY + MOVING_MARGIN * moving, MAX_PARTLY_EMPTY))
     zs = [z for z in contrasts if z not in unusable["blank"] + unusable["partly empty"]]
     neighbours = [pair for pair in pairwise(zs) if pair in differences]
-    inverted: Slices = ()
-    unmatched: Slices = ()
-    if neighbours:
-        # of the positive and the negative peak of a pair, one is always noise
-        noise = 1.1 * float(np.median([min(peaks) for peaks in heights.values()]))
-        heights = {pair: tuple(max(peak, noise) for peak in peaks) for pair, peaks in heights.items()}
-        unusable["repeated"] = _repeated({pair: differences[pair] for pair in neighbours}, contrasts)
-        unusable["magnified"] = _magnified(zs, heights, noise, reread, cuts)
-        zs = [z for z in zs if z not in unusable["magnified"]]
-        inverted = _inverted(zs, heights, reread, cuts)
-        faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
-        tissue = {z for z, cells in contrasts.items() if np.median(cells) > faint}
-        unmatched = tuple(z for z in _unmatched(zs, heights) if z in tissue or {z - 1, z + 1} <= tissue)
-    return OddSlices(inverted, {kind: numbers for kind, numbers in unusable.items() if numbers}, unmatched)
+    if not neighbours:
+        return OddSlices(unusable=unusable), {}
+    # of the positive and the negative peak of a pair, one is always noise
+    noise = 1.1 * float(np.median([min(peaks) for peaks in heights.values()]))
+    heights = {pair: tuple(max(peak, noise) for peak in peaks) for pair, peaks in heights.items()}
+    unusable["repeated"] = _repeated({pair: differences[pair] for pair in neighbours}, contrasts)
+    unusable["magnified"] = _magnified(zs, heights, noise, reread, cuts)
+    zs = [z for z in zs if z not in unusable["magnified"]]
+    faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
+    tissue = {z for z, cells in contrasts.items() if np.median(cells) > faint}
+    unmatched = tuple(z for z in _unmatched(zs, heights) if z in tissue or {z - 1, z + 1} <= tissue)
+    return OddSlices(unusable=unusable, unmatched=unmatched), heights
 
 
 def _empty(
@@ -284,10 +312,21 @@ def _magnified(
 
     def confirmed(boundaries: Sequence[Pair]) -> bool:
         least = max(usual, SIGNIFICANCE if len(boundaries) == 2 else MIN_RESCALED_PEAK)
-        peaks = [if_larger[pair] for pair in boundaries if pair in if_larger]
+        # The outline of a cell that ends in resin shrinks as if it were seen at a lower magnification.
+        in_tissue = [pair for pair in boundaries if not any(_shows_resin(reread(z)) for z in pair)]
+        peaks = [if_larger[pair] for pair in in_tissue if pair in if_larger]
         return any(max(rescaled) > max(least, MIN_IMPROVEMENT * same) for same, *rescaled in peaks)
 
     return _confirmed_runs(zs, magnified, cuts, confirmed)
+
+
+def _shows_resin(features: Features) -> bool:
+    """Return whether a considerable part of a slice, not counting its padding, has no structure."""
+    contrast = features.contrast[features.contrast > 0]
+    if not contrast.size:
+        return True
+    plain = contrast < RESIN_CONTRAST * np.percentile(contrast, 90)
+    return bool(plain.mean() > RESIN_SHARE)
 
 
 def _shrunk(image: Image, scale: float) -> Image:

@@ -21,6 +21,7 @@ from typing import Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.acquisition import matched_ranges as matching
 from emdiffuse.acquisition.ranges import (
     COMPARED,
     REACH,
@@ -55,8 +56,10 @@ PART = 32
 """Number of slices of a large stack that are screened at once."""
 SUPPORT = REACH + 3
 """Slices on each side that affect a slice: three for interpolated ranges, plus `REACH` for smoothing."""
-MARGIN = SUPPORT + COMPARED + 1
-"""Slices measured on each side at first; doubled until a trusted one is included."""
+MATCHED_SUPPORT = matching.REACH + 3
+"""The same for the matched ranges, in usable slices."""
+MARGIN = max(SUPPORT + COMPARED, MATCHED_SUPPORT) + 1
+"""Slices measured on each side at first; doubled until enough usable ones are included."""
 
 
 class SourceVolume:
@@ -135,10 +138,20 @@ class SourceVolume:
         """The reference statistics of a volume; None for separate images."""
         if self.images:
             return None
-        numbers = typical_slices(self.source.shape[0])
-        # a few odd ones among them would not matter, so their parts are not screened
-        volume = SourceVolume(self.source, self.voxel_size, self.provenance, True) if self._in_parts else self
-        return TypicalSlice.of(dict(zip(numbers, volume.measured(numbers), strict=True)))
+        return self._typical_of(range(self.source.shape[0]))
+
+    def _typical_of(self, slices: range) -> TypicalSlice:
+        numbers = typical_slices(slices)
+        return TypicalSlice.of(dict(zip(numbers, self._sampled.measured(numbers), strict=True)))
+
+    @cached_property
+    def _unscreened(self) -> SourceVolume:
+        return SourceVolume(self.source, self.voxel_size, self.provenance, images=True)
+
+    @property
+    def _sampled(self) -> SourceVolume:
+        """The volume of the typical slices. Odd ones among them hardly matter, so no part is screened."""
+        return self._unscreened if self._in_parts else self
 
     def _measured_around(self, first: int, last: int) -> Volume:
         """Return a volume whose facts are valid for slices `first` to `last` and their neighbours."""
@@ -148,22 +161,41 @@ class SourceVolume:
             images = with_particles(
                 self.measured(judged), self.source.particles == "restore", self.source.name
             )
-            return self._volume([], ranges_of(images), judged)
+            return self._volume([], self._intensity(ranges_of(images), judged), judged)
         while True:
-            begin, end = max(first - margin, 0), min(last + 1 + margin, count)
-            slices = self.measured(range(begin, end))
-            missing = self._missing(dict(enumerate(slices, begin)), typical)
-            indices = [z - begin for z in missing]
-            known = trusted(slices, typical, indices)
-            before = begin == 0 or known[COMPARED + 1 : max(first - SUPPORT - begin, 0) + 1].any()
-            if before and (end == count or known[last + SUPPORT - begin : -COMPARED].any()):
-                return self._volume(missing, ranges_of(slices, typical, indices), range(begin, end))
+            judged = range(max(first - margin, 0), min(last + 1 + margin, count))
+            slices = self.measured(judged)
+            missing = self._missing(judged)
+            indices = [z - judged.start for z in missing]
+            known = np.flatnonzero(trusted(slices, typical, indices)) + judged.start
+            usable = np.array(matching.usable_slices(slices, indices)) + judged.start
+            enough_before = judged.start == 0 or (
+                np.any((known > judged.start + COMPARED) & (known <= first - SUPPORT))
+                and np.sum(usable < first) > MATCHED_SUPPORT
+            )
+            enough_after = judged.stop == count or (
+                np.any((known >= last + SUPPORT) & (known < judged.stop - COMPARED))
+                and np.sum(usable > last) > MATCHED_SUPPORT
+            )
+            if enough_before and enough_after:
+                break
             margin *= 2
+        intensity = self._intensity(ranges_of(slices, typical, indices), judged)
+        if matched := matching.matched_ranges(slices, indices):
+            intensity = intensity.with_matched(*(self._extended(ranges, judged) for ranges in matched))
+        return self._volume(missing, intensity, judged)
 
-    def _volume(self, missing: list[int], ranges: NDArray[np.float64], judged: range) -> Volume:
-        """Build a volume whose facts are valid for the `judged` slices."""
+    def _extended(self, ranges: NDArray[np.float64], judged: range) -> NDArray[np.float64]:
+        """Extend the ranges (2, N) of the `judged` slices to all slices."""
         others = (judged.start, self.source.shape[0] - judged.stop)
-        lows, highs = map(tuple, np.pad(ranges, ((0, 0), others), mode="edge").tolist())
+        return np.pad(ranges, ((0, 0), others), mode="edge")
+
+    def _intensity(self, ranges: NDArray[np.float64], judged: range) -> Intensity:
+        lows, highs = map(tuple, self._extended(ranges, judged).tolist())
+        return Intensity(low=lows[0], high=highs[0], lows=lows, highs=highs)
+
+    def _volume(self, missing: list[int], intensity: Intensity, judged: range) -> Volume:
+        """Build a volume whose facts are valid for the `judged` slices."""
         header, (rows, columns) = self.header, self.source.valid
         facts = VolumeFacts(
             stage="acquire",
@@ -173,7 +205,7 @@ class SourceVolume:
             positions=header.positions,
             placement=header.placement,
             missing=tuple(missing),
-            intensity=Intensity(low=lows[0], high=highs[0], lows=lows, highs=highs),
+            intensity=intensity,
             valid=(rows.start, rows.stop, columns.start, columns.stop) if self.source.bar else None,
         )
         pixels = self._voxels(nearest_trusted(missing, judged))
@@ -191,8 +223,10 @@ class SourceVolume:
             values[z - zs.start] = self.read(range(other, other + 1), *box[1:])[0]
         return values
 
-    def _missing(self, slices: Mapping[int, SliceStatistics], typical: TypicalSlice) -> list[int]:
+    def _missing(self, judged: range) -> list[int]:
         """Return which of these slices cannot be trusted."""
-        missing = {z for z in slices if z in self._corrected(z).missing}
-        untrusted = untrusted_slices(self._corrected(min(slices)), doubtful(slices, typical, missing))
-        return sorted(missing.union(untrusted).intersection(slices))
+        slices = dict(zip(judged, self.measured(judged), strict=True))
+        missing = {z for z in judged if z in self._corrected(z).missing}
+        by_reason = doubtful(slices, self.source.shape[0], self._typical_of, missing)
+        untrusted = untrusted_slices(self._corrected(judged.start), by_reason)
+        return sorted(missing.union(untrusted).intersection(judged))

@@ -6,14 +6,16 @@
   widened by a part of its field, as by charging (`locally_changed`).
 * A *doubtful* slice is identical to the previous one, uniform between slices that are not, or faint or
   saturated between slices that show the specimen. Elsewhere, such a slice may be plain resin or padding.
-* Results depend only on a slice, its neighbours and a fixed sample of the volume (`typical_slices`), so any
-  part of a volume can be processed alone (`on_demand`).
+* Verdicts depend only on the slices nearby (`PART`). Ranges depend on a slice's neighbours and on a fixed
+  sample of the volume (`typical_slices`), so any part of a volume can be processed alone (`on_demand`).
+* These ranges follow the content of a volume. Models of revision 2 and later use `matched_ranges` instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -26,7 +28,9 @@ from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.intensity import INPUT_LIMIT
 
 TYPICAL = 16
-"""Number of evenly spaced slices that represent a volume."""
+"""Number of evenly spaced slices that represent a volume, or a part of it."""
+PART = 64
+"""Slices are judged in parts of this length, by the typical slices of that part and the adjacent ones."""
 BLANK = 0.05
 """A slice whose range is at most this fraction of the median slice's is blank."""
 FAINT = 0.2
@@ -58,6 +62,7 @@ class SliceStatistics:
     * clipped: the fraction of pixels at the more frequent extreme.
     * digest: a fingerprint of the values.
     * median: that of the pixels that show specimen; NaN in a small field.
+    * cells: the fields of `same_tissue.Cells`, (4, cells).
     """
 
     low: float
@@ -69,6 +74,7 @@ class SliceStatistics:
     tissue: tuple[float, float]
     extent: tuple[float, float]
     median: float = np.nan
+    cells: NDArray[np.float64] = field(default_factory=lambda: np.empty((4, 0)), compare=False)
 
     @property
     def width(self) -> float:
@@ -111,20 +117,32 @@ class TypicalSlice:
         return plane.clipped > SATURATED + self.clipped
 
 
-def typical_slices(count: int) -> list[int]:
-    """Return the numbers of the slices that represent a volume of `count` slices."""
-    return [int(z) for z in np.unique(np.linspace(0, count - 1, TYPICAL).round())]
+def typical_slices(slices: range) -> list[int]:
+    """Return the numbers of the slices that represent these."""
+    return [slices[int(index)] for index in np.unique(np.linspace(0, len(slices) - 1, TYPICAL).round())]
 
 
 def doubtful(
-    slices: Mapping[int, SliceStatistics], typical: TypicalSlice, missing: Collection[int] = ()
+    slices: Mapping[int, SliceStatistics],
+    count: int,
+    typical_of: Callable[[range], TypicalSlice],
+    missing: Collection[int] = (),
 ) -> dict[str, list[int]]:
-    """Return the numbers of blank, repeated and saturated slices, and of uniform ones at the `ENDS`."""
+    """Return the numbers of blank, repeated and saturated slices, and of uniform ones at the `ENDS`.
+
+    The volume has `count` slices, and `typical_of` describes a part of it.
+    """
+
+    @cache
+    def typical_around(part: int) -> TypicalSlice:
+        return typical_of(range(max((part - 1) * PART, 0), min((part + 2) * PART, count)))
+
     by_reason: dict[str, list[int]] = {ENDS: [], "blank": [], "repeated": [], "saturated": []}
     last = None
     for z, plane in slices.items():
         if z in missing:
             continue
+        typical = typical_around(z // PART)
         if not plane.width and not typical.around(z):
             by_reason[ENDS].append(z)
         elif not plane.width or (plane.width <= BLANK * typical.width and typical.is_inside_specimen(z)):

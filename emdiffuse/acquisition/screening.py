@@ -12,10 +12,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import lru_cache, partial
-from itertools import chain, product
+from itertools import chain, groupby, product
 from math import ceil, prod, sqrt
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
@@ -23,10 +23,12 @@ from emdiffuse.acquisition.damage import Appearance, appearance_of, damaged_regi
 from emdiffuse.acquisition.damage_mask import check_damage_mask, marked_share
 from emdiffuse.acquisition.local_repair import REACH, Repaired
 from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
+from emdiffuse.acquisition.same_tissue import Cells, change_between, measure_cells
 from emdiffuse.acquisition.slice_comparison import MAX_LAG, Comparer, Comparison, Features, features_of
 from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box, central_box, intersect, overlaps, relative_to, shape_of
+from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.sampling import central_windows, tissue_field, tissue_region, widened
 from emdiffuse.imaging.warping import Image, binned
@@ -44,6 +46,8 @@ READ_DEPTH, READ_SIDE = 64, 512
 """Slices, and pixels along a side, that are read at once."""
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
+NEARLY_FULL_SCALE = 0.25
+"""Difference from a full scale that is taken for an error of measurement, relative to the contrast."""
 EXPLAINED = 0.2
 """Fraction of a slice that a mask must mark to explain why it is blurred or unlike its neighbours."""
 DESCRIPTIONS = {
@@ -122,7 +126,10 @@ def _decide(
         source.name,
         _describe(source, remaining),
     )
-    return Corrections(missing, inverted, _inversion_level(usable, inverted, source.dtype), repaired)
+    levels: list[float] = []
+    for run, neighbours in _inverted_runs(list(usable), inverted):
+        levels += [_inversion_level(source, region, run, neighbours, usable)] * len(run)
+    return Corrections(missing, inverted, tuple(levels), repaired)
 
 
 def _not_masked(source: Source, mask: Source, region: Region, odd: OddSlices) -> OddSlices:
@@ -192,7 +199,7 @@ def classify(
 
     @lru_cache(8)
     def reread(z: int) -> Features:
-        return features_of(_previews(source, region, range(z, z + 1))[0].thumbnail)
+        return features_of(_thumbnail(source, region, z))
 
     cuts = present[:1] * (zs.start > 0) + present[-1:] * (zs.stop < count)
     odd = find_odd_slices(compared, reread, cuts)
@@ -216,17 +223,51 @@ def _describe(source: Source, odd: OddSlices) -> str:
     return "; ".join(clauses)
 
 
-def _inversion_level(medians: Mapping[int, float], inverted: Sequence[int], dtype: np.dtype[Any]) -> float:
-    """Estimate the sum of a value and its inverse; for integers, snap to a nearby full scale."""
-    normal = medians.keys() - set(inverted)
-    if not (inverted and normal):
+def _inverted_runs(usable: Sequence[int], inverted: Sequence[int]) -> Iterator[tuple[list[int], list[int]]]:
+    """Yield each run of inverted slices, and the normal slices before and after it."""
+    for is_inverted, group in groupby(usable, set(inverted).__contains__):
+        if is_inverted:
+            run = list(group)
+            before = [z for z in usable if z < run[0]][-1:]
+            after = [z for z in usable if z > run[-1]][:1]
+            yield run, before + after
+
+
+def _inversion_level(
+    source: Source,
+    region: Region,
+    run: Sequence[int],
+    neighbours: Sequence[int],
+    medians: Mapping[int, float],
+) -> float:
+    """Estimate the sum of a value and its inverse, from the same tissue at the ends of a run of slices.
+
+    For integers, a full scale is preferred if it explains the slices nearly as well.
+    """
+    if not neighbours:
         return 0.0
-    level = float(np.median([medians[z] for z in inverted]) + np.median([medians[z] for z in normal]))
-    if dtype.kind == "f":
+    levels = []
+    contrasts = []
+    for neighbour in neighbours:
+        end = run[0] if neighbour < run[0] else run[-1]
+        normal = _thumbnail(source, region, neighbour)
+        change = change_between(_cells(normal), _cells(-_thumbnail(source, region, end)))
+        levels.append(change.before - change.after if change else medians[neighbour] + medians[end])
+        contrasts.append(float(np.std(normal, where=~fill(normal))))
+    level = float(np.mean(levels))
+    if source.dtype.kind == "f":
         return level
     full_scale = float(FULL_SCALES[np.abs(FULL_SCALES - level).argmin()])
-    spread = max(float(np.ptp([medians[z] for z in normal])), 16.0)
-    return full_scale if abs(level - full_scale) <= 2 * spread else float(round(level))
+    tolerance = NEARLY_FULL_SCALE * max(contrasts) + float(np.ptp(levels)) / 2
+    return full_scale if abs(level - full_scale) <= tolerance else float(round(level))
+
+
+def _cells(thumbnail: Image) -> Cells:
+    return Cells(*measure_cells(thumbnail, fill(thumbnail), 1))
+
+
+def _thumbnail(source: Source, region: Region, z: int) -> Image:
+    return _previews(source, region, range(z, z + 1))[0].thumbnail
 
 
 def _compare(

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.acquisition.matched_ranges import matched_ranges
 from emdiffuse.acquisition.ranges import (
     SliceStatistics,
     TypicalSlice,
@@ -34,6 +35,7 @@ from emdiffuse.acquisition.ranges import (
     typical_slices,
     warn_low_contrast,
 )
+from emdiffuse.acquisition.same_tissue import measure_cells
 from emdiffuse.imaging.fill import fill
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import CHUNK, SHARD, Box, shard_shape
@@ -55,19 +57,24 @@ FAR = 4.0
 """Particles are further from the median than the other pixels on their side by more than this factor."""
 BLOCK, STRUCTURE = 8, 2.5
 """Side of blocks, and how much more their means vary on tissue than they would with white noise alone."""
+EDGE = 8
+"""Width of the zone beside fill in which an alignment may have mixed it with the tissue, in pixels."""
 
 
 class _Sample(NamedTuple):
     """What is kept of one part of a slice.
 
-    * values, fill: the finite pixels on the sampling grid, and which of them are fill.
+    * values, fill, edge: the finite pixels on the sampling grid, which are fill, and which lie near fill.
     * structure: how much neighbouring blocks differ, relative to white noise.
+    * cells: see `same_tissue`.
     * digest: a fingerprint of values and positions; parts are combined by exclusive or.
     """
 
     values: NDArray[Any]
     fill: NDArray[np.bool_]
+    edge: NDArray[np.bool_]
     structure: NDArray[np.float64]
+    cells: NDArray[np.float64]
     digest: int
 
 
@@ -116,11 +123,26 @@ def _sample(plane: NDArray[Any], corner: tuple[int, int], size: Sequence[int], v
     rows, columns = (max(side.stop - start, 0) for side, start in zip(valid, corner, strict=True))
     plane = plane[:rows, :columns]  # the data bar follows the image
     grid = tuple(slice(-start % step, None, step) for start in corner)
-    values, filled = plane[grid].ravel(), fill(plane)[grid].ravel()
-    if plane.dtype.kind == "f":
-        known = np.isfinite(values)
-        values, filled = values[known], filled[known]
-    return _Sample(values, filled, _structure(plane, step), int.from_bytes(digest.digest(), "big"))
+    filled = fill(plane)
+    near_fill = _near(filled)
+    finite = np.isfinite(plane[grid])
+    return _Sample(
+        values=plane[grid][finite],
+        fill=filled[grid][finite],
+        edge=near_fill[grid][finite],
+        structure=_structure(plane, step),
+        cells=measure_cells(plane, near_fill, step),
+        digest=int.from_bytes(digest.digest(), "big"),
+    )
+
+
+def _near(filled: NDArray[np.bool_]) -> NDArray[np.bool_]:
+    """Return the mask of the pixels within `EDGE` of fill."""
+    if not filled.any():
+        return filled
+    from emdiffuse.imaging.morphology import dilate  # loads OpenCV, which few images need
+
+    return dilate(filled, EDGE)
 
 
 def _structure(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
@@ -137,10 +159,10 @@ def _structure(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
 def _measured(samples: Sequence[_Sample]) -> SliceStatistics:
     """Measure a slice from the samples of all its parts."""
     *arrays, digests = zip(*samples, strict=True)
-    values, fill, structure = map(np.concatenate, arrays)
+    values, fill, edge, structure, cells = (np.concatenate(parts, -1) for parts in arrays)
     tissue = extent = low, high = np.nan, np.nan
     clipped, ends = 1.0, (0.0, 0.0)
-    specimen = values[~fill]
+    specimen = _specimen(values, fill, edge)
     if len(specimen) > MIN_SPECIMEN * len(values) or _is_small_specimen(specimen):
         low, high = np.percentile(specimen, [LOW, HIGH], method="inverted_cdf").astype(float)
         extent = _extent(specimen, low, high)
@@ -152,7 +174,18 @@ def _measured(samples: Sequence[_Sample]) -> SliceStatistics:
         ends = (float(values.min()), float(values.max()))
         clipped = max(float(np.mean(values == end)) for end in ends)
     median = float(np.median(specimen)) if len(specimen) >= STEADY_SAMPLES else np.nan
-    return SliceStatistics(low, high, *ends, clipped, reduce(xor, digests), tissue, extent, median)
+    return SliceStatistics(low, high, *ends, clipped, reduce(xor, digests), tissue, extent, median, cells)
+
+
+def _specimen(values: NDArray[Any], fill: NDArray[np.bool_], edge: NDArray[np.bool_]) -> NDArray[Any]:
+    """Return the samples that are neither fill, nor evidently a mixture of fill and tissue at its edge."""
+    inner = values[~edge]
+    if 2 * len(inner) <= np.count_nonzero(~fill):  # the fill is scattered, as in an image of few counts
+        return np.asarray(values[~fill])
+    lowest, highest = np.float64(inner.min()), np.float64(inner.max())
+    margin = (highest - lowest) / 4
+    mixed = (values < lowest - margin) | (values > highest + margin)
+    return np.asarray(values[~fill & ~mixed])
 
 
 def _is_small_specimen(values: NDArray[Any]) -> bool:
@@ -197,11 +230,14 @@ class Statistics:
     @property
     def typical(self) -> TypicalSlice:
         """The reference statistics of the volume."""
-        return TypicalSlice.of({z: self.slices[z] for z in typical_slices(len(self.slices))})
+        return self._typical_of(range(len(self.slices)))
+
+    def _typical_of(self, slices: range) -> TypicalSlice:
+        return TypicalSlice.of({z: self.slices[z] for z in typical_slices(slices)})
 
     def doubtful(self, missing: Collection[int] = ()) -> dict[str, list[int]]:
         """Return the numbers of blank, repeated and saturated slices, by reason; see the function."""
-        return doubtful(dict(enumerate(self.slices)), self.typical, missing)
+        return doubtful(dict(enumerate(self.slices)), len(self.slices), self._typical_of, missing)
 
     def locally_changed(self, missing: Collection[int]) -> list[int]:
         """Return the numbers of the slices whose range is set by a part of their field; see the function."""
@@ -229,6 +265,8 @@ class Statistics:
         uniform = bool((ranges == ranges[:, :1]).all())
         low, high = (ranges[:, 0] if uniform else np.median(ranges, axis=1)).tolist()
         lows, highs = ((), ()) if uniform else map(tuple, ranges.tolist())
-        return Intensity(
+        intensity = Intensity(
             minimum=lowest, maximum=highest, low=low, high=high, lows=lows, highs=highs, invert=invert
         )
+        matched = None if images else matched_ranges(self.slices, missing)
+        return intensity if matched is None else intensity.with_matched(*matched)

@@ -23,17 +23,19 @@ from emdiffuse.stores.intensity import cast_to
 class Corrections:
     """Slices to mark as `missing`, and `inverted` slices, which are read as ``level - value``.
 
-    `repaired` are the slices in which local damage was detected and is filled in.
+    `levels` has an entry for each inverted slice. `repaired` are the slices in which local damage was
+    detected and is filled in.
     """
 
     missing: tuple[int, ...] = ()
     inverted: tuple[int, ...] = ()
-    level: float = 0.0
+    levels: tuple[float, ...] = ()
     repaired: tuple[int, ...] = ()
 
     def settings(self) -> dict[str, Any]:
         """Return the corrections as provenance settings; empty if there are none."""
-        inverted = {"inverted": list(self.inverted), "level": self.level} if self.inverted else {}
+        level = self.levels[0] if len(set(self.levels)) == 1 else list(self.levels)
+        inverted = {"inverted": list(self.inverted), "level": level} if self.inverted else {}
         numbers = {"missing": self.missing, "repaired": self.repaired}
         return {key: list(zs) for key, zs in numbers.items() if zs} | inverted
 
@@ -73,7 +75,8 @@ class Corrected(SourceView):
         above_bar = values[:, : max(self.valid[0].stop - y.start, 0)]
         for z, plane in enumerate(above_bar, z0):
             if z in self.corrections.inverted:
-                plane[:] = cast_to(self.corrections.level - plane.astype(np.float64), self.dtype)
+                level = self.corrections.levels[self.corrections.inverted.index(z)]
+                plane[:] = cast_to(level - plane.astype(np.float64), self.dtype)
         return values
 
 

@@ -29,6 +29,8 @@ MEDIAN_RADIUS = 2
 """Half width in pixels of the neighbourhood whose median replaces a hidden pixel."""
 INPAINT_PASSES = 4
 """Number of median passes that fill a particle from the outside in."""
+Ranges = tuple[tuple[float, ...], tuple[float, ...]]
+"""The low and the high end of the range of each slice."""
 
 
 class Intensity(BaseModel):
@@ -40,6 +42,9 @@ class Intensity(BaseModel):
     * distance, start: spacing of the entries and position of the first, in slices of a restored volume.
     * centres: the position of each entry instead, if they are unevenly spaced.
     * invert: whether networks see inverted contrast.
+    * matched, steady: the ranges in which the same tissue has the same value in neighbouring slices, and
+      these without flicker, if there is any; see `acquisition.matched_ranges`. Models use them instead of
+      `lows` and `highs` from revision 2 on. Separate images and the stores of earlier versions have none.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)
@@ -54,12 +59,17 @@ class Intensity(BaseModel):
     start: float = 0.0
     centres: tuple[float, ...] = ()
     invert: bool = False
+    matched: Ranges | None = None
+    steady: Ranges | None = None
 
     @model_validator(mode="after")
     def _check(self) -> Intensity:
         ranges = zip((self.low, *self.lows), (self.high, *self.highs), strict=True)
         if self.distance <= 0 or any(low >= high for low, high in ranges):
             raise ValueError("the intensity range is empty")
+        for lows, highs in filter(None, (self.matched, self.steady)):
+            if not lows or any(low >= high for low, high in zip(lows, highs, strict=True)):
+                raise ValueError("the intensity range is empty")
         return self
 
     @cached_property
@@ -93,6 +103,25 @@ class Intensity(BaseModel):
         low, high = self.ranges[:, min(entry, self.ranges.shape[1] - 1)].tolist()
         return Intensity(low=low, high=high, invert=self.invert)
 
+    def with_ranges(self, ranges: ArrayLike) -> Intensity:
+        """Return the facts with other `lows` and `highs`, (2, entries)."""
+        lows, highs = _as_tuples(ranges)
+        return self._replace(lows=lows, highs=highs)
+
+    def with_matched(self, matched: ArrayLike, steady: ArrayLike) -> Intensity:
+        """Return the facts with these ranges (2, entries) added."""
+        flickers = not np.array_equal(matched, steady)
+        return self._replace(matched=_as_tuples(matched), steady=_as_tuples(steady) if flickers else None)
+
+    def without_matched(self) -> Intensity:
+        """Return the facts without `matched` and `steady`."""
+        return self._replace(matched=None, steady=None)
+
+    def _replace(self, **changes: Any) -> Intensity:
+        """Return a changed copy; `model_copy` would keep the cached `ranges`."""
+        fields = {name: getattr(self, name) for name in Intensity.model_fields}
+        return Intensity.model_construct(**(fields | changes))
+
     def stretched(self, factor: float, start: float = 0.0) -> Intensity:
         """Return the facts of a volume with `factor` slices from one entry to the next, after `start`."""
         return self.model_copy(
@@ -102,6 +131,11 @@ class Intensity(BaseModel):
     def as_facts(self) -> dict[str, Any]:
         """Return JSON data, without default values."""
         return self.model_dump(mode="json", exclude_defaults=True)
+
+
+def _as_tuples(ranges: ArrayLike) -> Ranges:
+    lows, highs = np.asarray(ranges, np.float64).tolist()
+    return tuple(lows), tuple(highs)
 
 
 def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) -> NDArray[np.float64]:
@@ -165,7 +199,7 @@ def cast_to(values: NDArray[np.floating[Any]], dtype: np.dtype[Any]) -> NDArray[
     return values.astype(dtype)
 
 
-def firm_threshold(difference: NDArray[Any], tolerance: float) -> NDArray[Any]:
+def firm_threshold(difference: NDArray[Any], tolerance: float | NDArray[Any]) -> NDArray[Any]:
     """Apply a firm threshold: 0 within `tolerance`, unchanged beyond twice that, and a ramp in between."""
     return difference * np.clip(np.abs(difference) / tolerance - 1, 0, 1)
 

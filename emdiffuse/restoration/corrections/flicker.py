@@ -1,17 +1,20 @@
 """Remove the bands that slices of different brightness leave in a side view.
 
 A network sees only four slices and a small field, in which it cannot tell a brighter section from brighter
-tissue. Before it runs, each slice is therefore brought to the median brightness of the slices around it. It
-is scaled by the median of their intensity ranges, because its own would bring the band back.
+tissue. The flicker of a whole slice is therefore removed by its intensity range: the network sees the slice
+scaled by its matched range, and the result is mapped back by its steady one (`acquisition.matched_ranges`).
+Models before revision 2 scale each slice by the median of the ranges around it instead.
 
+What remains is the shading within a slice, which is brought to the median of the slices around it.
 A median along z keeps a steady drift and a lasting step. A median across cells keeps structures that only
-one slice shows, if they are narrower than about 100 pixels. Values are in network units.
+one slice shows, if they are narrower than about 100 pixels. Shading is in network units.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -34,7 +37,9 @@ def reference_slices(z: int, count: int) -> list[int]:
 
 
 def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
-    """Return a volume whose corrected slices are scaled by the median range of their `reference_slices`."""
+    """Return the input with the ranges by which the network sees it; see the module for earlier models."""
+    if plan.matched_ranges and volume.intensity.matched:
+        return plan.scaled(volume)
     if not plan.corrects_slices:
         return volume
     ranges = volume.intensity.ranges
@@ -43,6 +48,39 @@ def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
     lows, highs = np.where([plan.corrects(z) for z in range(ranges.shape[1])], steady, ranges).tolist()
     intensity = Intensity.model_validate(volume.intensity.as_facts() | {"lows": lows, "highs": highs})
     return replace(volume, facts=volume.facts.model_copy(update={"intensity": intensity}))
+
+
+def result_intensity(plan: Plan, volume: Volume) -> Intensity:
+    """Return the ranges by which the result is mapped back at the input slices."""
+    intensity = with_steady_ranges(plan, volume).intensity
+    if _removes_flicker(plan, intensity):
+        return intensity.with_ranges(_steady(plan, intensity))
+    return intensity
+
+
+def without_flicker(plan: Plan, volume: Volume, z: int, values: NDArray[Any]) -> NDArray[Any]:
+    """Return pixels of a slice with the brightness and contrast that the result has there."""
+    if not _removes_flicker(plan, volume.intensity):
+        return values
+    low, high = volume.intensity.ranges[:, z]
+    steady_low, steady_high = _steady(plan, volume.intensity, slice(z, z + 1))[:, 0]
+    if (low, high) == (steady_low, steady_high):
+        return values
+    gain = (steady_high - steady_low) / (high - low)
+    return np.asarray((values.astype(np.float64) - low) * gain + steady_low)
+
+
+def _removes_flicker(plan: Plan, intensity: Intensity) -> bool:
+    """Return whether there is flicker, and the result need not reproduce the slices as they were measured."""
+    return plan.matched_ranges and plan.trust is not None and intensity.steady is not None
+
+
+def _steady(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> NDArray[np.float64]:
+    """Return the ranges (2, N) from which as much flicker is removed as the sampler's strength says."""
+    assert intensity.steady is not None
+    matched = intensity.ranges[:, slices]
+    steady = np.array([side[slices] for side in intensity.steady])
+    return np.asarray(matched + plan.sampler.strength * (steady - matched))
 
 
 def cell_means(

@@ -29,6 +29,7 @@ from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import gaussian, upsample
 from emdiffuse.restoration.corrections.fades import Fade, Fades, pixel_weights
+from emdiffuse.restoration.corrections.flicker import without_flicker
 from emdiffuse.restoration.corrections.margins import in_margins, lacking
 from emdiffuse.restoration.corrections.passthrough import Passthrough
 from emdiffuse.restoration.corrections.reach import (
@@ -94,7 +95,7 @@ def add_parts(total: Tensor, box: Box, parts: Iterable[Part]) -> Tensor:
 @device_errors(SMALLER_BATCH)
 def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Box) -> NDArray[Any]:
     """Return a box (z, y, x) of the output called `name`; `volume` is the plan's input."""
-    assembly, zs = _Assembly(plan, volume, read_sums, box[1:]), box[0]
+    assembly, zs = _Assembly(plan, plan.scaled(volume), read_sums, box[1:]), box[0]
     result = np.empty(shape_of(box), np.float32 if name in ("uncertainty", REMOVED) else volume.array.dtype)
     for start in range(zs.start, zs.stop, SLAB):
         result[start - zs.start :][:SLAB] = assembly.output(name, slice(start, min(start + SLAB, zs.stop)))
@@ -212,7 +213,8 @@ class _Assembly:
                 continue
             window = slice(first - padded.start, first - padded.start + len(weights))
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
-            residual = _like(values, self._slice(self.volume, z)) - average
+            measured = without_flicker(self.plan, self.volume, z, self._slice(self.volume, z))
+            residual = _like(values, measured) - average
             if (hidden := lacking(self.plan, self.volume, z, self.sides)).any():  # nothing was measured there
                 residual.masked_fill_(upload(hidden, values.device), 0)
             shares = consistency * weights / np.sum(weights**2)

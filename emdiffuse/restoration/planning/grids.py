@@ -77,6 +77,7 @@ def output_intensity(measured: Intensity, grid: SliceGrid | ImageStack) -> Inten
     """Return the intensity scaling of the output slices, from that of the real ones."""
     if isinstance(grid, ImageStack):
         return measured
+    measured = measured.without_matched()  # which describe the real slices
     if grid.offsets:
         centres = tuple(float(grid.centre(real)) for real in range(grid.slices))
         return measured.model_copy(update={"centres": centres})

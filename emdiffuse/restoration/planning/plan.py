@@ -80,6 +80,7 @@ class Plan(Record):
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * cubic: whether gaps of less than two pixels get cubic interpolation, which beats the network there.
+    * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
     * skipped: estimated share of the tiles that need no network call; see `skipping`.
     * folder: that of the plan and its stores; not written.
@@ -108,6 +109,7 @@ class Plan(Record):
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
     cubic: bool = added_field(False)
+    matched_ranges: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
     skipped: float = added_field(0.0, ge=0, le=1)
     folder: Path = Field(Path(), exclude=True)
@@ -183,6 +185,14 @@ class Plan(Record):
     def replaces(self, z: int) -> bool:
         """Return whether the result shows a slice denoised."""
         return bool(_of_slice(self.replaced, z) and self.denoised_share(z))
+
+    def scaled(self, volume: Volume) -> Volume:
+        """Return the input with the intensity ranges by which the model sees it."""
+        measured = volume.intensity
+        if not self.matched_ranges or measured.matched in (None, (measured.lows, measured.highs)):
+            return volume
+        intensity = measured.with_ranges(np.array(measured.matched))
+        return replace(volume, facts=volume.facts.model_copy(update={"intensity": intensity}))
 
     def interpolates(self, gap: int) -> bool:
         """Return whether a gap is filled by cubic interpolation instead of the network."""
@@ -284,7 +294,9 @@ def open_input(plan: Plan) -> Volume:
             cached = slices  # so that no chunk is decoded twice
         annotations = Annotations(slices, volume.valid, str(volume.path), plan.single_images)
     tissue = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
-    return replace(volume, array=cast(Array, cached), annotations=annotations, tissue_mask=tissue)
+    return replace(
+        plan.scaled(volume), array=cast(Array, cached), annotations=annotations, tissue_mask=tissue
+    )
 
 
 def restored_voxel_size(plan: Plan, volume: Volume | Header | None = None) -> tuple[float, float, float]:

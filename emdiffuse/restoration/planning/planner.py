@@ -36,7 +36,7 @@ from emdiffuse.models.description import (
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.corrections.flicker import with_steady_ranges
+from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import SliceTrust, denoising, judges_slices, volume_trust
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.footprint import memory_mb
@@ -176,6 +176,7 @@ def prepare(
         denoised=denoised or 1.0,
         trust=None if cubic else volume_trust(volume, description, sampler, grid.thick),
         cubic=cubic,
+        matched_ranges=description.revision >= 2,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
@@ -227,7 +228,7 @@ def _denoiser_link(settings: Restoration, folder: Path | None) -> Link | None:
 def with_facts(plan: Plan, volume: Volume) -> Plan:
     """Return a plan with the missing slices and intensity ranges of a volume, or of its measured part."""
     plan = plan.model_copy(update={"missing": volume.facts.missing})
-    intensity = output_intensity(with_steady_ranges(plan, volume).intensity, plan.grid.z)
+    intensity = output_intensity(result_intensity(plan, volume), plan.grid.z)
     return plan.model_copy(update={"facts": plan.facts.model_copy(update={"intensity": intensity})})
 
 

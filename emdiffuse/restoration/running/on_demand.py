@@ -217,7 +217,7 @@ def _around(
         if first <= min(needed) and max(needed) <= last:
             hidden = annotations and annotations.reading(volume.array)
             plan = with_facts(trust.plan_for(range(first, last + 1)), volume)
-            return plan, replace(volume, annotations=hidden, tissue_mask=tissue)
+            return plan, replace(plan.scaled(volume), annotations=hidden, tissue_mask=tissue)
         first, last = min(first, *needed), max(last, *needed)
 
 

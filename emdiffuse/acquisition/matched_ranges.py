@@ -1,0 +1,241 @@
+"""Give the slices of a volume intensity ranges in which the same tissue has the same value.
+
+1. Each slice is compared with the preceding one (`same_tissue`).
+2. *Flicker* is what distinguishes a slice from the median of those around it, so drift and lasting jumps are
+   not flicker. It counts only if it clearly exceeds the error of the comparison.
+3. The *steady* range of a slice is that without flicker. It follows jumps of brightness or contrast at once.
+   Otherwise it covers the content of the nearby slices, and changes so slowly that a network does not notice.
+4. The *matched* range is the steady range with the flicker of the slice.
+
+A network sees each slice scaled by its matched range. Mapping the result back by the steady range removes
+the flicker. Missing and uniform slices are skipped; both ranges depend on `REACH` of the others on each side.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import lru_cache
+from itertools import pairwise
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.acquisition.ranges import SliceStatistics
+from emdiffuse.acquisition.same_tissue import Cells, Change, change_between
+from emdiffuse.stores.intensity import firm_threshold
+
+FLICKER_REACH, OUTLIER_REACH, BLEND_REACH = 4, 2, 6
+"""Slices on each side that define the flicker, that outvote an unusual range, and that a range covers."""
+REACH = FLICKER_REACH + OUTLIER_REACH + 2 * BLEND_REACH + 2
+NEAREST = 2
+"""Slices on each side from which a single flickering slice must differ."""
+RESTLESS = (2.5, 4.0)
+"""Usual second difference along z, in standard errors, over which slices begin to count as flickering."""
+SIGNIFICANT, CERTAIN = 2.0, 3.0
+"""Standard errors up to which flicker, and a jump, are ignored; they count in full from twice as many."""
+SMALLEST_ERROR, SMALLEST_JUMP = 0.005, 0.08
+"""Lower limits for changes of the contrast, and of the brightness relative to it. Tissue itself changes."""
+CONTRAST = 0.2
+"""Standard deviation of a slice, as a fraction of its range."""
+PLAIN, TEXTURED, PLAIN_WIDENING = 0.0, 0.15, 4.0
+"""The range of a slice is widened by up to this factor as its `Cells.texture` falls to that of plain resin,
+whose noise would otherwise get the contrast of tissue."""
+Values = NDArray[np.float64]
+
+
+class MatchedRanges(NamedTuple):
+    """Low and high of each slice (2, N), with its flicker and without."""
+
+    matched: Values
+    steady: Values
+
+
+class _Mapping(NamedTuple):
+    """The mapping ``gain * intensity + offset``, for each slice."""
+
+    gain: Values
+    offset: Values
+
+    def __call__(self, intensities: Values) -> Values:
+        return self.gain * intensities + self.offset
+
+    def undo(self, intensities: Values) -> Values:
+        return (intensities - self.offset) / self.gain
+
+
+class _Changes(NamedTuple):
+    """The `Change` from the preceding slice to each slice; there is none for the first."""
+
+    before: Values
+    after: Values
+    gain: Values
+    level_error: Values
+    gain_error: Values
+
+    @property
+    def mapping(self) -> _Mapping:
+        return _Mapping(self.gain, self.after - self.gain * self.before)
+
+
+def usable_slices(slices: Sequence[SliceStatistics], missing: Collection[int]) -> list[int]:
+    """Return the indices of the slices that are neither `missing` nor uniform."""
+    left_out = set(missing)
+    return [z for z, plane in enumerate(slices) if plane.width > 0 and z not in left_out]
+
+
+def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] = ()) -> MatchedRanges | None:
+    """Return the ranges of consecutive slices, into which `missing` indexes; None if none has an image."""
+    numbers = usable_slices(slices, missing)
+    if not numbers:
+        return None
+    usable = [slices[z] for z in numbers]
+    own = np.array([_own_range(plane) for plane in usable]).T
+    contrast = CONTRAST * np.array([plane.width for plane in usable])
+    rows = [_no_change(usable[0]), *(_change(*pair) for pair in pairwise(usable))]
+    changes = _Changes(*np.array(rows).T)
+
+    correction = _flicker_correction(changes, contrast)
+    jumps = _jumps(changes, correction, contrast)
+    steady = _slowly_changing(correction(own), jumps)
+    matched = correction.undo(steady)
+
+    def for_all_slices(ranges: Values) -> Values:
+        sides = (np.interp(np.arange(len(slices)), numbers, side) for side in ranges)
+        return np.array([[float(f"{end:.9g}") for end in side] for side in sides])
+
+    return MatchedRanges(for_all_slices(matched), for_all_slices(steady))
+
+
+def _own_range(plane: SliceStatistics) -> tuple[float, float]:
+    """Return the range that the content of a slice needs."""
+    texture = Cells(*plane.cells).texture
+    if np.isnan(texture):
+        return plane.low, plane.high
+    widening = float(np.interp(texture, (PLAIN, TEXTURED), (PLAIN_WIDENING, 1)))
+    margin = (widening - 1) * plane.width / 2
+    return plane.low - margin, plane.high + margin
+
+
+def _no_change(plane: SliceStatistics) -> Change:
+    middle = (plane.low + plane.high) / 2
+    return Change(middle, middle, 1.0, 0.0, 0.0)
+
+
+@lru_cache(8 * REACH)  # a volume that is read on demand asks for overlapping parts
+def _change(first: SliceStatistics, second: SliceStatistics) -> Change:
+    """Return the change between two slices; without common tissue, there is none that could be measured."""
+    change = change_between(Cells(*first.cells), Cells(*second.cells))
+    if change is not None:
+        return change
+    gap = max(first.low, second.low) - min(first.high, second.high)
+    if gap < max(first.width, second.width):
+        return _no_change(second)
+    # No range could serve both, so each keeps its own.
+    before, after = ((plane.low + plane.high) / 2 for plane in (first, second))
+    return Change(before, after, second.width / first.width, 0.0, 0.0)
+
+
+def _neighbours(values: Values, reach: int) -> Values:
+    """Return the values (..., N) around each slice, (..., 2 * reach + 1, N); the ends are repeated."""
+    count = values.shape[-1]
+    indices = np.arange(count) + np.arange(-reach, reach + 1)[:, None]
+    return values[..., indices.clip(0, count - 1)]
+
+
+def _from_neighbours(steps: _Mapping, reach: int) -> _Mapping:
+    """Chain the steps between slices into mappings (2 * reach + 1, N) from the neighbours to each slice."""
+    count = len(steps.gain)
+    # Beyond the ends, nothing changes.
+    gain = np.pad(steps.gain, reach, constant_values=1)
+    offset = np.pad(steps.offset, reach)
+    gains = np.ones((2 * reach + 1, count))
+    offsets = np.zeros_like(gains)
+    for distance in range(1, reach + 1):
+        earlier = reach - distance
+        step = slice(earlier + 1, earlier + 1 + count)
+        gains[earlier] = gains[earlier + 1] * gain[step]
+        offsets[earlier] = offsets[earlier + 1] + gains[earlier + 1] * offset[step]
+        later = reach + distance
+        step = slice(later, later + count)
+        gains[later] = gains[later - 1] / gain[step]
+        offsets[later] = offsets[later - 1] - gains[later] * offset[step]
+    return _Mapping(gains, offsets)
+
+
+def _flicker_correction(changes: _Changes, contrast: Values) -> _Mapping:
+    """Return the mapping that gives each slice the median brightness and contrast of those around it."""
+    neighbours = _from_neighbours(changes.mapping, FLICKER_REACH)
+    level = changes.after
+    level_error = np.maximum(changes.level_error, SMALLEST_ERROR * contrast)
+    shift = _flicker(neighbours.undo(level) - level, level_error)
+    gain_error = np.maximum(changes.gain_error, SMALLEST_ERROR)
+    gain = _as_gain(_flicker(_as_excess(1 / neighbours.gain), gain_error))
+    return _Mapping(gain, (1 - gain) * level + shift)
+
+
+def _flicker(differences: Values, errors: Values) -> Values:
+    """Return by how much each slice must change, from the `differences` of its neighbours to it.
+
+    `errors` (N,) are those of the steps between slices. Among steady slices, one must differ significantly
+    from most of the nearest ones. Where all slices flicker, each gets the median of a longer run.
+    """
+    own = FLICKER_REACH
+    nearest = slice(own - NEAREST, own + NEAREST + 1)
+    # Errors are added in full, since a growing structure biases consecutive steps in the same way.
+    totals = np.cumsum(_neighbours(errors, FLICKER_REACH), 0)
+    tolerance = SIGNIFICANT * np.maximum(np.abs(totals - totals[own]), errors)
+    isolated = np.median(firm_threshold(differences, tolerance)[nearest], 0)
+
+    count = len(errors)
+    numbers = np.arange(count) + np.arange(-FLICKER_REACH, FLICKER_REACH + 1)[:, None]
+    inside = (numbers >= 0) & (numbers < count)
+    general = np.nanmedian(np.where(inside, differences, np.nan), 0)
+
+    curvature = np.abs(differences[own - 1] + differences[own + 1]) / _neighbours(errors, 1)[1:].max(0)
+    curvature[[0, -1]] = 0
+    usual = np.nanmedian(np.where(inside, _neighbours(curvature, FLICKER_REACH), np.nan), 0)
+    share = np.interp(usual, RESTLESS, (0, 1))
+    return np.asarray(isolated + share * (general - isolated))
+
+
+def _jumps(changes: _Changes, correction: _Mapping, contrast: Values) -> _Mapping:
+    """Return the large and certain changes that remain between slices without flicker."""
+    of_preceding = _Mapping(*(_neighbours(values, 1)[0] for values in correction))
+    before = of_preceding(changes.before)
+    shift = correction(changes.after) - before
+    gain = changes.gain * correction.gain / of_preceding.gain
+    level_tolerance = np.maximum(CERTAIN * changes.level_error, SMALLEST_JUMP * contrast)
+    gain_tolerance = np.maximum(CERTAIN * changes.gain_error, SMALLEST_JUMP)
+    shift = firm_threshold(shift, level_tolerance)
+    gain = _as_gain(firm_threshold(_as_excess(gain), gain_tolerance))
+    return _Mapping(gain, (1 - gain) * before + shift)
+
+
+def _as_excess(gain: Values) -> Values:
+    """Return by how much a gain exceeds 1, or minus that of its inverse: nearly the logarithm, but exact."""
+    return np.where(gain > 1, gain - 1, 1 - 1 / gain)
+
+
+def _as_gain(excess: Values) -> Values:
+    factor = 1 + np.abs(excess)
+    return np.where(excess > 0, factor, 1 / factor)
+
+
+def _slowly_changing(ranges: Values, jumps: _Mapping) -> Values:
+    """Return ranges (2, N) that cover the usual ones nearby, and change slowly except at the jumps."""
+    nearby = _from_neighbours(jumps, OUTLIER_REACH)
+    usual = np.median(nearby(_neighbours(ranges, OUTLIER_REACH)), 1)
+
+    nearby = _from_neighbours(jumps, BLEND_REACH)
+    lows, highs = nearby(_neighbours(usual, BLEND_REACH))
+    covering = np.stack([lows.min(0), highs.max(0)])
+
+    weights = np.bartlett(2 * BLEND_REACH + 3)[1:-1]
+    candidates = nearby(_neighbours(covering, BLEND_REACH))
+    total = np.zeros_like(ranges)
+    for index, weight in enumerate(
+        weights
+    ):  # in a fixed order, so that a part of a volume gets the same bits
+        total += weight * candidates[:, index]
+    return np.asarray(total / weights.sum())

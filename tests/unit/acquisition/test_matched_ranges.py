@@ -1,0 +1,173 @@
+"""The same tissue gets the same value in neighbouring slices, whatever else changes along the stack."""
+
+import numpy as np
+import pytest
+import tifffile
+from scipy import ndimage
+
+from emdiffuse.acquisition import matched_ranges as matching
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.on_demand import SourceVolume
+from emdiffuse.acquisition.screening import classify, screened
+from emdiffuse.acquisition.statistics import Statistics, measure_image
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.stores.volume import open_volume
+
+RESIN = 180
+
+
+@pytest.fixture(scope="module")
+def tissue(specimen):
+    """Return 20 slices with a mean of 128 and a contrast of 25."""
+    slices = specimen[:60:3].astype(np.float32)
+    return 128 + 25 * (slices - slices.mean()) / slices.std()
+
+
+def noisy(stack, sigma=5):
+    return stack + np.random.default_rng(0).normal(0, sigma, stack.shape).astype(np.float32)
+
+
+def ranges_of(stack, missing=()):
+    return matching.matched_ranges([measure_image(plane) for plane in stack], missing)
+
+
+def in_units(stack, ranges):
+    low, high = ranges[..., None, None]
+    return 2 * (stack - low) / (high - low) - 1
+
+
+def flickering(stack, seed=0):
+    gain, offset = np.random.default_rng(seed).normal(size=(2, len(stack), 1, 1))
+    return 128 + (stack - 128) * (1 + 0.12 * gain) + 6 * offset
+
+
+def test_flicker_of_brightness_and_contrast_is_removed(tissue):
+    stack = flickering(tissue)
+    matched, steady = ranges_of(noisy(stack))
+    low, high = steady[..., None, None]
+    evened = low + (in_units(stack, matched) + 1) * (high - low) / 2
+    for statistic in (np.mean, np.std):
+        before, after = (
+            np.diff(statistic(each, (1, 2)) - statistic(tissue, (1, 2))) for each in (stack, evened)
+        )
+        assert after.std() < 0.4 * before.std()
+
+
+@pytest.mark.parametrize("change", ["none", "drift", "charging", "noisier slice", "resin first"])
+def test_other_changes_are_no_flicker(tissue, change):
+    stack = noisy(tissue)
+    if change == "drift":
+        stack += np.linspace(-30, 30, len(stack))[:, None, None]
+    elif change == "charging":
+        stack[[5, 8, 9], 20:80, 20:80] -= 60
+    elif change == "noisier slice":
+        stack[7] = noisy(tissue[7], 20)
+    elif change == "resin first":
+        stack[:8] = noisy(np.full_like(stack[:8], RESIN))
+    matched, steady = ranges_of(stack)
+    assert np.abs(matched - steady).mean(0).max() < 1
+
+
+@pytest.mark.parametrize("slope", [15, 200], ids=["gradually", "at once"])
+def test_resin_hardly_changes_its_value_where_the_specimen_begins(tissue, slope):
+    z, _, x = np.indices(tissue.shape)
+    stack = noisy(np.where(x < slope * (z - 9), tissue, RESIN))
+    matched, _ = ranges_of(stack)
+    resin = in_units(np.full((len(stack), 1, 1), RESIN), matched).ravel()
+    assert np.abs(np.diff(resin, 2)).max() < 0.05
+    assert np.abs(in_units(stack, matched)[14:]).mean() < 0.7
+
+
+@pytest.mark.parametrize(("gain", "offset"), [(1, 60), (5, 0), (0.2, 3000)])
+@pytest.mark.parametrize("side", [184, 24], ids=["measured", "too small to compare"])
+def test_ranges_follow_a_jump_at_once(tissue, gain, offset, side):
+    stack = noisy(tissue[:, :side, :side])
+    stack[10:] = gain * stack[10:] + offset + 1000 * (side == 24)
+    matched, steady = ranges_of(stack)
+    unit = in_units(stack, matched)
+    assert abs(unit[9].mean() - unit[10].mean()) < 0.2
+    assert unit[10].std() == pytest.approx(unit[9].std(), rel=0.25)
+    assert np.abs((matched - steady) / np.ptp(steady, axis=0)).max() < 0.02
+
+
+@pytest.fixture(scope="module")
+def long_stack(specimen):
+    slices = np.stack([specimen[abs(z % 120 - 60), :64, :64] for z in range(0, 400, 2)])
+    return noisy(flickering(slices.astype(np.float32)), 3).astype(np.float32)
+
+
+@pytest.mark.parametrize("change", ["appended", "replaced", "left out"])
+def test_distant_change_leaves_every_bit_of_the_ranges(long_stack, change):
+    slices = [measure_image(plane) for plane in long_stack[:70]]
+    before = np.array(matching.matched_ranges(slices[:60]))
+    if change == "appended":
+        after = matching.matched_ranges(slices)
+    elif change == "replaced":
+        after = matching.matched_ranges([*slices[:59], measure_image(3 * long_stack[0])])
+    else:
+        after = matching.matched_ranges(slices[:60], missing=[59])
+    unaffected = 59 - matching.REACH
+    np.testing.assert_array_equal(np.array(after)[..., :unaffected], before[..., :unaffected])
+    assert (np.array(after)[..., :60] != before).any()
+
+
+def test_verdict_on_a_faint_slice_ignores_distant_contrast(long_stack):
+    slices = [measure_image(plane) for plane in long_stack[:130]]
+    slices[20] = measure_image(long_stack[20] / 8)
+    brighter = [measure_image(20 * plane) for plane in long_stack[:4]] * 100
+    for stack in (slices, slices + brighter):
+        assert not Statistics(long_stack.dtype, stack).doubtful()["blank"]
+
+
+@pytest.mark.slow
+def test_part_of_a_volume_gets_the_ranges_of_the_whole(long_stack, tmp_path):
+    stack = long_stack.copy()
+    stack[[60, 61, 62, 75, 76, 130]] = 0
+    tifffile.imwrite(tmp_path / "raw.tif", stack, photometric="minisblack")
+    acquire(tmp_path / "raw.tif", (20, 10, 10), tmp_path / "a.ome.zarr", "a")
+    stored = open_volume(tmp_path / "a.ome.zarr")
+    assert stored.facts.missing == (60, 61, 62, 75, 76, 130)
+    source = SourceVolume(ArraySource(stack), (20, 10, 10), stored.made)
+    for z in (3, 61, 80, 128, 196):
+        part = source.measured_around(z, z).intensity
+        for name in ("matched", "steady"):
+            own, whole = (
+                np.array(getattr(each, name))[:, z - 3 : z + 4] for each in (part, stored.intensity)
+            )
+            np.testing.assert_array_equal(own, whole)
+
+
+def test_interpolated_edge_of_padding_is_no_tissue(tissue):
+    plane = noisy(tissue[0]) * 30 + 29000
+    aligned = ndimage.shift(np.pad(plane, 20), (0.4, 0.3), order=1)
+    assert measure_image(aligned).width == pytest.approx(measure_image(plane).width, rel=0.1)
+
+
+def test_each_inverted_slice_gets_the_brightness_of_its_neighbours(tissue):
+    intact = noisy(tissue + np.linspace(-15, 15, len(tissue))[:, None, None]) * 30 + 20000
+    stack = intact.copy()
+    stack[4] = 47000 - stack[4]
+    stack[15:17] = 49000 - stack[15:17]
+    corrected = screened(ArraySource(stack.astype(np.uint16))).read(0, len(stack))
+    assert np.abs((corrected - intact).mean((1, 2))).max() < 2 * 30
+
+
+@pytest.mark.parametrize("jitter", [1, 3])
+def test_jittering_platinum_cap_is_no_damage(tissue, jitter):
+    block = tissue[:10].copy()
+    block[:, :25] = 15
+    block[:, 25:45] = 245
+    shifts = np.random.default_rng(1).normal(0, jitter, (len(block), 2))
+    stack = [
+        ndimage.shift(plane, shift, order=1, mode="nearest")
+        for plane, shift in zip(block, shifts, strict=True)
+    ]
+    assert not classify(ArraySource(noisy(np.stack(stack), 8)))[0].damaged
+
+
+@pytest.mark.parametrize("height", [20, 33])
+def test_end_of_a_cell_is_not_another_magnification(specimen, height):
+    z, y, x = np.ogrid[0:50:5, :184, :184]
+    distance = np.sqrt((z + 130 - height) ** 2 + (y - 92) ** 2 + (x - 90) ** 2) - 130
+    stack = RESIN + np.clip(0.5 - distance / 3, 0, 1) * (specimen[:60:6].astype(np.float32) - RESIN - 30)
+    assert not classify(ArraySource(noisy(stack)))[0].unusable
