@@ -31,12 +31,14 @@ def has_few_counts(source: Source) -> bool:
     return bool(high > low)
 
 
-def avoid_rounding(source: Source) -> None:
-    """Read a source as float32 from now on if it has few counts, so that its restoration is not rounded."""
-    if source.auto_correct and has_few_counts(source):
-        source.dtype = source.stored = np.dtype(np.float32)
-        source.altered += "as float32 "
-        announce_float32(source.name)
+def avoid_rounding(source: Source) -> bool:
+    """Read a source as float32 from now on if it has few counts, and return whether it has."""
+    if not (source.auto_correct and has_few_counts(source)):
+        return False
+    source.dtype = source.stored = np.dtype(np.float32)
+    source.altered += "as float32 "
+    announce_float32(source.name)
+    return True
 
 
 def announce_float32(name: str) -> None:

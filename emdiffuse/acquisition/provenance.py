@@ -95,6 +95,7 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
         )
         settings |= pairs.selection
     else:
+        float32 = "float32" in recorded.settings if dataset.float32 == "auto" else bool(dataset.float32)
         settings = Conversion(
             within="" if dataset.combines or dataset.aligned_by else selection(dataset),
             reading=dataset.reading,
@@ -105,7 +106,7 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
             stripes=dataset.repairs_stripes,
             brightness=dataset.repairs_brightness,
             invert=dataset.invert,
-            float32=dataset.float32,
+            float32=float32,
             aligned_by=dataset.aligned_by,
         ).settings()
     from_files = (*FROM_FILES, "voxel_size") if not size or dataset.square_pixels else FROM_FILES

@@ -12,7 +12,7 @@ import typer
 from emdiffuse.cli.app import STAGES, TOOLS, Device, app, folder, text_or_file
 from emdiffuse.cli.options import Denoiser, TissueMask
 from emdiffuse.cli.values import parse_batch, parse_share, warn_obsolete
-from emdiffuse.config import Alignment, Calibration, Config, Dataset, Degrade, Model, Restoration
+from emdiffuse.config import Alignment, Calibration, Config, Dataset, Degrade, Model, Restoration, layout
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
@@ -45,6 +45,10 @@ Worker = Annotated[
         "finishes it.",
     ),
 ]
+Decided = Annotated[
+    Path | None,
+    typer.Option(help="Output of `decide`, whose sampler and models are used; they must lie beside MODEL."),
+]
 Lpips = Annotated[
     Path | None, typer.Option(help="AlexNet weights of torchvision (.pth): also measure LPIPS.")
 ]
@@ -57,6 +61,9 @@ def acquire(
     settings: Settings,
     worker: Worker = None,
     done: Done = None,
+    survey: Annotated[
+        bool, typer.Option("--survey", help="Also measure what the stage `decide` needs to know.")
+    ] = False,
     workers: Workers = None,
 ) -> None:
     """Convert a raw volume of any supported format, or image pairs, to OME-Zarr."""
@@ -65,6 +72,7 @@ def acquire(
     from emdiffuse.acquisition.acquire import warn_of_lost_tilt_angles
     from emdiffuse.acquisition.frames.sources import open_combined
     from emdiffuse.acquisition.image_pairs import acquire_pairs
+    from emdiffuse.acquisition.surveying import inspect_dataset
     from emdiffuse.readers.base import Source
 
     dataset = parse(Dataset, settings, f"datasets.{name}")
@@ -94,6 +102,8 @@ def acquire(
     elif dataset.source is not None:
         source: str | Source = dataset.source
         work = work_folder(out, "aligning")
+        findings = inspect_dataset(dataset, with_survey=survey and share is None)
+        dataset = dataset.but(float32=findings.float32)
         if dataset.aligned_by:
             from emdiffuse.enhance.inputs import aligned_images
 
@@ -110,7 +120,7 @@ def acquire(
             stripes=dataset.repairs_stripes,
             brightness=dataset.repairs_brightness,
             invert=dataset.invert,
-            float32=dataset.float32,
+            float32=findings.float32,
             reading=dataset.reading,
             override=override,
             thickness=dataset.slice_thickness,
@@ -264,6 +274,19 @@ def train(
 
 
 @app.command(rich_help_panel=STAGES)
+def decide(
+    dataset: Store,
+    run: Annotated[Path, typer.Argument(help="The folder of the run, whose `experiments` holds the models.")],
+    out: Path,
+    settings: Settings,
+) -> None:
+    """Choose the steps and models for a volume, from its instrument, voxel size and noise."""
+    from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
+
+    decide_restoration(dataset, parse(ProjectRequest, settings, "restoration"), run, out)
+
+
+@app.command(rich_help_panel=STAGES)
 def plan(
     dataset: Store,
     model: ModelFolder,
@@ -274,12 +297,15 @@ def plan(
     ] = None,
     tissue_mask: TissueMask = None,
     denoiser: Denoiser = None,
+    decision: Decided = None,
     workers: Annotated[int, typer.Option(min=1, hidden=True)] = 1,  # of earlier versions; no effect
 ) -> None:
     """Plan the restoration of a volume: tiles, settings and their hash."""
     from emdiffuse.restoration.planning.planner import make_plan
 
     restoration = parse(Restoration, settings, "restoration")
+    if decision is not None:
+        restoration, model, denoiser = _as_decided(decision, restoration, model)
     make_plan(dataset, model, restoration, out, calibration, tissue_mask=tissue_mask, denoiser=denoiser)
 
 
@@ -401,12 +427,16 @@ def check_dataset(
     device: Device = "auto",
     tissue_mask: TissueMask = None,
     denoiser: Denoiser = None,
+    decision: Decided = None,
 ) -> None:
     """Test a model on a dataset that it restores without ground truth."""
     from emdiffuse.enhance.check_files import check_dataset as run
 
     keep_freed_memory()
-    run(dataset, model, parse(Restoration, settings), out, device, tissue_mask, denoiser)
+    restoration = parse(Restoration, settings)
+    if decision is not None:
+        restoration, model, denoiser = _as_decided(decision, restoration, model)
+    run(dataset, model, restoration, out, device, tissue_mask, denoiser)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -455,9 +485,24 @@ def report(
     failures: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "[]",
 ) -> None:
     """Write the report: one HTML file with images, tables and parameters."""
+    from emdiffuse.decision.record import with_decisions
     from emdiffuse.evaluation.report.write import write_report
+    from emdiffuse.project.completion import complete
 
-    write_report(parse(Config, settings), results, experiments, out, json.loads(failures))
+    config = parse(Config, settings)
+    if not config.lists_all_models:  # those of the workflow do
+        config = complete(config)
+    write_report(with_decisions(config, results), results, experiments, out, json.loads(failures))
+
+
+def _as_decided(decision: Path, item: Restoration, model: Path) -> tuple[Restoration, Path, Path | None]:
+    """Return a restoration as it was decided, and its model and denoiser in the same run as `model`."""
+    from emdiffuse.decision.record import read_decision
+
+    item = read_decision(decision).applied_to(item)
+    run = model.parent.parent.parent
+    denoiser = layout.model(run, item.denoiser) if item.denoiser else None
+    return item, layout.model(run, item.model), denoiser
 
 
 def _share(worker: str | None) -> tuple[int, int] | None:

@@ -203,6 +203,11 @@ class Alignment(Section):
         "the model learns to preserve them.",
     )
 
+    @property
+    def moves_slices(self) -> bool:
+        """Whether the method aligns the slices of a volume, and does not only check them."""
+        return self.method not in ("auto", "check")
+
 
 class Pairs(Section):
     """Image pairs: the same fields imaged twice, noisy and clean, or at low and high resolution."""
@@ -273,7 +278,8 @@ class Dataset(Reading):
     )
     instrument: Literal["fib-sem", "sbf-sem", "serial-sections"] | None = added_field(
         None,
-        description="How the volume was acquired. This sets the defaults of `slice_thickness` (0 for "
+        description="How the volume was acquired. Where the steps are decided, it is then corrected, and "
+        "denoised if it is noisy. This also sets the defaults of `slice_thickness` (0 for "
         "`fib-sem`, otherwise 1) and of `alignment.method` (`elastic` for `serial-sections`, otherwise "
         "`if-needed`). With `images`, the slices are aligned in this way, and then count as separate images.",
     )
@@ -282,10 +288,10 @@ class Dataset(Reading):
         description="Invert the contrast shown to networks, to match a model's training data; the result "
         "has the original contrast.",
     )
-    float32: bool = added_field(
+    float32: bool | Literal["auto"] = added_field(
         False,
-        description="Store and restore a `source` as float32. `init` sets this for images of only a few "
-        "counts, whose restoration would be lost in rounding.",
+        description="Store and restore a `source` as float32. `auto` does so for images of only a few "
+        "counts, whose restoration would be lost in rounding; it is the default where the steps are decided.",
     )
     repair: bool | Repair | tuple[Repair, ...] = Field(
         False,
@@ -350,7 +356,8 @@ class Dataset(Reading):
         if is_unsized and (self.source is None or parse_source(self.source).kind == "raw"):
             raise ValueError("`voxel_size` is missing")
         keys = [key for key in self.reading.changed if not (self.pairs and key in PAIR_KEYS)]
-        keys += ["float32"] * self.float32
+        if self.float32:
+            keys.append("float32")
         if self.source is None and keys:
             raise ValueError(f"`{keys[0]}` applies only to a `source`; remove it")
         if self.images and self.source is None and self.degrade is None:

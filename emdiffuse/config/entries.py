@@ -32,9 +32,17 @@ class Entries(Section):
         description="A tab-separated table of more datasets: name, source and other keys of a dataset. A "
         'restoration with the dataset "*" stands for one per row.',
     )
-    models: dict[Name, Model] = Field(min_length=1, description="The models, by name.")
+    models: dict[Name, Model] = Field(
+        default_factory=dict, description="The models, by name. Shipped ones need not be listed."
+    )
     restorations: tuple[Restoration, ...] = Field(
-        (), description="Which model restores which dataset; without it, models are only trained."
+        (), description="Which model restores which dataset, and with which settings."
+    )
+    decide: bool | None = added_field(
+        None,
+        description="Choose the steps of each restoration as `emdiffuse enhance` does, restore every "
+        "`source` that nothing else uses, and train every model. Without `restorations`, every dataset with "
+        "an `instrument` is restored. The default is true if there are no `models`; `init` writes true.",
     )
     lpips: PathText | None = Field(
         None,
@@ -53,6 +61,50 @@ class Entries(Section):
         pattern=r"^[^\x00-\x1f\x7f]*$",
         description="Title of the report, one line.",
     )
+
+    @property
+    def decides(self) -> bool:
+        """The value of `decide`, whose default is the meaning that a configuration has always had."""
+        return not self.models if self.decide is None else self.decide
+
+    @property
+    def lists_all_models(self) -> bool:
+        """Whether there are models, and every restoration names entries of them."""
+        named = (name for item in self.restorations for name in (item.model, *item.models))
+        return bool(self.models) and all(name in self.models for name in named)
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether anything is left for the workflow to fill in."""
+        return self.decides or not self.lists_all_models or any(item.decide for item in self.restorations)
+
+    def can_be_decided(self, item: Restoration) -> bool:
+        """Return whether the input of a restoration is one that `enhance` could be given."""
+        return self.datasets[item.dataset].source is not None and item.real_slices is None
+
+    def is_decided(self, item: Restoration) -> bool:
+        """Return whether the steps of a restoration are chosen by the workflow."""
+        if not self.can_be_decided(item):
+            return False
+        if not item.model:
+            return True
+        if item.decide is not None:
+            return item.decide
+        return self.decides or item.model not in self.models
+
+    def supporting_datasets(self) -> set[str]:
+        """Return the datasets that are trained on, compared with, or made into others."""
+        names = {name for model in self.models.values() for name in model.datasets}
+        names |= {dataset.derived.dataset for dataset in self.datasets.values() if dataset.derived}
+        names |= {name for item in self.restorations for name in (item.truth, item.second_scan) if name}
+        return names
+
+    def models_to_make(self) -> list[str]:
+        """Return the models that a run trains or imports; without `decide`, an unused one is left out."""
+        if self.decides or not self.restorations:
+            return list(self.models)
+        used = {each for item in self.restorations for name in item.models for each in self.lineage(name)}
+        return [name for name in self.models if name in used]
 
     def learns_from_noisy(self, model: str) -> bool:
         """Return whether a model learns from noisy images alone, as some of its data have no ground truth.

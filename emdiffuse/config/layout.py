@@ -38,6 +38,11 @@ def plan(results: Path, dataset: str, model: str) -> Path:
     return results / "restored" / dataset / model / "plan.json"
 
 
+def decision(results: Path, dataset: str, model: str) -> Path:
+    """Return the steps that were decided for a restoration."""
+    return plan(results, dataset, model).with_name("steps.json")
+
+
 def restored(results: Path, dataset: str, model: str) -> Path:
     """Return the store of a restored volume."""
     return plan(results, dataset, model).with_name("restored.ome.zarr")

@@ -22,6 +22,7 @@ STEPS: dict[str, tuple[Callable[[Content], Content], ...]] = {
     "volume": (),
     "pairs": (),
     "patches": (),
+    "decision": (),
     "plan": (),
     "model": (),
     "training": (),

@@ -13,6 +13,7 @@ from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
 from emdiffuse.config.registry import PLUGIN
 from emdiffuse.config.restorations import Restoration
+from emdiffuse.config.shipped import SHIPPED, is_shipped_name
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.tasks import TASKS
 
@@ -54,6 +55,23 @@ def require_model_fits(config: Entries, name: str) -> None:
             raise ValueError(f"models.{name}.datasets: {model.task} learns from {kind}, not '{dataset}'")
     _check_noisy_training(config, name)
     _check_init_from(config, name)
+
+
+def require_request_fits(config: Entries, index: int) -> None:
+    """Refuse what can be seen in a restoration before its models are filled in."""
+    item, key = config.restorations[index], f"restorations.{index}"
+    _require_known(f"{key}.dataset", item.dataset, config.datasets)
+    for role in ("model", "denoiser", "real_slices"):
+        name = getattr(item, role)
+        if name and not is_shipped_name(name):
+            _require_known(f"{key}.{role}", name, {**config.models, **SHIPPED})
+    if config.can_be_decided(item):
+        return
+    what = "has `real_slices`" if item.real_slices else "is not a `source`"
+    if not item.model:
+        raise ValueError(f"{key}.model: this key is needed, as '{item.dataset}' {what}; name a model")
+    if item.decide:
+        raise ValueError(f"{key}.decide: the steps cannot be decided, as '{item.dataset}' {what}; remove it")
 
 
 def require_restoration_fits(config: Entries, index: int) -> None:

@@ -10,6 +10,9 @@ from pydantic import Field, model_validator
 from emdiffuse.config.names import Name
 from emdiffuse.config.settings import Section, added_field
 
+DEFAULT_LABEL = "restorer"
+"""The name of a restoration that names no model."""
+
 
 class Precision(StrEnum):
     """Numerical precision of a network."""
@@ -93,12 +96,12 @@ class Sampler(Section):
         None,
         description="Show the network mirrored tissue in place of data bars, scale bars, labels and padding, "
         "and noise on a clipped background; noise would otherwise remain near them. They stay in the result. "
-        "On by default on the command line and in Python; `emdiffuse init` writes it into new projects.",
+        "On by default on the command line, in Python, and where the steps are decided.",
     )
     neighbours: bool | None = added_field(
         None,
         description="Denoise each slice of a stack together with the slices before and after it, wherever "
-        "they show the same tissue. The default of the command line and Python, unless a model is named.",
+        "they show the same tissue. The default wherever the steps are decided, unless a model is named.",
     )
     denoise_first: bool | None = added_field(
         None,
@@ -204,10 +207,21 @@ class Restoration(Section):
     """One dataset restored by one model."""
 
     dataset: Name = Field(description="The dataset to restore.")
-    model: Name = Field(description="The model that restores it.")
+    model: Name = Field(
+        "",
+        description="The model that restores it: an entry of `models`, or a shipped model such as "
+        "`vemdiffuse@5`. Without it, the data decide, as in `emdiffuse enhance`.",
+    )
+    decide: bool | None = added_field(
+        None,
+        description="Choose the steps around the `model` as `emdiffuse enhance` does, from the instrument "
+        "and the data. With false, only the steps that are written here run. The default is true for a "
+        "model that is not an entry of `models`, and otherwise the configuration's own `decide`.",
+    )
     name: Name | None = added_field(
         None,
-        description="The name of the result's folder, by default that of the model. With different names, "
+        description="The name of the result's folder, by default that of the model, or `restorer`. "
+        "With different names, "
         "one model can restore a dataset with several settings, which the report shows side by side.",
     )
     denoiser: Name | None = added_field(
@@ -245,7 +259,7 @@ class Restoration(Section):
     @property
     def label(self) -> str:
         """The name that tells the restorations of a dataset apart, in paths and in the report."""
-        return self.name or self.model
+        return self.name or self.model or DEFAULT_LABEL
 
     @property
     def models(self) -> list[str]:

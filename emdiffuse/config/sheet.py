@@ -3,7 +3,8 @@
 Conventions
 -----------
 * The sheet is read by `tables`. The columns `name` and `source` are required; the others are keys of a
-  dataset, and `z`, `y`, `x` and `unit` are those of its voxel size. An empty cell omits its key.
+  dataset, and `z`, `y`, `x` and `unit` are those of its voxel size, which may also stand in one
+  cell. An empty cell omits its key.
 * A cell is text: ``040`` is the number 40, and the name 040. The models of the configuration check it.
 * Paths are relative to the run's folder, like those of the configuration.
 * A restoration with the dataset ``"*"`` stands for one per row.
@@ -28,7 +29,7 @@ EVERY = "*"
 SIZE = ("z", "y", "x", "unit")
 REQUIRED = ("name", "source")
 KEYS = ("float32", "images", "instrument", "invert", "repair", "square_pixels", "slice_thickness")
-COLUMNS = (*REQUIRED, *SIZE, *KEYS, "alignment", "truth")
+COLUMNS = (*REQUIRED, *SIZE, "voxel_size", *KEYS, "without", "tissue_mask", "alignment", "truth")
 """Allowed column names; `alignment` is its method, and `truth` a key of the dataset's restoration."""
 NOTES = ("notes", "remarks", "comments")
 """Free-text columns, which are ignored."""
@@ -56,6 +57,9 @@ def expand(values: Any, folders: Sequence[Path] = ()) -> Any:
                 restorations.append({**item, "dataset": name, **truth})
         else:
             restorations.append(item)
+    listed = {item.get("dataset") for item in restorations if isinstance(item, dict)}
+    if values.get("decide", not values.get("models")):  # the other rows get their restoration later
+        restorations += [{"dataset": name, "truth": truths[name]} for name in truths if name not in listed]
     return {**values, "datasets": {**datasets, **rows}, "restorations": restorations}
 
 
@@ -122,6 +126,7 @@ def _as_keys(headings: Cells) -> list[str]:
 
 def _dataset(row: dict[str, str], where: str, decimal_commas: bool) -> dict[str, Any]:
     """Return a row as a dataset of the configuration, whose models check the values."""
+    row = _with_separate_sides(row, where)
     dataset: dict[str, Any] = {key: value for key, value in row.items() if key not in ("name", *SIZE, *NOTES)}
     if parts := re.findall(r"[^][\s,;]+", row.get("repair", "")):
         dataset["repair"] = parts if len(parts) > 1 else parts[0]
@@ -135,6 +140,27 @@ def _dataset(row: dict[str, str], where: str, decimal_commas: bool) -> dict[str,
     if size:
         dataset["voxel_size"] = size
     return dataset
+
+
+def _with_separate_sides(row: dict[str, str], where: str) -> dict[str, str]:
+    """Return a row whose cell `voxel_size`, such as ``20,5,5`` or ``20 x 5 x 5``, is split by axis."""
+    if "voxel_size" not in row:
+        return row
+    row = dict(row)
+    cell = row.pop("voxel_size")
+    if any(axis in row for axis in "zyx"):
+        raise ConfigError(
+            f"{where}: it has both `voxel_size` and the columns z, y and x; keep one of the two"
+        )
+    named = dict(re.findall(r"([zyx])\s*[:=]\s*([\d.]+)", cell))
+    if len(named) == 3:
+        return row | named
+    sides = re.split(r"\s*[,;x\N{MULTIPLICATION SIGN}]\s*|\s+", cell)
+    if len(sides) != 3:
+        raise ConfigError(
+            f"{where}, column voxel_size: '{cell}' is not z, y and x; write for instance 20,5,5"
+        )
+    return row | dict(zip("zyx", sides, strict=True))
 
 
 def _side(cell: str, where: str, decimal_commas: bool) -> str:

@@ -29,6 +29,11 @@ def shipped_model_for(task: str) -> str:
     return task if task in SHIPPED else "vemdiffuse"
 
 
+def is_shipped_name(name: str) -> bool:
+    """Return whether a name is that of a shipped model, or of one of its versions."""
+    return name in SHIPPED or name in versions(name.partition("@")[0])
+
+
 def model_folder(name: Path | str) -> Path:
     """Return the folder of a model, given by name, weights file, folder, or folder of its experiment.
 

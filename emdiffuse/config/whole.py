@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from pydantic import field_validator, model_validator
 
@@ -13,7 +13,12 @@ from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.migrations import KEY, latest, migrate
 from emdiffuse.config.paths import existing_path, require_lpips, with_existing_paths
-from emdiffuse.config.references import require_model_fits, require_names_differ, require_restoration_fits
+from emdiffuse.config.references import (
+    require_model_fits,
+    require_names_differ,
+    require_request_fits,
+    require_restoration_fits,
+)
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import expand
 from emdiffuse.config.text import read_file, read_text
@@ -23,6 +28,9 @@ from emdiffuse.runtime.paths import PathLike, local_path
 
 class Config(Entries):
     """The whole configuration."""
+
+    is_complete: ClassVar[bool] = False
+    """Whether the models of all restorations are filled in; see `project.completion`."""
 
     @field_validator("datasets")
     @classmethod
@@ -42,8 +50,10 @@ class Config(Entries):
         require_names_differ(self)
         for name in self.models:
             require_model_fits(self, name)
+        is_open = self.has_requests and not self.is_complete
+        require_fits = require_request_fits if is_open else require_restoration_fits
         for index in range(len(self.restorations)):
-            require_restoration_fits(self, index)
+            require_fits(self, index)
         return self
 
 

@@ -62,6 +62,7 @@ RULES = {
     "patches": Rule(Rate(1.5, 0.01, 1e-6), minutes=240),
     "train": Rule(Rate(8.0), megabytes=6000),
     "calibrate": Rule(Rate(2.0, voxel=100e-9, max_voxels=SAMPLED_VOXELS)),
+    "decide": Rule(Rate(1.0), megabytes=1000),
     "plan": Rule(Rate(1.0), megabytes=1000),
     "restore": Rule(Rate(3.0, voxel=10e-9)),
     "stitch": Rule(Rate(1.0, voxel=9e-9)),

@@ -17,6 +17,7 @@ from emdiffuse.config.sheet import read_sheet
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.models.description import read_description
+from emdiffuse.project.completion import complete
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.creation.survey import survey, with_unique_names
@@ -56,7 +57,7 @@ def written(folder, raw, *names, train=True, **wishes):
     """Write a workflow folder for some of the data; return its configuration as seen by the workflow."""
     initialise(folder, InitOptions(tuple(str(raw / name) for name in names), train=train, **wishes))
     with contextlib.chdir(folder):
-        return validate(yaml.safe_load((folder / "config.yaml").read_text()))
+        return complete(validate(yaml.safe_load((folder / "config.yaml").read_text())))
 
 
 THICK, CUBE = (60.0, 10.0, 10.0), (10.0, 10.0, 10.0)
@@ -95,12 +96,16 @@ def test_init_configures_every_kind_of_data(case, raw, tmp_path):
         (("thick.tif",), THICK, "vemdiffuse", ["thick"]),
         (("cubes.tif",), CUBE, "emdiffuse-n", ["cubes"]),
         (("scans",), CUBE, "emdiffuse-n", ["cell_a", "cell_b", "cell_c"]),
-        (("thick.tif", "scans"), THICK, "vemdiffuse", ["thick"]),
+        (("thick.tif", "scans"), THICK, "vemdiffuse", ["thick", "cell_a", "cell_b", "cell_c"]),
     ],
 )
 def test_init_uses_a_shipped_model_without_training_data(names, size, weights, restored, raw, tmp_path):
     config = written(tmp_path / "run", raw, *names, sizes=(size,), train=False)
-    assert config.models["restorer"].weights == weights
+    assert config.restorations[0].model == weights
+    text = (tmp_path / "run/config.yaml").read_text()
+    values = yaml.safe_load(text)
+    assert "models" not in values and [list(item) for item in values["restorations"]] == [["dataset"]]
+    assert len(text.splitlines()) < 25
     assert [item.dataset for item in config.restorations] == restored
     assert all(item.sampler.samples == 1 for item in config.restorations)
     sampler = config.restorations[0].sampler
@@ -120,7 +125,7 @@ def test_init_holds_out_whole_fields_or_specimens(cells, names, specimen, tmp_pa
 
 
 def test_init_names_data_that_the_model_cannot_use(raw, tmp_path, caplog):
-    written(tmp_path / "run", raw, "thick.tif", "noisy.tif", sizes=(THICK,), train=False)
+    written(tmp_path / "run", raw, "thick.tif", "noisy.tif", sizes=(THICK,))
     assert "noisy.tif: left out" in caplog.text and "thick.tif: left out" not in caplog.text
 
 
@@ -131,7 +136,7 @@ def test_init_accepts_any_voxel_size_for_a_denoiser(raw, tmp_path):
 
 def test_init_proposes_the_shipped_denoiser_for_noisy_images(raw, tmp_path):
     config = written(tmp_path / "run", raw, "noisy.tif", "scans", sizes=(CUBE,), train=False)
-    assert config.models["restorer"].weights == "emdiffuse-n" and len(config.restorations) == 4
+    assert [item.model for item in config.restorations] == ["emdiffuse-n"] * 4
     assert "`emdiffuse init --train`" in (tmp_path / "run/config.yaml").read_text()
 
 

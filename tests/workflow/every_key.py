@@ -231,11 +231,13 @@ RESTORATIONS: dict[str, tuple[Values, Any]] = {
     "calibration.block": (CALIBRATED, 24),
     "reliable": (SAMPLED, 0.5),
     "name": (RESTORATION, "second"),
+    "decide": (RESTORATION, True),
 }
 
 WHOLE: dict[str, Any] = {
     "sheet": "sheet.tsv",
     "lpips": "alexnet.pth",
+    "decide": False,
     "check": True,
     "title": "Another",
 }

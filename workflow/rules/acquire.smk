@@ -49,9 +49,10 @@ rule acquire:
         **requests("acquire"),
     params:
         settings=acquisition_settings,
+        survey=survey_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} acquire"
-        " --settings {params.settings:q} -- {wildcards.dataset:q} {output:q}"
+        " --settings {params.settings:q} {params.survey} -- {wildcards.dataset:q} {output:q}"
 
 
 # An anisotropic volume from an isotropic one; the omitted slices are the ground truth.

@@ -7,6 +7,7 @@ rule check:
         model=model_description,
         weights=model_weights,
         denoiser=denoiser_files,
+        decision=decision_file,
         after=previous_job("check"),
     output:
         CHECK,
@@ -26,6 +27,7 @@ rule check:
         settings=restoration_settings,
         mask=check_mask_option,
         denoiser=denoiser_option,
+        decision=decision_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} check-dataset {input.source:q} {input.model:q} {output:q}"
-        " --settings {params.settings:q} {params.mask:q} {params.denoiser:q}"
+        " --settings {params.settings:q} {params.mask:q} {params.denoiser:q} {params.decision:q}"

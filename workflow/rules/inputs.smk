@@ -78,6 +78,17 @@ def truth_volume(wildcards):
     return registered(CONFIG.truth_store(restoration(wildcards)))
 
 
+def candidate_models(wildcards):
+    """Return the files of all models that the decision for a restoration may choose."""
+    request = CONFIG.request_of(restoration(wildcards))
+    return expand([DESCRIPTION, WEIGHTS], model=request.models)
+
+
+def decision_file(wildcards):
+    item = restoration(wildcards)
+    return [file_of(DECISION, item)] if item.decide else []
+
+
 def calibration_file(wildcards):
     """Return the calibration of a restoration, if it has one."""
     if restoration(wildcards).calibration is None:
@@ -160,15 +171,20 @@ def checks(wildcards):
 
 
 def targets(wildcards):
-    """Return the targets of a run: the report, the tables and the volumes, or the models if nothing is restored."""
-    models = expand(DESCRIPTION, model=list(CONFIG.models))
+    """Return the targets of a run: the models, the volumes, the report and its tables."""
+    models = expand(DESCRIPTION, model=CONFIG.models_to_make())
     if not CONFIG.restorations:
         return [*models, *unfinished_stores()]
     tables = [
         Path(file).with_suffix(".csv") for file in (REPORT, *evaluations(wildcards))
     ]
     reports = [REPORT, Path(REPORT).with_suffix(".json"), *tables]
-    return [*map(str, reports), *restored_volumes(wildcards), *unfinished_stores()]
+    if (
+        not CONFIG.decides
+    ):  # finished results then do not depend on the presence of their models
+        models = []
+    volumes = restored_volumes(wildcards)
+    return [*map(str, reports), *volumes, *models, *unfinished_stores()]
 
 
 def unfinished_stores():

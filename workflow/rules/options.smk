@@ -8,6 +8,11 @@ def acquisition_settings(wildcards):
     return as_argument(CONFIG.datasets[wildcards.dataset].for_conversion())
 
 
+def survey_option(wildcards):
+    is_decided = any(item.decide for item in CONFIG.restorations_of(wildcards.dataset))
+    return "--survey" if is_decided else ""
+
+
 def kept_factor(wildcards):
     return CONFIG.datasets[wildcards.dataset].keep_every.factor
 
@@ -96,6 +101,18 @@ def imported_source(wildcards):
 
 def task_of(wildcards):
     return CONFIG.models[wildcards.model].task
+
+
+def run_folder(wildcards):
+    return str(RUN_FOLDER)
+
+
+def request_settings(wildcards):
+    return as_argument(CONFIG.request_of(restoration(wildcards)).canonical())
+
+
+def decision_option(wildcards, input):
+    return [f"--decision={file}" for file in input.get("decision", [])]
 
 
 def restoration_settings(wildcards):

@@ -7,6 +7,7 @@ rule plan:
         weights=model_weights,
         denoiser=denoiser_files,
         source=source_volume,
+        decision=decision_file,
         calibration=calibration_file,
         after=previous_job("plan"),
     output:
@@ -28,9 +29,10 @@ rule plan:
         calibration=calibration_option,
         mask=plan_mask_option,
         denoiser=denoiser_option,
+        decision=decision_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} plan {input.source:q} {input.model:q} {output:q}"
-        " --settings {params.settings:q} {params.calibration} {params.mask:q} {params.denoiser:q}"
+        " --settings {params.settings:q} {params.calibration} {params.mask:q} {params.denoiser:q} {params.decision:q}"
 
 
 rule restore:

@@ -1,68 +1,80 @@
-"""Turn the decision for each dataset into the entries of a configuration."""
+"""The restorations of a new project: what is written for each, and the steps that it will get."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 from emdiffuse.acquisition.counts import has_few_counts
+from emdiffuse.acquisition.surveying import inspect_dataset
 from emdiffuse.config import LARGEST_FACTOR, Restoration
-from emdiffuse.config.shipped import model_folder, shipped_model_for
-from emdiffuse.config.tasks import TASKS
-from emdiffuse.decision.decision import decide
-from emdiffuse.decision.steps import Decision, Denoise
-from emdiffuse.decision.survey import survey
-from emdiffuse.enhance.settings import Enhancement, with_settings
-from emdiffuse.project.creation.proposal import GivenModel, Proposal
+from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config.shipped import shipped_model_for
+from emdiffuse.decision.request import Request
+from emdiffuse.decision.steps import Decision
+from emdiffuse.project.completion import Project, expected_decision
+from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.readers import open_source
-from emdiffuse.stores.survey import Survey
+
+GIVEN_DENOISER = "denoiser"
+"""The entry of the model that ``--denoiser`` names."""
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A dataset and its restoration, with the `lines` that describe the steps."""
+    """The keys of a restoration. The workflow decides whatever is None."""
 
-    data: RawData
-    restoration: Restoration
-    lines: list[str]
+    dataset: str
+    name: str | None = None
+    model: str | None = None
+    denoiser: str | None = None
+    neighbours: bool | None = None
 
 
 def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Entry:
-    """Decide what is done with a dataset. The model that the proposal lacks is "gaps" or "denoiser"."""
-    request, measured = _request(data, proposal, denoiser), Survey()
-    source = open_source(data.typed_path, images=data.kind == "images")
-    if data.kind == "volume":
-        measured = survey(source, data.ratio)
-    decision = decide(request, measured)
-    own, for_gaps = proposal.model_name, TASKS[proposal.model.task].volumetric
-    first = "denoiser" if for_gaps or (denoiser and decision.step(Denoise)) else own
-    names = {"model": first}
-    if decision.fills_gaps:
-        names = {"model": own if for_gaps else "gaps"} | ({"denoiser": first} if decision.denoiser else {})
-    if decision.images:
-        data = replace(data, kind="images", alignment=None, thickness=None)
-    data = replace(data, float32=has_few_counts(source))
-    return Entry(data, decision.restoration(data.name).model_copy(update=names), _lines(decision, proposal))
-
-
-def _request(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Enhancement:
-    """Return what `enhance` would be asked; a model to be trained counts as the shipped one."""
+    """Return the request for a dataset: the models that the user has named, or that are trained for it."""
     model = proposal.model
-    start, request = model_folder(shipped_model_for(model.task)), Enhancement(Path(), model_named=False)
+    entry = Entry(data.name, denoiser=GIVEN_DENOISER if denoiser else None)
     if isinstance(model, GivenModel):
-        request = Enhancement(model.folder or start, model_named=bool(model.folder))
-    elif model.task != "emdiffuse-n" or model.noisy or data.ratio > LARGEST_FACTOR:
-        request = Enhancement(start)
-    else:
-        request = replace(request, denoiser=start)
-    align = data.alignment and (data.alignment == "elastic" or data.alignment)
-    keys = {"instrument": data.instrument, "thickness": data.thickness, "align": align}
-    return with_settings(request, keys | {"denoiser": denoiser and denoiser.folder})
+        return replace(entry, model=proposal.model_name) if model.named else entry
+
+    denoises_slices = model.task == "emdiffuse-n" and not model.noisy and data.kind == "volume"
+    if not denoises_slices or data.ratio > LARGEST_FACTOR:
+        return replace(entry, model=model.name)
+    if data.isotropic:
+        return replace(entry, model=model.name, neighbours=True)
+    return replace(entry, name="gaps", denoiser=entry.denoiser or model.name)
 
 
-def _lines(decision: Decision[Enhancement], proposal: Proposal) -> list[str]:
+def as_training_data(data: RawData, proposal: Proposal) -> RawData:
+    """Return a dataset with the keys that it needs if a model is trained or tested on it.
+
+    Such data are converted as their entry says, so that no restoration can cause another training.
+    """
+    models = [part.model for part in proposal.parts if isinstance(part.model, ModelToTrain)]
+    is_trained_on = any(data.name in model.datasets for model in models)
+    if data.kind == "pairs" or not (is_trained_on or data in proposal.thinned):
+        return data
+    if data in proposal.restored:
+        source = open_source(data.typed_path, images=data.kind == "images")
+        data = replace(data, float32=has_few_counts(source))
+    if data.kind != "volume" or data.instrument:
+        return data
+    if all(model.noisy for model in models):
+        return replace(data, kind="images")
+    return replace(data, alignment=IF_NEEDED)
+
+
+def surveyed_decision(project: Project, item: Restoration) -> Decision[Request]:
+    """Return the decision that the workflow will make for a restoration; this reads a sample of pixels."""
+    request = project.request_of(item)
+    survey = inspect_dataset(request.dataset, with_survey=True).survey
+    return expected_decision(request, project.models, survey)
+
+
+def lines_of(decision: Decision[Request], proposal: Proposal) -> list[str]:
+    """Return the steps in words. A shipped model has stood in for the one that will be trained."""
     lines = ["".join(filter(str.isprintable, line)) for line in decision.lines]
     if isinstance(proposal.model, GivenModel):
         return lines

@@ -9,18 +9,20 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 from typing import TypeVar
 
 from emdiffuse.acquisition.sizes import SQUARE
 from emdiffuse.config import Config, validate
-from emdiffuse.config.instruments import IF_NEEDED, Instrument, likely_instrument
-from emdiffuse.config.sources import parse_source
+from emdiffuse.config.instruments import Instrument, likely_instrument
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
-from emdiffuse.project.creation.entries import entry_for
+from emdiffuse.decision.steps import Denoise
+from emdiffuse.project.completion import Project, complete
+from emdiffuse.project.creation.entries import as_training_data, entry_for, lines_of, surveyed_decision
 from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for, with_recipe
 from emdiffuse.project.creation.survey import Kind, RawData, first_scans, survey, with_unique_names
 from emdiffuse.project.creation.write import (
@@ -32,10 +34,9 @@ from emdiffuse.project.creation.write import (
     slurm_profile,
     write_folder,
 )
-from emdiffuse.readers import open_source
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime import machine
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
 from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
@@ -47,8 +48,8 @@ Ask = Callable[[str, str], str]
 Answer = TypeVar("Answer")
 UNSTATED: Size = (1.0, 1.0, 1.0)
 """Size of the pixels of images that do not state it; `stores.placement.UNKNOWN_PIXEL`."""
-MAX_CHECKED = 4
-"""Number of volumes up to which the alignment is checked at once, rather than by the workflow."""
+MAX_LISTED = 4
+"""Number of datasets whose steps are listed."""
 
 
 @dataclass(frozen=True)
@@ -84,8 +85,6 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         logger.info("%s", data)
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
     _warn_of_ignored(options, datasets)
-    few = sum(data.kind == "volume" for data in datasets) <= MAX_CHECKED
-    datasets = [_with_alignment(data, few) for data in datasets]
     proposal = propose(datasets, options.model or (None if options.train else shipped_for(datasets)))
     gpus = _gpu_count()
     proposal = with_recipe(proposal, _training_device(options.cluster, gpus))
@@ -96,11 +95,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
                 "%s: left out, as this model cannot use it; run init again for it", data.typed_path
             )
     entries = [entry_for(data, proposal, options.denoiser) for data in proposal.restored]
-    for entry in entries[:MAX_CHECKED]:
-        logger.info("%s: the steps are\n  %s", entry.data.typed_path, "\n  ".join(entry.lines))
-    if options.denoiser and not any("denoiser" in entry.restoration.models for entry in entries):
-        warn_no_effect(["denoiser"], "no step denoises")
-    proposal = replace(proposal, restored=tuple(entry.data for entry in entries))
+    proposal = proposal.with_data(partial(as_training_data, proposal=proposal))
     sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > MAX_INLINE_DATASETS)
     files = {
         "config.yaml": config_text(proposal, entries, options.denoiser, sheet),
@@ -114,8 +109,9 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     try:
         with contextlib.chdir(folder):
             config_path = str(folder / "config.yaml")
-            validate(read_text(files["config.yaml"], config_path, Config), config_path)
-    except ConfigError:
+            config = validate(read_text(files["config.yaml"], config_path, Config), config_path)
+            _log_steps(complete(config, config_path), proposal, options)
+    except EmdiffuseError:
         for name in files:
             (folder / name).unlink()
         raise
@@ -132,25 +128,24 @@ def _require_extras(cluster: Cluster) -> None:
     require_extra("workflow", "A project")
 
 
-def _with_alignment(data: RawData, check: bool) -> RawData:
-    """Return a volume with the alignment that keeps the workflow from stopping at displaced slices."""
-    if data.kind != "volume" or data.instrument:
-        return data
-    if not check or data.stretched or parse_source(data.typed_path).remote:
-        return replace(data, alignment=IF_NEEDED)
-    from emdiffuse.registration.stacks.quick_check import check_stack  # loads SciPy
-
-    source = open_source(data.typed_path)
-    source.look_for_data_bar()
-    return replace(data, alignment="elastic") if check_stack(source, data.ratio).needs_alignment else data
+def _log_steps(project: Project, proposal: Proposal, options: InitOptions) -> None:
+    """List the steps that the workflow will decide on, for the first few datasets."""
+    denoises = False
+    for data, item in zip(proposal.restored[:MAX_LISTED], project.restorations, strict=False):
+        decision = surveyed_decision(project, item)
+        logger.info("%s: the steps are\n  %s", data.typed_path, "\n  ".join(lines_of(decision, proposal)))
+        denoises |= decision.step(Denoise) is not None
+    if options.denoiser and not denoises:
+        warn_no_effect(["denoiser"], "no step denoises")
 
 
 def _log_hint(folder: Path, options: InitOptions, proposal: Proposal) -> None:
     """Say if gaps will be filled between slices that were merely assumed to be thin."""
-    assumed = [data for data in proposal.restored if data.thickness is None and not data.instrument]
+    assumed = [data for data in proposal.restored if data.anisotropic and data.thickness is None]
+    assumed = [data for data in assumed if not data.instrument]
     if not (assumed and TASKS[proposal.model.task].volumetric):
         return
-    likely = likely_instrument(assumed[0].size[0], displaced=assumed[0].alignment == "elastic")
+    likely = likely_instrument(assumed[0].size[0])
     command = shell_command([*options.command, "--instrument", likely])
     logger.info(
         "%s: the slices count as thin, as in FIB-SEM. Name your instrument: for %s (otherwise %s), set "

@@ -16,7 +16,7 @@ Conventions
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil
 from pathlib import Path
@@ -44,11 +44,14 @@ THINNING = 6
 
 @dataclass(frozen=True)
 class GivenModel:
-    """An existing model: its `weights` in the configuration, its task, and its folder if it was named."""
+    """An existing model: its `weights` in the configuration and its task.
+
+    Unless the user has `named` it, it is not written, and the workflow chooses a model for each dataset.
+    """
 
     weights: str
     task: str
-    folder: Path | None = None
+    named: bool = True
 
 
 @dataclass(frozen=True)
@@ -88,6 +91,15 @@ class Proposal:
         """The proposal of each model, beginning with this one."""
         return (self, *self.further)
 
+    def with_data(self, change: Callable[[RawData], RawData]) -> Proposal:
+        """Return this proposal with a `change` to each volume and each stack of images."""
+        return replace(
+            self,
+            restored=tuple(map(change, self.restored)),
+            training=tuple(map(change, self.training)),
+            thinned=tuple(map(change, self.thinned)),
+        )
+
     @property
     def used(self) -> list[RawData]:
         """All data that have a purpose."""
@@ -122,7 +134,7 @@ def named_model(model: str | None, folder: Path) -> GivenModel | None:
     if model is None:
         return None
     location = model if model in SHIPPED else as_given(model, folder)
-    return GivenModel(location, read_description(model_folder(model)).task, model_folder(model))
+    return GivenModel(location, read_description(model_folder(model)).task)
 
 
 def held_out(data: RawData) -> list[str]:
@@ -208,8 +220,9 @@ def shipped_for(datasets: Sequence[RawData]) -> GivenModel | None:
     has_examples = isotropic and len(volumes) > 1 and not only_denoised
     if has_examples or any(data.kind == "pairs" for data in datasets):
         return None
-    name = default_model(Survey(True, volumes[0].ratio) if volumes else Survey()).name
-    return GivenModel(name, SHIPPED[name])
+    largest_ratio = max((volume.ratio for volume in volumes), default=1)
+    name = default_model(Survey(True, largest_ratio)).name
+    return GivenModel(name, SHIPPED[name], named=False)
 
 
 def _is_trainable(images: RawData) -> bool:
@@ -236,6 +249,8 @@ def _from_noisy(images: tuple[RawData, ...]) -> Proposal:
 
 def _with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposal:
     """Propose to restore all data that the given model can restore."""
+    if not given.named:
+        return Proposal(given, tuple(datasets), reason="the data are restored by the shipped models")
     volumetric = TASKS[given.task].volumetric
     usable = (data for data in datasets if data.kind != "pairs")
     suitable = tuple(data for data in usable if not volumetric or data.anisotropic)

@@ -15,9 +15,10 @@ from pathlib import Path
 import jinja2
 import yaml
 
+from emdiffuse.config.sheet import EVERY
 from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.project.creation.entries import Entry
+from emdiffuse.project.creation.entries import GIVEN_DENOISER, Entry
 from emdiffuse.project.creation.proposal import THINNING, GivenModel, ModelToTrain, Proposal, held_out
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_GPU_THREADS, MAX_MINUTES
@@ -75,14 +76,10 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
         data for part in proposal.parts for data in (*part.training, *part.tests) if data not in listed
     ]
     tested = [data for part in proposal.parts for data in part.tested]
-    alike = {entry.restoration.model_copy(update={"dataset": "*"}) for entry in entries}
+    alike = {replace(entry, dataset=EVERY) for entry in entries}
     if sheet and len(alike) == 1:
-        entries = [replace(entries[0], restoration=alike.pop())]
-    others = {
-        "denoiser": denoiser or GivenModel("emdiffuse-n", "emdiffuse-n"),
-        "gaps": GivenModel("vemdiffuse", "vemdiffuse-i"),
-    }
-    needed = {name for entry in entries for name in entry.restoration.models} - {proposal.model_name}
+        entries = list(alike)
+    is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
     shown = [data.name for data in (*proposal.restored, *proposal.thinned, *tested)]
     shown += [data.name for part in proposal.parts for data in part.tests]
     rivals = _rivals(proposal)
@@ -94,13 +91,13 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
         datasets=[*listed, *training, *(data for data in proposal.thinned if data not in training)],
         thinned=proposal.thinned,
         tested=tested,
-        parts=proposal.parts,
+        parts=() if is_decided else proposal.parts,
         rivals=rivals,
         factor=THINNING,
         model_name=proposal.model_name,
         tasks=TASKS,
         entries=entries,
-        others={name: others[name] for name in sorted(needed)},
+        others={GIVEN_DENOISER: denoiser} if denoiser else {},
         noisy=isinstance(proposal.model, ModelToTrain) and proposal.model.noisy,
         title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
     )

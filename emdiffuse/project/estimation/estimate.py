@@ -28,6 +28,7 @@ from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import UnetSpec
+from emdiffuse.project.completion import complete
 from emdiffuse.project.estimation.workload import FEW_DATASETS
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
@@ -170,6 +171,7 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
 
     For archived raw data, the converted store in the working directory or in `folders` is used.
     """
+    config = complete(config)
     import_plugins(file for model in config.models.values() for file in model.plugins)
     extents = {name: _extent(config, name, folders) for name in config.datasets}
     descriptions = {name: _description(config, model) for name, model in config.models.items()}

@@ -159,6 +159,8 @@ def _restoration_work(config: Config, cost: RestorationCost, trials: Trials, wor
     network = cost.pixels * speed.seconds
     checkpoints = _checkpoint_bytes(cost, network, workers)
     temporary = max(STRIPS * size, checkpoints)
+    if cost.item.decide:
+        yield Work("decide")
     yield Work("plan")
     if speed.on_gpu:
         yield Work("restore", voxels * GPU_HOST_SECONDS, cost.tiles, network, size + temporary)

@@ -18,6 +18,7 @@ from tqdm import tqdm
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.sources import parse_source
+from emdiffuse.decision.record import with_decisions
 from emdiffuse.evaluation.provenance import has_excerpt
 from emdiffuse.evaluation.report.excerpts import keep_metadata
 from emdiffuse.evaluation.report.write import keep_excerpts
@@ -43,9 +44,9 @@ class Cleaning:
     """The intermediate stores of the run in a `folder`."""
 
     def __init__(self, config: Config, folder: Path) -> None:
-        self.config = config
         self.folder = folder
         self.results = folder / layout.RESULTS
+        self.config = config = with_decisions(config, self.results)
         self._staleness = Staleness(config, folder, notify=lambda message: None)
         self._finished = [item for item in config.restorations if self._is_finished(item)]
         self._raw = {

@@ -10,6 +10,7 @@ from typing import Any, NoReturn
 from emdiffuse.config import Config, validate
 from emdiffuse.config.paths import missing_raw_data
 from emdiffuse.config.text import read_file, read_text
+from emdiffuse.project.completion import Project, complete
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
 
@@ -30,9 +31,10 @@ class Origin:
             everything = merged(everything, values)
         return merged(everything, self.values)
 
-    def validated(self, values: dict[str, Any], folder: Path) -> Config:
+    def validated(self, values: dict[str, Any], folder: Path) -> Project:
         """Return the configuration of the run in a `folder`. Its raw data may still have to be made."""
-        return validate(values, self._label, self._folders(folder), require_raw=False)
+        config = validate(values, self._label, self._folders(folder), require_raw=False)
+        return complete(config, self._label)
 
     def missing_raw_data(self, config: Config, name: str, folder: Path) -> str | None:
         """Return the error message if the raw data of a dataset are neither present nor converted."""

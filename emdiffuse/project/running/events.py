@@ -25,6 +25,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.acquisition.held_out import require_held_out
 from emdiffuse.config import layout
+from emdiffuse.project.notices import notices
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.configuration import stop
 from emdiffuse.project.running.folder import back_up_records, hold_lock
@@ -157,6 +158,8 @@ class MainProcess(Listener):
             self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
             stop(error)
+        for notice in notices(config):
+            logger.warning(notice)
 
     def run_info(self, record: Any) -> None:
         """Explain why jobs run and, unless this is a dry run, prepare their start."""

@@ -23,7 +23,7 @@ from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import discard_record, file_or_copy, read_link
 
-ALWAYS_RECOMPUTED = ("plan", "report")
+ALWAYS_RECOMPUTED = ("decide", "plan", "report")
 """Rules that keep no work."""
 RECORDS = (
     *(str(path(layout.RESULTS, "*")) for path in (layout.acquired, layout.patches)),

@@ -5,8 +5,8 @@
 
 from __future__ import annotations
 
-import json
 import os
+import re
 import sys
 import time
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from snakemake.io import contains_wildcard, local
 from snakemake.logging import logger
 
-from emdiffuse.config import Config
+from emdiffuse.project.completion import Project
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, stop
 from emdiffuse.project.running.containers import ContainerDidNotStart, Image, require_same_build
 from emdiffuse.project.running.invocation import PlannedJob, invocation_of
@@ -30,6 +30,8 @@ from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 
 if TYPE_CHECKING:
     from emdiffuse.project.running.staleness import Staleness
+
+PATH_VARIABLE = re.compile(r"<\w+>")
 
 
 class Run:
@@ -50,13 +52,13 @@ class Run:
         self.causes: set[str] = set()
         self.awaited: dict[str, str] = {}
 
-    def configure(self, values: dict[str, Any]) -> Config:
+    def configure(self, values: dict[str, Any]) -> Project:
         """Validate the `config` of the Snakefile. A job gets the configuration with which the run started."""
         if WINDOWS:
             stop(NO_WORKFLOW)
         snapshot, key = self.invocation.snapshot, f"configuration of {self.folder}"
         if snapshot.saved:
-            self.config = Config.model_validate(snapshot.frozen(key, dict))
+            self.config = Project.model_validate(snapshot.frozen(key, dict))
         else:
             if not isinstance(values, LoadedConfig) and self.invocation.has_loaded(values):
                 values = self.invocation.configuration()  # parsed again, as the commands would
@@ -65,7 +67,7 @@ class Run:
                 self.config = self.origin.validated(values, self.folder)
             except EmdiffuseError as error:
                 stop(error)
-            snapshot.frozen(key, lambda: json.loads(self.config.canonical()))
+            snapshot.frozen(key, self.config.as_snapshot)
         return self.config
 
     def name_of(self, rule: str) -> str:
@@ -148,13 +150,15 @@ class Run:
     def external_inputs(self, files: Iterable[Path]) -> list[str]:
         """Return external files as inputs, to which the `prefix` of a module does not apply.
 
-        Snakemake takes braces for wildcards, and rejects an output that is older than an input. So files with
-        braces or a date in the future are left out; changes in them are still noticed.
+        Snakemake takes ``{name}`` for a wildcard and ``<name>`` for a path variable, and rejects an output
+        that is older than an input. So files with such names or a date in the future are left out; changes
+        in them are still noticed.
         """
         now = time.time()
-        return [
-            local(str(file)) for file in files if not (contains_wildcard(str(file)) or is_newer(file, now))
+        literal = [
+            file for file in files if not (contains_wildcard(str(file)) or PATH_VARIABLE.search(str(file)))
         ]
+        return [local(str(file)) for file in literal if not is_newer(file, now)]
 
     @cached_property
     def _staleness(self) -> Staleness:

@@ -20,6 +20,8 @@ from emdiffuse.acquisition.provenance import conversion_link, degradation_link, 
 from emdiffuse.compat.model_versions import offer
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.decision.in_project import decision_link
+from emdiffuse.decision.record import read_decision, with_decisions
 from emdiffuse.evaluation.provenance import (
     baselines_link,
     calibration_link,
@@ -30,6 +32,7 @@ from emdiffuse.evaluation.provenance import (
 from emdiffuse.models.description import model_link, read_description
 from emdiffuse.models.importing import import_link, imported_version, is_copy
 from emdiffuse.patches.provenance import patches_link
+from emdiffuse.project.completion import complete
 from emdiffuse.project.rules import PARTS
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.readers.tissue import is_placed, tissue_links
@@ -74,14 +77,16 @@ class Staleness:
     """
 
     def __init__(self, config: Config, folder: Path, notify: Callable[[str], None]) -> None:
-        self.config, self.folder, self.results = config, folder, folder / layout.RESULTS
+        self.folder = folder
+        self.results = folder / layout.RESULTS
+        self.config = with_decisions(complete(config), self.results)
         self._notify = notify
         self._raw_file = cache(raw_file)
         self._tissue_links = cache(tissue_links)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
         self._model_link = cache(lambda model: model_link(layout.model(folder, model)))
         self._plan, self._result = cache(self._read_plan), cache(self._read_result)
-        self._restorations = {(item.dataset, item.label): item for item in config.restorations}
+        self._restorations = {(item.dataset, item.label): item for item in self.config.restorations}
 
     def reason(self, rule: str, wildcards: Mapping[str, str], outputs: Sequence[Path]) -> str | None:
         """Return why a job must run again, or None if its outputs are up to date or do not exist."""
@@ -179,9 +184,19 @@ class Staleness:
             same = read_link(folder).hash == import_link(model, settings.task, self._raw_file(source)).hash
         return None if same else "weights changed"
 
+    def decide(self, dataset: str, model: str) -> str | None:
+        """Judge the decision for a restoration."""
+        item = self._restorations[dataset, model]
+        request = self.config.request_of(item)
+        models = list(map(self._model_link, request.models))
+        expected = decision_link(dataset, request, self._source(item), models)
+        return difference(read_decision(layout.decision(self.results, dataset, model)).made, expected)
+
     def plan(self, dataset: str, model: str) -> str | None:
         """Judge the plan of a restoration. What it measured in its input is taken from the plan itself."""
         item, plan = self._restorations[dataset, model], self._plan(dataset, model)
+        if item.decide and not layout.decision(self.results, dataset, model).exists():
+            return "its steps have yet to be decided"
         description = self._description(item.model)
         denoised = bool(item.sampler.denoise_first and plan.denoiser)
         final = {

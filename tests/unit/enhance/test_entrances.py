@@ -6,6 +6,7 @@ import shlex
 import numpy as np
 import pytest
 import tifffile
+import yaml
 from typer.testing import CliRunner
 
 import emdiffuse
@@ -14,6 +15,7 @@ from emdiffuse.cli import app
 from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import weights_hash
+from emdiffuse.project.completion import complete
 from emdiffuse.runtime import machine
 from emdiffuse.stores.provenance import read_link
 
@@ -35,32 +37,32 @@ def errors(result, truth):
 
 
 def project(folder, *options):
-    """Run the stages of a new project as its rules do, with two workers, and return the result."""
+    """Return the result of a new project."""
     run("init", folder, "--yes", *options)
+    return run_stages(folder)
+
+
+def by_hand(folder, **dataset):
+    """Return the result of a configuration that names only a dataset."""
+    folder.mkdir()
+    (folder / "config.yaml").write_text(yaml.safe_dump({"datasets": {"a": dataset}}))
+    return run_stages(folder)
+
+
+def run_stages(folder):
+    """Run the stages of a project as its rules do, with two workers, and return the result."""
     with contextlib.chdir(folder):
-        config = read_config("config.yaml")
+        config = complete(read_config("config.yaml"))
         (item,) = config.restorations
         dataset = config.datasets[item.dataset]
-        run("acquire", item.dataset, "a.ome.zarr", "--settings", dataset.for_conversion())
-        run(
-            "register",
-            "a.ome.zarr",
-            "b.ome.zarr",
-            "b.json",
-            "b.png",
-            "--settings",
-            dataset.alignment.canonical(),
-        )
-        denoiser = ["--denoiser", config.models[item.denoiser].weights] if item.denoiser else []
-        run(
-            "plan",
-            "b.ome.zarr",
-            config.models[item.model].weights,
-            "out/plan.json",
-            "--settings",
-            item.canonical(),
-            *denoiser,
-        )
+        for name, model in config.models.items():
+            run("import-weights", model.weights, "--task", model.task, "--out", f"experiments/{name}/best")
+        run("acquire", item.dataset, "a.ome.zarr", "--survey", "--settings", dataset.for_conversion())
+        alignment = dataset.alignment.canonical()
+        run("register", "a.ome.zarr", "b.ome.zarr", "b.json", "b.png", "--settings", alignment)
+        run("decide", "b.ome.zarr", ".", "steps.json", "--settings", config.request_of(item).canonical())
+        settings = ["--settings", item.canonical(), "--decision", "steps.json"]
+        run("plan", "b.ome.zarr", f"experiments/{item.model}/best", "out/plan.json", *settings)
         for worker in ("2-of-2", "1-of-2"):
             run("restore", "out/plan.json", "--worker", worker)
         run("stitch", "out/plan.json")
@@ -97,6 +99,8 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     np.testing.assert_array_equal(lazy[7:9], written[7:9])
     np.testing.assert_array_equal(type(lazy)(str(path), requests[0]).for_viewing()[-1], written[-1])
     np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
+    edited = by_hand(tmp_path / "by hand", source=str(path), instrument=instrument)
+    np.testing.assert_array_equal(edited, written)
     paragraph = run("provenance", tmp_path / "out.tif").splitlines()[-1]
     assert "inverted" in paragraph and "left out" in paragraph and ("aligned" in paragraph) == (step > 1)
 
@@ -114,10 +118,16 @@ def test_pinned_denoiser_sees_separate_images_in_a_project_too(instrument, shift
 
     recorded, dataset = (
         read_link(tmp_path / "run/a.ome.zarr"),
-        read_config(tmp_path / "run/config.yaml").datasets["a"],
+        complete(read_config(tmp_path / "run/config.yaml")).datasets["a"],
     )
     assert conversion_link(dataset, recorded).hash == recorded.hash
     assert conversion_link(dataset.model_copy(update={"instrument": None}), recorded).hash != recorded.hash
+
+
+def test_project_denoises_a_stack_without_an_instrument_as_enhance_does(specimen, tmp_path):
+    tifffile.imwrite(path := tmp_path / "a.tif", noisy(specimen[:4, :64, :64]))
+    restored = project(tmp_path / "run", "--raw", path, "--voxel-size", "10")
+    np.testing.assert_array_equal(restored, emdiffuse.restore(path, voxel_size=(10, 10, 10)))
 
 
 def test_project_keeps_few_counts_as_floats_too(specimen, tmp_path):

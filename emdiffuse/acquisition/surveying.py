@@ -1,0 +1,51 @@
+"""Look at a raw dataset as `enhance` looks at its input, before it is converted."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from emdiffuse.acquisition.counts import avoid_rounding
+from emdiffuse.acquisition.frames.sources import open_combined
+from emdiffuse.acquisition.sizes import agreed_voxel_size
+from emdiffuse.config import Dataset
+from emdiffuse.config.slice_positions import mean_spacing
+from emdiffuse.decision.survey import survey
+from emdiffuse.readers.base import Source
+from emdiffuse.runtime.progress import silenced
+from emdiffuse.stores.survey import Survey
+
+
+class Findings(NamedTuple):
+    """The `survey` of a volume, if one was asked for, and whether the data are stored as `float32`."""
+
+    survey: Survey | None
+    float32: bool
+
+
+def inspect_dataset(dataset: Dataset, with_survey: bool) -> Findings:
+    """Return what the conversion and the decision need to know about a dataset that has a `source`."""
+    with_survey = with_survey and not dataset.images
+    if not (with_survey or dataset.float32 == "auto"):
+        return Findings(None, bool(dataset.float32))
+
+    with silenced():  # the conversion opens the source too, and reports on it
+        source = open_combined(dataset.source, dataset.reading, dataset.repairs_slices, dataset.images)
+    float32 = avoid_rounding(source) if dataset.float32 == "auto" else bool(dataset.float32)
+    if not with_survey:
+        return Findings(None, float32)
+    return Findings(survey(source, _factor(source, dataset)), float32)
+
+
+def _factor(source: Source, dataset: Dataset) -> float:
+    """Return the mean distance between the slices, in pixels."""
+    stated = dataset.voxel_size
+    spacing, *pixel = agreed_voxel_size(
+        source,
+        given=stated.nanometers if stated else None,
+        override=stated is not None and stated.override,
+        square=not dataset.square_pixels,
+    )
+    positions = dataset.slice_positions(source.shape[0], source.name)
+    if positions:
+        spacing = mean_spacing(positions)
+    return spacing / min(pixel)

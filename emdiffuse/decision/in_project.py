@@ -1,0 +1,139 @@
+"""The stage `decide`: pass the entries of a configuration to `decide`, and save its answer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from pydantic import Field
+
+from emdiffuse.compat.rules import BEFORE_THE_CHAIN
+from emdiffuse.config import Dataset, Sampler, layout
+from emdiffuse.config.instruments import IF_NEEDED, Instrument
+from emdiffuse.config.names import Name
+from emdiffuse.config.settings import Section
+from emdiffuse.config.shipped import is_pinned, model_folder
+from emdiffuse.decision.decision import DefaultModels, decide
+from emdiffuse.decision.record import SavedDecision
+from emdiffuse.decision.request import Request
+from emdiffuse.decision.steps import Decision, Enlarge
+from emdiffuse.decision.survey import survey
+from emdiffuse.models.description import model_link
+from emdiffuse.models.importing import shipped_version
+from emdiffuse.readers import open_source
+from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.mentions import announce
+from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.volume import Volume, open_volume
+
+
+class ProjectRequest(Section):
+    """What a configuration asks for one restoration. Models are given by the names of their entries.
+
+    * dataset, model, denoiser, sampler: as the user wrote them.
+    * default_denoiser, default_filler: the models that the decision may add; None if it cannot need them.
+    * pinned: the entries whose `weights` are a numbered version of a shipped model.
+    """
+
+    dataset: Dataset
+    model: Name | None = None
+    denoiser: Name | None = None
+    sampler: Sampler = Field(default_factory=Sampler)
+    default_denoiser: Name | None = None
+    default_filler: Name | None = None
+    pinned: tuple[Name, ...] = ()
+
+    @property
+    def models(self) -> list[str]:
+        """The entries of all models that the decision may use."""
+        names = (self.model, self.denoiser, self.default_denoiser, self.default_filler)
+        return list(dict.fromkeys(name for name in names if name))
+
+    def as_request(self, folder_of: Callable[[str], Path]) -> Request:
+        """Return the request of `enhance` with the same options; `folder_of` finds a model."""
+        dataset = self.dataset
+        method = dataset.alignment.method
+        aligns = dataset.alignment.moves_slices
+        return Request(
+            model=folder_of(self.model) if self.model else Path(),
+            model_named=self.model is not None,
+            denoiser=folder_of(self.denoiser) if self.denoiser else None,
+            sampler=self.sampler,
+            instrument=Instrument(dataset.instrument) if dataset.instrument else None,
+            thickness=dataset.slice_thickness,
+            reading=dataset.reading,
+            repair=dataset.repairs_slices,
+            align=IF_NEEDED if method == IF_NEEDED else aligns,
+        )
+
+    def entries_of(self, decision: Decision[Request]) -> tuple[str, str | None]:
+        """Return the entries of a decision's last model, and of the denoiser before it."""
+        denoiser = self.denoiser or self.default_denoiser
+        if decision.fills_gaps:
+            model = self.model or self.default_filler
+        elif decision.step(Enlarge):
+            model = self.model
+        else:
+            model = self.denoiser or self.model or self.default_denoiser
+        assert model is not None
+        return model, denoiser if decision.denoiser else None
+
+
+def decision_link(name: str, request: ProjectRequest, source: Link, models: list[Link]) -> Link:
+    """Return the provenance of a decision. That of its `source` covers the other keys of the dataset."""
+    settings = request.model_dump(mode="json", exclude={"dataset"})
+    settings["instrument"] = request.dataset.instrument
+    settings["images"] = request.dataset.images
+    return made_by("decide", name, settings, source, *models)
+
+
+def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Path) -> None:
+    """Decide how a registered volume is restored by the models of a `run`, and write ``steps.json``."""
+    require_free(out, [source], overwrite=None)
+    volume = open_volume(source)
+    name = volume.facts.dataset or source.name
+    folders = {entry: layout.model(run, entry) for entry in request.models}
+    known_as = {entry: _known_as(folder, entry in request.pinned) for entry, folder in folders.items()}
+    defaults = DefaultModels(
+        denoiser=known_as.get(request.default_denoiser or "", Path()),
+        filler=known_as.get(request.default_filler or "", Path()),
+    )
+
+    decision = decide(request.as_request(known_as.__getitem__), _survey_of(volume, request), defaults)
+    announce("%s: the steps are\n  %s", name, "\n  ".join(decision.lines))
+
+    model, denoiser = request.entries_of(decision)
+    made = decision_link(name, request, volume.made, list(map(model_link, folders.values())))
+    saved = SavedDecision(
+        steps=decision.lines, model=model, denoiser=denoiser, sampler=decision.sampler, made=made
+    )
+    write_json(out, saved.as_json())
+
+
+def _known_as(folder: Path, pinned: bool) -> Path:
+    """Return the shipped model of which a folder holds a copy, so that both get the same steps."""
+    version = shipped_version(folder)
+    if version is None:
+        return folder
+    if version in BEFORE_THE_CHAIN and not pinned:  # only a user who names such a version wants it alone
+        return folder
+    return model_folder(version)
+
+
+def is_numbered(weights: str | None) -> bool:
+    """Return whether the `weights` of a model are a numbered version of a shipped one."""
+    return weights is not None and is_pinned(model_folder(weights))
+
+
+def _survey_of(volume: Volume, request: ProjectRequest) -> Survey:
+    """Return the survey of the raw data, or else one of the volume."""
+    facts = volume.facts
+    if facts.kind == "images":
+        are_slices = bool(request.dataset.instrument) or not request.dataset.images
+        return Survey(stack=are_slices and volume.array.shape[0] > 1)
+    spacing, pixel, _ = volume.voxel_size
+    measured = survey(open_source(str(volume.path)), spacing / pixel)
+    return replace(measured, uneven=bool(facts.positions), missing=bool(facts.missing))

@@ -1,0 +1,59 @@
+"""The decision for a restoration of a project, as the job `decide` saves it for the later jobs.
+
+A saved decision stays in force until its request or its data change, so an upgrade repeats no finished work.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from emdiffuse.config import Config, Restoration, Sampler, layout
+from emdiffuse.config.settings import Record, parse_record
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.disks import read_regular_file
+from emdiffuse.stores.provenance import Link
+
+AnyConfig = TypeVar("AnyConfig", bound=Config)
+REMEDY = "run the stage `decide`"
+
+
+class SavedDecision(Record):
+    """The file ``steps.json``: the `steps` in words, and the entries of `models` and the sampler for them."""
+
+    written_as = "decision"
+    steps: tuple[str, ...]
+    model: str
+    denoiser: str | None = None
+    sampler: Sampler
+    made: Link
+
+    def applied_to(self, item: Restoration) -> Restoration:
+        """Return a restoration with the decided models and settings."""
+        return item.but(name=item.label, model=self.model, denoiser=self.denoiser, sampler=self.sampler)
+
+
+def read_decision(path: Path) -> SavedDecision:
+    """Read a decision; one that is missing or unreadable raises `StoreError`."""
+    try:
+        content = read_regular_file(path)
+    except OSError as error:
+        raise StoreError(f"{path}: cannot be read ({error.strerror}); {REMEDY}", path) from None
+    return parse_record(SavedDecision, content, path, StoreError, REMEDY)
+
+
+def with_decisions(config: AnyConfig, results: Path) -> AnyConfig:
+    """Return a configuration whose restorations have the steps that were decided for them, if any."""
+    return config.but(restorations=tuple(_as_decided(item, config, results) for item in config.restorations))
+
+
+def _as_decided(item: Restoration, config: Config, results: Path) -> Restoration:
+    if not item.decide:
+        return item
+    with suppress(StoreError):
+        decision = read_decision(layout.decision(results, item.dataset, item.label))
+        decided = decision.applied_to(item)
+        if all(name in config.models for name in decided.models):  # or else the request has changed
+            return decided
+    return item

@@ -1,0 +1,226 @@
+"""Complete a configuration that states only a request, so that the workflow can build its graph.
+
+No pixel is read here. `decide` is called with what the configuration says about the data, which gives the
+models that may be needed, and the way in which a dataset is converted. The job `decide` calls it again with
+the survey of the data, and only its answer reaches the voxels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from pathlib import Path
+from typing import ClassVar
+
+from pydantic import Field
+
+from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
+from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config.settings import parse
+from emdiffuse.config.shipped import SHIPPED, as_typed, model_folder, shipped_model_for
+from emdiffuse.config.slice_positions import mean_spacing
+from emdiffuse.decision.decision import decide, default_denoiser
+from emdiffuse.decision.in_project import ProjectRequest, is_numbered
+from emdiffuse.decision.request import Request
+from emdiffuse.decision.steps import Decision
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.survey import Survey
+
+UNKNOWN_FACTOR = 6
+"""The anisotropy that is assumed if only the raw files state the voxel size."""
+
+
+class Project(Config):
+    """A configuration that lists every model and restoration.
+
+    A restoration with `decide` has the models and settings that are expected, and `requests` has what the
+    user wrote for it, under ``dataset/label``.
+    """
+
+    is_complete: ClassVar[bool] = True
+    requests: dict[str, ProjectRequest] = Field(default_factory=dict, exclude=True)
+
+    def request_of(self, item: Restoration) -> ProjectRequest:
+        """Return the request for a restoration that has `decide`."""
+        return self.requests[f"{item.dataset}/{item.label}"]
+
+    def as_snapshot(self) -> dict[str, object]:
+        """Return all values as JSON data, from which `model_validate` makes an equal project."""
+        requests = {key: request.model_dump(mode="json") for key, request in self.requests.items()}
+        return {**self.model_dump(mode="json"), "requests": requests}
+
+
+def complete(config: Config, where: str = "config") -> Project:
+    """Return a configuration with all its models and restorations; errors begin with `where`."""
+    if isinstance(config, Project):
+        return config
+    if not config.has_requests:
+        return Project.model_construct(config.model_fields_set, **dict(config))
+
+    completion = _Completion(config, where)
+    listed = (*config.restorations, *_unlisted_restorations(config))
+    restorations = tuple(completion.restoration(item, index) for index, item in enumerate(listed))
+    datasets = {name: completion.dataset(name) for name in config.datasets}
+    completed = config.but(
+        datasets=datasets, models=completion.models, restorations=restorations, decide=config.decides
+    )
+    project = parse(Project, completed.model_dump(mode="json"), where)
+    return project.but(requests=completion.requests)
+
+
+def _unlisted_restorations(config: Config) -> list[Restoration]:
+    """Return a restoration for each raw dataset that is meant to be restored without being listed."""
+    if not config.decides:
+        return []
+    used = config.supporting_datasets() | {item.dataset for item in config.restorations}
+    restorations = []
+    for name, dataset in config.datasets.items():
+        named_for_restoring = dataset.instrument and not config.restorations
+        if dataset.source and (named_for_restoring or name not in used):
+            restorations.append(Restoration(dataset=name))
+    return restorations
+
+
+def stated_survey(dataset: Dataset) -> Survey:
+    """Return what a configuration says about a dataset that has a `source`."""
+    if dataset.images:
+        return Survey(stack=dataset.aligned_by is not None)
+    spacing, *pixel = dataset.voxel_size.nanometers if dataset.voxel_size else (UNKNOWN_FACTOR, 1, 1)
+    if len(dataset.positions) > 1:
+        spacing = mean_spacing(dataset.positions)
+    return Survey(True, spacing / min(pixel), uneven=bool(dataset.positions), missing=bool(dataset.without))
+
+
+def expected_decision(
+    request: ProjectRequest, models: Mapping[str, Model], survey: Survey | None = None
+) -> Decision[Request]:
+    """Return the decision for a dataset; without a `survey`, it is as its entry says, and has no noise."""
+    asked = request.as_request(lambda name: _stand_in(models[name]))
+    return _decide(asked, survey or stated_survey(request.dataset))
+
+
+@lru_cache(64)  # most rows of a sheet ask the same
+def _decide(request: Request, survey: Survey) -> Decision[Request]:
+    return decide(request, survey)
+
+
+def _stand_in(model: Model) -> Path:
+    """Return the folder of a model, or of a shipped one for the same task if it has none yet."""
+    if model.weights and model_folder(model.weights).is_dir():
+        return model_folder(model.weights)
+    return model_folder(shipped_model_for(model.task))
+
+
+class _Completion:
+    """Collects the `models`, and the `requests` and expected decisions of the restorations."""
+
+    def __init__(self, config: Config, where: str) -> None:
+        self.config = config
+        self.where = where
+        self.models = dict(config.models)
+        self.requests: dict[str, ProjectRequest] = {}
+        self._expected: dict[str, list[Decision[Request]]] = {}
+        self._used_otherwise = config.supporting_datasets()
+
+    def restoration(self, item: Restoration, index: int) -> Restoration:
+        """Return a restoration with the models and settings that are expected for it."""
+        key = f"{self.where}: restorations.{index}"
+        is_decided = self.config.is_decided(item)
+        for name in item.models:
+            if name not in self.models:
+                self._add_shipped(name, name)
+        if not is_decided:
+            self._used_otherwise.add(item.dataset)
+            return item
+
+        request = ProjectRequest(
+            dataset=self.config.datasets[item.dataset],
+            model=item.model or None,
+            denoiser=item.denoiser,
+            sampler=item.sampler,
+            pinned=tuple(name for name in item.models if is_numbered(self.models[name].weights)),
+        )
+        try:
+            decision = expected_decision(request, self.models)
+        except ConfigError as error:
+            raise ConfigError(f"{key}: {str(error).removeprefix('--')}") from None
+        is_uncertain = self._may_differ_from_files(item)
+        if is_uncertain and item.truth:
+            raise ConfigError(f"{key}.truth: the comparison depends on the task; also name the `model`")
+
+        request = self._with_defaults(request, decision, is_uncertain)
+        self.requests[f"{item.dataset}/{item.label}"] = request
+        self._expected.setdefault(item.dataset, []).append(decision)
+        model, denoiser = request.entries_of(decision)
+        tiling = item.tiling if "tiling" in item.model_fields_set else Tiling(fit=True)
+        return item.but(
+            name=item.label,
+            model=model,
+            denoiser=denoiser,
+            sampler=decision.sampler,
+            tiling=tiling,
+            decide=True,
+        )
+
+    def dataset(self, name: str) -> Dataset:
+        """Return a dataset as `enhance` would convert it, unless anything else depends on its conversion."""
+        dataset = self.config.datasets[name]
+        decisions = self._expected.get(name)
+        if not decisions or name in self._used_otherwise:
+            return dataset
+        if "float32" not in dataset.model_fields_set and not dataset.frames:  # whose average is judged anyway
+            dataset = dataset.but(float32="auto")
+        if dataset.images:
+            return dataset
+        if all(decision.images for decision in decisions) and not self._needs_volume(name):
+            return dataset.but(images=True)
+        if "method" not in dataset.alignment.model_fields_set:  # which an instrument sets
+            return dataset.but(alignment=dataset.alignment.but(method=IF_NEEDED))
+        return dataset
+
+    def _needs_volume(self, name: str) -> bool:
+        """Return whether a dataset has a key or a model that separate images cannot have."""
+        dataset = self.config.datasets[name]
+        if dataset.repairs_slices or dataset.repairs_brightness or dataset.positions:
+            return True
+        if dataset.alignment != Alignment(method=dataset.alignment.method):
+            return True
+        as_images = dataset.but(images=True)
+        if dataset.alignment.method != (as_images.aligned_by or "auto"):
+            return True
+        if dataset.slice_thickness and not dataset.instrument:
+            return True
+        models = (model for item in self.config.restorations_of(name) for model in item.models)
+        return any(self.models[model].patches.context for model in models)
+
+    def _may_differ_from_files(self, item: Restoration) -> bool:
+        """Return whether only the raw files can tell if there are gaps to fill."""
+        dataset = self.config.datasets[item.dataset]
+        if item.model or dataset.images:
+            return False
+        return dataset.voxel_size is None or dataset.repairs_slices
+
+    def _with_defaults(
+        self, request: ProjectRequest, decision: Decision[Request], is_uncertain: bool
+    ) -> ProjectRequest:
+        """Return a request with the entries of the shipped models that its decision may add."""
+        if request.model is None and (decision.fills_gaps or is_uncertain):
+            request = request.but(default_filler=self._entry_of("vemdiffuse"))
+        only_denoises = request.model is None and (is_uncertain or not decision.fills_gaps)
+        if request.denoiser is None and (only_denoises or decision.denoiser):
+            weights = as_typed(default_denoiser(decision.request))
+            request = request.but(default_denoiser=self._entry_of(weights))
+        return request
+
+    def _entry_of(self, shipped: str) -> str:
+        """Return the entry for a shipped model. A user's entry of that name may choose its version."""
+        name = shipped
+        while name in self.models and not (self.models[name].weights or "").startswith(shipped):
+            name = f"shipped-{name}"
+        if name not in self.models:
+            self._add_shipped(name, shipped)
+        return name
+
+    def _add_shipped(self, name: str, weights: str) -> None:
+        task = SHIPPED[weights.partition("@")[0]]
+        self.models[name] = parse(Model, {"task": task, "weights": weights})

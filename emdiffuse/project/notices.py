@@ -1,0 +1,99 @@
+"""Say what a run leaves out of its configuration, and where a new project would do better."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from emdiffuse.config import Restoration
+from emdiffuse.config.tasks import TASKS
+from emdiffuse.decision.in_project import ProjectRequest
+from emdiffuse.decision.steps import Denoise
+from emdiffuse.project.completion import Project, expected_decision
+from emdiffuse.runtime.errors import ConfigError
+
+LISTED = 5
+"""Largest number of names in one notice."""
+
+
+def notices(project: Project) -> Iterator[str]:
+    """Yield the warnings with which a run of a project starts."""
+    yield from _datasets_left_out(project)
+    yield from _models_left_out(project)
+    yield from _missing_steps(project)
+    yield from _unused_keys(project)
+
+
+def _listed(names: list[str]) -> str:
+    text = ", ".join(names[:LISTED])
+    if len(names) > LISTED:
+        text += f" and {len(names) - LISTED} more"
+    return text
+
+
+def _datasets_left_out(project: Project) -> Iterator[str]:
+    used = project.supporting_datasets() | {item.dataset for item in project.restorations}
+    unused = [name for name in project.datasets if name not in used]
+    raw = [name for name in unused if project.datasets[name].source]
+    others = [name for name in unused if name not in raw]
+    if raw:
+        yield (
+            f"Left out, as no restoration or model uses these datasets: {_listed(raw)}. To restore one, add "
+            f"`- dataset: {raw[0]}` under `restorations`."
+        )
+    if others:
+        yield (
+            f"Left out, as no restoration or model uses these datasets: {_listed(others)}. Add them to the "
+            "`datasets` of a model, or to `restorations`."
+        )
+
+
+def _models_left_out(project: Project) -> Iterator[str]:
+    made = set(project.models_to_make())
+    made.update(name for request in project.requests.values() for name in request.models)
+    unused = [name for name in project.models if name not in made]
+    if unused:
+        yield (
+            f"Left out, as no restoration uses these models: {_listed(unused)}. To make one, add it to a "
+            f"restoration, or run Snakemake with the target 'experiments/{unused[0]}/best/model.json'."
+        )
+
+
+def _missing_steps(project: Project) -> Iterator[str]:
+    datasets = [item.dataset for item in project.restorations if _lacks_denoising(project, item)]
+    if datasets:
+        yield (
+            f"The restorations of {_listed(list(dict.fromkeys(datasets)))} leave out denoising that "
+            "`emdiffuse enhance` does for this instrument, which can cost several dB. Add `decide: true` to "
+            "them to restore them again with all steps, or `decide: false` to keep them as they are."
+        )
+
+
+def _lacks_denoising(project: Project, item: Restoration) -> bool:
+    """Return whether a restoration that spells out its steps has less denoising than a decision would."""
+    dataset = project.datasets[item.dataset]
+    if not dataset.instrument or item.decide is not None or item.denoiser or item.real_slices:
+        return False
+    if TASKS[project.models[item.model].task].scale > 1:
+        return False
+    sampler = item.sampler.but(uncertainty=False)  # an old model may have no variance head
+    request = ProjectRequest(dataset=dataset, model=item.model, sampler=sampler)
+    try:
+        decision = expected_decision(request, project.models)
+    except ConfigError:
+        return False
+    denoise = decision.step(Denoise)
+    if denoise is None:
+        return False
+    return decision.fills_gaps or (denoise.neighbours and not item.sampler.neighbours)
+
+
+def _unused_keys(project: Project) -> Iterator[str]:
+    datasets: dict[tuple[str, str], list[str]] = {}
+    for item in project.restorations:
+        if item.decide:
+            decision = expected_decision(project.request_of(item), project.models)
+            for key, reason in decision.unused:
+                if key in type(item.sampler).model_fields or key in ("model", "denoiser"):
+                    datasets.setdefault((key, reason), []).append(item.dataset)
+    for (key, reason), names in datasets.items():
+        yield f"`{key}` has no effect on {_listed(names)}, because {reason}."

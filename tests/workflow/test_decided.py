@@ -1,0 +1,66 @@
+"""A configuration names only the data and the instrument, and the workflow decides as `enhance` does."""
+
+import json
+
+import numpy as np
+import pytest
+import tifffile
+from small_project import Project
+
+import emdiffuse
+
+pytestmark = pytest.mark.slow
+
+
+def save(path, slices, spacing, sigma=0):
+    noise = np.random.default_rng(0).normal(0, sigma, slices.shape)
+    values = (slices + noise).clip(1, 255).astype(np.uint8)
+    metadata = {"spacing": spacing, "unit": "nm", "axes": "ZYX"}
+    tifffile.imwrite(path, values, imagej=True, resolution=(0.1, 0.1), metadata=metadata)
+
+
+def result(project, name):
+    return np.asarray(emdiffuse.open(project.folder / f"results/restored/{name}/restorer/restored.ome.zarr"))
+
+
+def test_each_row_of_a_sheet_gets_its_own_steps(tmp_path, specimen, commands):
+    crop = specimen[:, :64, :64]
+    save(tmp_path / "noisy.tif", crop[:15:3], 30, sigma=25)
+    save(tmp_path / "cubic.tif", crop[:5], 10, sigma=25)
+    save(tmp_path / "thick.tif", crop[:20].reshape(5, 4, 64, 64).mean(1), 40)
+    instruments = {"noisy": "fib-sem", "cubic": "fib-sem", "thick": "sbf-sem"}
+    rows = [
+        "name\tsource\tinstrument",
+        *(f"{name}\t{name}.tif\t{kind}" for name, kind in instruments.items()),
+    ]
+    sheet = tmp_path / "sheet.tsv"
+    sheet.write_text("\n".join(rows[:-1]))
+    project = Project.existing(tmp_path, {"sheet": "sheet.tsv"}, commands)
+    project.run()
+
+    sheet.write_text("\n".join(rows))
+    assert {job for job in project.pending() if "thick" not in job} == {"report"}
+    project.run("--until", "pyramid")
+    for name, instrument in instruments.items():
+        expected = emdiffuse.restore(tmp_path / f"{name}.tif", instrument=instrument)
+        np.testing.assert_array_equal(result(project, name), expected)
+    steps = json.loads((tmp_path / "results/restored/cubic/restorer/steps.json").read_text())
+    assert steps["model"] == "emdiffuse-n"
+
+    project.config["restorations"] = [{"dataset": "noisy", "sampler": {"strength": 0.5}}]
+    again = {job.split()[0] for job in project.pending() if "noisy" in job}
+    assert again == {"decide", "plan", "restore", "stitch", "pyramid"}
+
+
+def test_spelled_out_configuration_keeps_its_meaning_and_says_what_it_leaves_out(project):
+    project.config["datasets"]["later"] = {"source": "test.tif", "instrument": "fib-sem"}
+    project.config["models"]["spare"] = project.config["models"]["gap v1.2"]
+    done = project.run("--dry-run")
+    warnings = [line for line in (done.stdout + done.stderr).splitlines() if line.startswith("Left out")]
+    assert len(warnings) == 2 and "later" in warnings[0] and "spare" in warnings[1]
+    assert project.pending() == {"report"}
+
+    project.config["decide"] = True
+    pending = project.pending()
+    assert {"train spare", "restore later restorer"} <= pending
+    assert not [job for job in pending if "gap v1.2" in job]

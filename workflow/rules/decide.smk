@@ -1,0 +1,29 @@
+# Chooses the steps for a restoration with `decide`, as `emdiffuse enhance` does: from the instrument, and from the
+# voxel size and the noise that `acquire` has surveyed. Writes results/restored/{dataset}/{model}/steps.json.
+
+
+rule decide:
+    input:
+        source=source_volume,
+        models=candidate_models,
+        after=previous_job("decide"),
+    output:
+        DECISION,
+    log:
+        "logs/decide/{dataset}-{model}.log",
+    benchmark:
+        benchmark_file("decide/{dataset}-{model}")
+    group:
+        short_jobs("decide")
+    localrule: IN_CLUSTER_JOB
+    conda:
+        "../envs/emdiffuse.yaml"
+    threads: 1
+    resources:
+        **requests("decide"),
+    params:
+        run=run_folder,
+        settings=request_settings,
+    shell:
+        "emdiffuse --log {log:q} --threads {threads} decide --settings {params.settings:q}"
+        " -- {input.source:q} {params.run:q} {output:q}"
