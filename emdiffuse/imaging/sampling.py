@@ -96,12 +96,6 @@ def tissue_region(array: Voxels, valid: Box | None = None) -> Box:
     return hull(boxes) if boxes and min(shape_of(hull(boxes))) >= 2 * CELL else area
 
 
-def is_padded(array: Voxels) -> bool:
-    """Return whether the first, the middle or the last slice has padding."""
-    surveys = (Survey.of(array, z, _whole(array)) for z in _evenly(range(array.shape[0]), 3))
-    return any(np.isnan(survey.contrast).any() and not np.isnan(survey.contrast).all() for survey in surveys)
-
-
 def widened(box: Box, area: Box) -> Box:
     """Return a box (y, x) in the tissue with the cells around it, which hold the edge of the tissue."""
     return intersect(tuple(slice(each.start - CELL, each.stop + CELL) for each in box), area)

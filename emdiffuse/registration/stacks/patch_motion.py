@@ -16,6 +16,7 @@ from itertools import chain, groupby, pairwise, product, starmap
 from math import prod
 from typing import NamedTuple
 
+import cv2
 import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
@@ -23,15 +24,23 @@ from numpy.typing import NDArray
 from emdiffuse.imaging.phase_correlation import peaks
 from emdiffuse.imaging.warping import binned, smoothed
 from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.registration.stacks.motion_modes import fit_modes, mode_basis
-from emdiffuse.registration.stacks.trajectory import MAX_LAG
-from emdiffuse.runtime.journal import Journal, slices_per_task
+from emdiffuse.registration.stacks.motion_modes import (
+    AFFINE,
+    fit_modes,
+    median_where,
+    mode_basis,
+    motions_of,
+    squared_lengths,
+)
+from emdiffuse.registration.stacks.trajectory import MAX_LAG, Motion
 from emdiffuse.runtime.threads import in_order, thread_count
 
 SIDE, SEARCH_RADIUS = 32, 10
 """Side of a patch and radius of its search area, in binned pixels."""
 SIGMA = 1.0
 """Sigma of the Gaussian that suppresses noise, in binned pixels."""
+CONTRAST_WINDOW = 17
+"""Side of the window in which brightness and contrast are made even, in binned pixels."""
 MAX_OVERLAPPING, MAX_PATCHES = 16, 32
 """Maximum number of patches along a side if they overlap, and if they do not."""
 SMALL_SLICE = 2**20
@@ -43,6 +52,12 @@ READERS = 4
 SLAB = 16
 """Largest number of slices that a thread reads together, region by region, because they share chunks."""
 FLAT = 1e-6
+CHANCE = 0.3
+"""Correlation that the noise of resin or of a ruined slice reaches somewhere in a search area."""
+MIN_MATCHES = 8
+"""Number of patches that must match by more than chance; in a small field, half of all are enough."""
+MIN_ERROR = 0.03
+"""Smallest standard error of a measurement, in binned pixels."""
 ERROR_INFLATION = 1.4
 """Factor on standard errors: even separate patches are dependent, because tissue moves coherently."""
 Values = NDArray[np.float64]
@@ -50,14 +65,10 @@ Values = NDArray[np.float64]
 
 @dataclass(frozen=True)
 class PatchGrid:
-    """A regular grid of patches on a slice of `size` (y, x) pixels, at a given `binning`.
-
-    If the slices are `padded`, patches that reach the padding are ignored: it does not move with the tissue.
-    """
+    """A regular grid of patches on a slice of `size` (y, x) pixels, at a given `binning`."""
 
     size: tuple[int, int]
     binning: int = 1
-    padded: bool = False
 
     @property
     def side(self) -> int:
@@ -105,8 +116,24 @@ class PatchGrid:
             images = _previews(stack, zs, np.unique(rows), np.unique(columns), self.binning)
             rows, columns = (np.searchsorted(np.unique(lines), lines) for lines in (rows, columns))
         corners = list(product(rows[:, 0], columns[:, 0]))
-        smooth = (smoothed(images.pop(0), SIGMA) for _ in zs)
-        return [np.stack([image[y : y + side, x : x + side] for y, x in corners]) for image in smooth]
+        textures = (_texture(images.pop(0)) for _ in zs)
+        return [np.stack([image[y : y + side, x : x + side] for y, x in corners]) for image in textures]
+
+
+def _texture(image: NDArray[np.float32]) -> NDArray[np.float32]:
+    """Return the detail of an image with the same contrast everywhere, and 0 where the image is uniform.
+
+    A strong edge, such as the outline of the specimen, would otherwise decide the match of all patches that
+    touch it, although it moves through the tissue.
+    """
+    window = (CONTRAST_WINDOW, CONTRAST_WINDOW)
+    smooth = smoothed(image, SIGMA)
+    detail = smooth - cv2.blur(smooth, window)
+    contrast = cv2.blur(np.abs(detail), window)
+    varies = cv2.morphologyEx(smooth, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > 0
+    texture = np.zeros_like(smooth)
+    np.divide(detail, contrast, out=texture, where=varies & (contrast > 0))
+    return texture
 
 
 def read_ahead(
@@ -149,88 +176,73 @@ def _previews(
 
 @dataclass(frozen=True)
 class SliceMotions:
-    """Measured motions of whole slices.
+    """The measured `motion` of whole slices.
 
-    * offsets, steps and their errors: (MAX_LAG, z, modes), in pixels; see `trajectory`.
     * gains: (z, stages), the cross-validated gain of each stage, in standard errors.
     * similarity: (MAX_LAG, z), the median patch correlation with slice z + k.
     """
 
-    offsets: Values
-    offset_errors: Values
-    steps: Values
-    step_errors: Values
+    motion: Motion
     gains: Values
     similarity: Values
 
 
-class _Fits(NamedTuple):
-    """What becomes known with slice z: by lag k, the fits of slice z - k; and the gains of slice z - 2."""
+class _Matches(NamedTuple):
+    """The motions (..., patches, 2) of patches in pixels, and their weights, which are 0 if unusable."""
 
-    similarity: dict[int, float]
-    steps: dict[int, tuple[Values, Values]]
-    offsets: dict[int, tuple[Values, Values]]
-    gains: Values
+    motions: Values
+    weights: Values
+
+    def fit(self, basis: Values, stages: tuple[int, ...]) -> tuple[Values, Values]:
+        """Return the coefficients of the modes and their errors, which are infinite with too few patches."""
+        coefficients = np.zeros((*self.weights.shape[:-1], stages[-1]))
+        errors = np.full_like(coefficients, np.inf)
+        enough = np.count_nonzero(self.weights, axis=-1) >= min(MIN_MATCHES, len(basis) / 2)
+        coefficients[enough], errors[enough] = fit_modes(
+            self.motions[enough], self.weights[enough], basis, stages
+        )
+        return coefficients, errors
 
 
-def measure_motions(
-    stack: Aligned, patches: PatchGrid, stages: tuple[int, ...], degree: int, journal: Journal, step: str
-) -> SliceMotions:
-    """Measure the motion that remains between the slices of a partly aligned stack, as a `step` of a journal.
+def measure_motions(stack: Aligned, patches: PatchGrid, stages: tuple[int, ...], degree: int) -> SliceMotions:
+    """Measure the motion that remains between the slices of a short, partly aligned stack.
 
     `stages` are the cumulative numbers of modes of the methods; `degree` is that of the bends (1: none).
     """
-    depth, count = stack.shape[0], stages[-1]
-    basis = mode_basis(patches.centres, degree, patches.extent)[..., :count]
-    offsets, steps = (np.zeros((MAX_LAG, depth, count)) for _ in range(2))
-    offset_errors, step_errors = (np.full_like(offsets, np.inf) for _ in range(2))
-    gains, similarity = np.zeros((depth, len(stages))), np.zeros((MAX_LAG, depth))
-    fit = partial(_fit_slices, stack, patches, basis, stages)
-    label = f"measuring shifts{f' ({patches.binning}-fold binned)' if patches.binning > 1 else ''}"
-    for z, row in enumerate(journal.map(step, fit, depth, label, "slice", size=slices_per_task(stack.shape))):
-        fits = _Fits(*row)
-        for k, fitted in fits.steps.items():
-            steps[k - 1, z - k], step_errors[k - 1, z - k] = fitted
-            similarity[k - 1, z - k] = fits.similarity[k]
-        for k, fitted in fits.offsets.items():
-            offsets[k - 1, z - k], offset_errors[k - 1, z - k] = fitted
-        gains[max(z - 2, 0)] = fits.gains
-    floor = 0.03 * patches.binning
-    offset_errors, step_errors = (
-        np.maximum(errors * patches.dependence, floor) for errors in (offset_errors, step_errors)
-    )
-    return SliceMotions(offsets, offset_errors, steps, step_errors, gains, similarity)
+    basis = mode_basis(patches.centres, degree, patches.extent)[..., : stages[-1]]
+    patch_steps, similarity = _match_slices(stack, patches)
+    patch_offsets = _patch_offsets(patch_steps)
+    steps, step_errors = patch_steps.fit(basis, stages)
+    offsets, offset_errors = patch_offsets.fit(basis, stages)
+
+    floor = MIN_ERROR * patches.binning
+    offset_errors = np.maximum(offset_errors * patches.dependence, floor)
+    step_errors = np.maximum(step_errors * patches.dependence, floor)
+    motion = Motion(offsets, offset_errors, steps, step_errors)
+    return SliceMotions(motion, _held_out_gains(patch_offsets, basis, stages), similarity)
 
 
-def _fit_slices(
-    stack: Aligned, patches: PatchGrid, basis: Values, stages: tuple[int, ...], zs: range
-) -> Iterator[_Fits]:
-    """Match slices with the preceding ones, and fit the modes to the motions of their patches."""
+def _match_slices(stack: Aligned, patches: PatchGrid) -> tuple[_Matches, Values]:
+    """Return the matches (MAX_LAG, z, patches) of slice z in slice z + k, and the similarity of the two."""
+    zs = range(stack.shape[0])
+    similarity = np.zeros((MAX_LAG, len(zs)))
+    weights = np.zeros((*similarity.shape, len(patches.centres)))
+    motions = np.zeros((*weights.shape, 2))
     before: deque[_Patches | None] = deque(maxlen=MAX_LAG)
-    motions: dict[tuple[int, int], tuple[Values, Values]] = {}
-    needed = range(max(zs.start - 2 * MAX_LAG, 0), zs.stop)
-    for z, areas in zip(needed, read_ahead(stack, partial(patches.extract, stack), needed), strict=True):
+    for z, areas in enumerate(read_ahead(stack, partial(patches.extract, stack), zs)):
         current = None if areas is None else _Patches(areas)
-        fits = _Fits({}, {}, {}, np.zeros(len(stages)))
         for k, earlier in enumerate(reversed(before), 1):
             if earlier is None or current is None:
                 continue
             shifts, heights = earlier.find_in(current)
-            if patches.padded:
-                heights[earlier.in_padding | current.in_padding] = 0
-            motions[z - k, k] = shifts * patches.binning, np.maximum(heights, 1e-3) ** 2
-            fits.similarity[k] = float(np.median(heights[heights != 0])) if heights.any() else 0.0
-            fits.steps[k] = fit_modes(*motions[z - k, k], basis, stages)
-            if (z - 2 * k, k) in motions:
-                patch_offsets = _patch_offsets(motions[z - 2 * k, k], motions[z - k, k])
-                fits.offsets[k] = fit_modes(*patch_offsets, basis, stages)
+            # The edge of the padding does not move with the tissue.
+            heights[earlier.in_padding | current.in_padding] = 0
+            if heights.any():
+                similarity[k - 1, z - k] = np.median(heights[heights != 0])
+            motions[k - 1, z - k] = shifts * patches.binning
+            weights[k - 1, z - k] = np.where(heights > CHANCE, heights**2, 0)
         before.append(current)
-        if {(z - 2, 1), (z - 3, 1), (z - 2, 2), (z - 4, 2)} <= set(motions) and len(stages) > 1:
-            near, far = (_patch_offsets(motions[z - 2 - k, k], motions[z - 2, k]) for k in (1, 2))
-            fits.gains[:] = _held_out_gains(near, far, basis, stages)
-        motions = {key: value for key, value in motions.items() if key[0] > z - 2 * MAX_LAG}
-        if z in zs:
-            yield fits
+    return _Matches(motions, weights), similarity
 
 
 class _Patches:
@@ -266,26 +278,39 @@ def _standardised(images: NDArray[np.float32]) -> NDArray[np.float32]:
     return np.asarray(centred / np.where(norms > 0, norms, np.inf)[:, None, None])
 
 
-def _patch_offsets(before: tuple[Values, Values], after: tuple[Values, Values]) -> tuple[Values, Values]:
-    """Return the offsets of patches from the lines between their neighbours, and their weights."""
-    return (before[0] - after[0]) / 2, np.minimum(before[1], after[1])
+def _patch_offsets(steps: _Matches) -> _Matches:
+    """Return the offsets (MAX_LAG, z, patches) of patches from the lines between their neighbours."""
+    offsets = _Matches(np.zeros_like(steps.motions), np.zeros_like(steps.weights))
+    for k in range(1, MAX_LAG + 1):
+        before, after = np.s_[k - 1, :-k], np.s_[k - 1, k:]
+        offsets.motions[after] = (steps.motions[before] - steps.motions[after]) / 2
+        offsets.weights[after] = np.minimum(steps.weights[before], steps.weights[after])
+    return offsets
 
 
-def _held_out_gains(
-    near: tuple[Values, Values], far: tuple[Values, Values], basis: Values, stages: tuple[int, ...]
-) -> Values:
-    """Return each stage's cross-validated gain over the previous one, in standard errors.
+def _held_out_gains(offsets: _Matches, basis: Values, stages: tuple[int, ...]) -> Values:
+    """Return the cross-validated gain (z, stages) of each stage over the previous one, in standard errors.
 
-    Half of the patches at lag 1 predict the other half at lag 2. A displaced slice has the same offset at
-    both lags; tissue does not.
+    The offsets of half of the patches at lag 1 predict those of the other half at lag 2. A displaced slice
+    has the same offset at both lags; tissue does not.
     """
-    halves = np.arange(len(basis)) % 2 == 0
-    losses = np.zeros((len(stages), len(basis)))
-    for half in (halves, ~halves):
+    usable = (offsets.weights[:2] > 0).all(0)
+    even = np.arange(len(basis)) % 2 == 0
+    gains = np.zeros((len(usable), len(stages)))
+    zs = np.flatnonzero(np.minimum(usable[:, even].sum(1), usable[:, ~even].sum(1)) >= MIN_MATCHES / 2)
+    if stages[-1] < AFFINE or len(zs) == 0:  # rigid motion is always allowed
+        return gains
+
+    near, far = offsets.motions[:2, zs]
+    usable = usable[zs]
+    losses = np.zeros((len(stages), *usable.shape))
+    for half in (even, ~even):
         rest = ~half
-        coefficients, _ = fit_modes(near[0][half], near[1][half], basis[half], stages)
-        residuals = [far[0][rest] - basis[rest][..., :count] @ coefficients[:count] for count in stages]
-        errors = np.stack([(residual**2).sum(1) for residual in residuals])
-        losses[:, rest] = np.log1p(errors / (np.median(errors[0]) + 1e-3))
-    gains = losses[:-1] - losses[1:]
-    return np.concatenate([[0.0], gains.mean(1) / (gains.std(1) / np.sqrt(len(basis) / 2) + 1e-9)])
+        coefficients, _ = fit_modes(near[:, half], offsets.weights[0, zs][:, half], basis[half], stages)
+        predictions = np.stack([motions_of(coefficients[:, :count], basis[rest]) for count in stages])
+        errors = squared_lengths(far[:, rest] - predictions)
+        losses[..., rest] = np.log1p(errors / (median_where(errors[0], usable[:, rest])[:, None] + 1e-3))
+    improvements = losses[:-1] - losses[1:]
+    standard_errors = improvements.std(-1, where=usable) / np.sqrt(usable.sum(1) / 2)
+    gains[zs, 1:] = (improvements.mean(-1, where=usable) / (standard_errors + 1e-9)).T
+    return gains

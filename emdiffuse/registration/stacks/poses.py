@@ -2,183 +2,298 @@
 
 * Thumbnails of at most `SIDE` pixels are compared by phase correlation. The significance of a match is the
   height of its peak in standard deviations of the surface.
-* Without a significant peak, all angles are searched on smaller thumbnails, with and without mirroring.
-* Each slice is matched to its predecessor, or to an earlier slice if that fails. A long stack is
-  matched in parts, which overlap by `OVERLAP` slices and are then chained.
+* A thumbnail is rotated step by step for as long as the match improves. Without a significant peak, all
+  angles are searched on smaller thumbnails, with and without mirroring.
+* Each slice is linked to its predecessor, or to an earlier slice if that fails. Poses are whole pixels and
+  quarters of a degree, so their sums are exact and do not depend on where a chain of links begins.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
+from typing import NamedTuple
 
 import cv2
 import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, spectrum_of
-from emdiffuse.imaging.warping import Image, Matrix, about_centre, binning_for, smoothed
+from emdiffuse.imaging.phase_correlation import Spectrum, integer_peak, phase_correlation, spectrum_of
+from emdiffuse.imaging.warping import Image, about_centre, binning_for, smoothed
 from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.stacks.motion_modes import rotation_matrix
 from emdiffuse.registration.stacks.patch_motion import read_ahead, thumbnails
-from emdiffuse.registration.stacks.trajectory import MAX_LAG
-from emdiffuse.runtime.journal import Journal, slices_per_task
+from emdiffuse.registration.stacks.trajectory import (
+    MAX_LAG,
+    ROTATION,
+    STRETCH,
+    Motion,
+    TissueLimits,
+    Values,
+    solve_trajectory,
+)
 
 SIDE, SEARCH_SIDE = 256, 96
 SHIFT_SIGNIFICANCE, ROTATION_SIGNIFICANCE = 6.5, 9.5
 """Significance thresholds for a pure shift, and for the best of all angles."""
 CERTAIN, MATRIX_TOLERANCE = 13.0, 0.15
-"""A rotation of lower significance must be confirmed by a second slice, within this tolerance."""
+"""The best of all angles must be this significant, or be confirmed by a second slice within the tolerance."""
 ANGLE_STEP = 6.0
-"""Step between the angles that are tried, in degrees."""
-NEAR, FAR_PENALTY = 24, 1.3
-"""Peaks within 1/NEAR of the padded side are preferred; others must be higher by the penalty factor."""
-PATIENCE = 6
-"""Number of failed rotation searches after which no more are tried."""
-OVERLAP = 8
+"""Step between the angles that are searched, in degrees."""
+EDGE_STEP = 5.0
+"""Distance by which a step of the rotation moves the edge of a thumbnail, in its pixels."""
+ROTATION_GAIN = 1.1
+"""Factor by which a rotation must raise the significance."""
+NEAR, FAR_PENALTY = 12, 1.3
+"""Peaks within 1/NEAR of the side are preferred; others must be higher by the penalty factor."""
+PATIENCE = 4
+"""Number of slices in a row that match nothing, after which the angles are no longer searched."""
+OVERLAP = 4
+"""Number of slices before a stretch that are linked with it."""
 
 
-@dataclass(frozen=True)
-class Pose:
+class Pose(NamedTuple):
     """Mirroring of x, then a rotation about the centre in degrees, then a shift (x, y) in pixels."""
 
     angle: float = 0.0
     mirrored: bool = False
-    shift: NDArray[np.float64] | tuple[float, float] = (0.0, 0.0)
+    shift: tuple[float, float] = (0.0, 0.0)
     significance: float = 0.0
 
     @property
-    def linear(self) -> NDArray[np.float64]:
+    def linear(self) -> Values:
         """Mirroring and rotation as a 2 x 2 matrix for (x, y)."""
-        angle = np.deg2rad(self.angle)
-        rotation = np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
-        return rotation @ np.diag([-1.0 if self.mirrored else 1.0, 1.0])
+        return rotation_matrix(np.deg2rad(self.angle)) @ _mirror(self.mirrored)
 
 
-def relative_pose(fixed: Image, moving: Image, try_rotations: bool = True) -> Pose:
-    """Return the pose for which ``moving(linear p + shift)`` matches ``fixed(p)``."""
-    shift, significance = _shift_between(fixed, moving)
-    best = Pose(shift=shift, significance=significance)
-    if significance >= SHIFT_SIGNIFICANCE or not try_rotations:
-        return best
-    scale = max(max(fixed.shape) / SEARCH_SIDE, 1.0)
-    small = [
-        np.asarray(cv2.resize(smoothed(image, scale / 2), None, fx=1 / scale, fy=1 / scale), np.float32)
-        for image in (fixed, moving)
-    ]
-    candidates = [
-        Pose(angle, mirrored) for mirrored in (False, True) for angle in np.arange(0, 360, ANGLE_STEP)
-    ]
-    ranked = sorted(candidates, key=lambda pose: -_shift_between(small[0], _rotated(small[1], pose))[1])
-    for pose in ranked[:3]:
-        for offset in (0, -ANGLE_STEP / 2, ANGLE_STEP / 2, -ANGLE_STEP / 4, ANGLE_STEP / 4):
-            candidate = Pose((pose.angle + offset) % 360, pose.mirrored)
-            shift, significance = _shift_between(fixed, _rotated(moving, candidate))
-            if significance > max(best.significance, ROTATION_SIGNIFICANCE):
-                best = Pose(candidate.angle, candidate.mirrored, candidate.linear @ shift, significance)
-    return best
+class Link(NamedTuple):
+    """The pose of a slice relative to the one that is `lag` slices earlier; a lag of 0 stands for none."""
+
+    lag: int = 0
+    pose: Pose = Pose()
 
 
-def _rotated(image: Image, pose: Pose) -> Image:
-    """Resample an image by the mirroring and rotation of a pose."""
-    matrix = about_centre(image.shape, pose.linear)[:2]
-    mean = float(image.mean())
-    flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
-    rotated = cv2.warpAffine(image, matrix, image.shape[::-1], flags=flags, borderValue=(mean,) * 4)
-    return np.asarray(rotated, np.float32)
+def _mirror(mirrored: bool) -> Values:
+    return np.diag([-1.0 if mirrored else 1.0, 1.0])
 
 
-def _shift_between(fixed: Image, moving: Image) -> tuple[NDArray[np.float64], float]:
-    """Return the shift (x, y) between two images of one shape, and the height of its peak."""
-    shape = [scipy.fft.next_fast_len(2 * n, real=True) for n in fixed.shape]
-    surface = phase_correlation(spectrum_of(fixed, shape, taper=0.5), spectrum_of(moving, shape, taper=0.5))
-    surface = surface[tuple(slice(n // 4, n - n // 4) for n in shape)]  # at least half of the slices overlaps
-    heights = surface / (surface.std() + 1e-12)
-    middle = tuple(slice(n // 2 - n // 4 - n // NEAR, n // 2 - n // 4 + n // NEAR + 1) for n in shape)
-    near = np.zeros_like(heights)
-    near[middle] = heights[middle]
-    best = near if near.max() > heights.max() / FAR_PENALTY else heights
-    return integer_peak(best)[::-1].astype(np.float64), float(best.max())
+class _Thumbnail:
+    """A binned slice, in which other slices are located."""
+
+    def __init__(self, image: Image) -> None:
+        self.image = image
+        # This padding keeps the shifts apart at which at least half of the slices overlaps.
+        self.padded_shape = [scipy.fft.next_fast_len(3 * n // 2 + 1, real=True) for n in image.shape]
+
+    @cached_property
+    def spectrum(self) -> Spectrum:
+        return spectrum_of(self.image, self.padded_shape, taper=0.5)
+
+    @cached_property
+    def small(self) -> _Thumbnail:
+        """The thumbnail on which all angles are searched."""
+        scale = max(max(self.image.shape) / SEARCH_SIDE, 1.0)
+        image = cv2.resize(smoothed(self.image, scale / 2), None, fx=1 / scale, fy=1 / scale)
+        return _Thumbnail(np.asarray(image, np.float32))
+
+    def rotated(self, pose: Pose) -> _Thumbnail:
+        """Resample the image by the mirroring and rotation of a pose."""
+        if not (pose.angle or pose.mirrored):
+            return self
+        matrix = about_centre(self.image.shape, pose.linear)[:2]
+        mean = float(self.image.mean())
+        flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
+        size = self.image.shape[::-1]
+        image = cv2.warpAffine(self.image, matrix, size, flags=flags, borderValue=(mean,) * 4)
+        return _Thumbnail(np.asarray(image, np.float32))
+
+    def match(self, moving: _Thumbnail, angle: float = 0.0, mirrored: bool = False) -> Pose:
+        """Return the pose with this orientation for which ``moving(linear p + shift)`` matches at p."""
+        orientation = Pose(angle, mirrored)
+        surface = phase_correlation(self.spectrum, moving.rotated(orientation).spectrum)
+        surface = surface[_around_centre(surface, [n // 2 for n in self.image.shape])]
+        near = surface[_around_centre(surface, [n // NEAR for n in self.image.shape])]
+        best = near if near.max() > surface.max() / FAR_PENALTY else surface
+        x, y = orientation.linear @ integer_peak(best)[::-1]
+        significance = best.max() / (surface.std() + 1e-12)
+        return Pose(angle, mirrored, (float(x), float(y)), float(significance))
 
 
-def coarse_matrices(stack: Aligned, journal: Journal) -> NDArray[np.float64]:
-    """Return matrices (z, 3, 3) from the common frame to (x, y, 1) of each slice.
+def _around_centre(surface: Image, radii: Sequence[int]) -> tuple[slice, ...]:
+    centres = (n // 2 for n in surface.shape)
+    return tuple(slice(at - radius, at + radius + 1) for at, radius in zip(centres, radii, strict=True))
 
-    A slice that matches no neighbour takes the pose of the majority of its predecessors.
+
+def _climb(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
+    """Rotate a pose for as long as the match improves."""
+    step = round(np.rad2deg(EDGE_STEP / (max(fixed.image.shape) / 2)) * 4) / 4
+
+    def turned(pose: Pose, angle: float) -> Pose:
+        return fixed.match(moving, pose.angle + angle, pose.mirrored)
+
+    best = start
+    below, above = turned(start, -step), turned(start, step)
+    while max(below.significance, above.significance) > best.significance:
+        if above.significance > below.significance:
+            below, best, above = best, above, turned(above, step)
+        else:
+            below, best, above = turned(below, -step), below, best
+    if best is start and not (start.angle or start.mirrored):
+        return start
+
+    curvature = 2 * best.significance - below.significance - above.significance
+    vertex = step * (above.significance - below.significance) / (2 * curvature + 1e-12)
+    return best._replace(angle=best.angle + round(vertex * 4) / 4)
+
+
+def _nearby_pose(fixed: _Thumbnail, moving: _Thumbnail) -> Pose:
+    """Return the pose of a slice that is not mirrored, and not rotated far."""
+    unrotated = fixed.match(moving)
+    rotated = _climb(fixed, moving, unrotated)
+    needed = ROTATION_GAIN * max(unrotated.significance, SHIFT_SIGNIFICANCE)
+    return rotated if rotated.significance > needed else unrotated
+
+
+def _searched_pose(fixed: _Thumbnail, moving: _Thumbnail) -> Pose:
+    """Return the best pose among all angles, with and without mirroring."""
+    angles = np.arange(-180, 180, ANGLE_STEP).tolist()
+    rough = [fixed.small.match(moving.small, angle, mirror) for mirror in (False, True) for angle in angles]
+    rough.sort(key=lambda pose: pose.significance)
+    candidates = (fixed.match(moving, pose.angle, pose.mirrored) for pose in rough[-3:])
+    return _climb(fixed, moving, max(candidates, key=lambda pose: pose.significance))
+
+
+@dataclass(frozen=True)
+class _Linked:
+    """A recent slice, and its `orientation` (2, 2) relative to the first one of its chain."""
+
+    z: int
+    thumbnail: _Thumbnail
+    orientation: Values
+
+
+def thumbnail_binning(size: tuple[int, int]) -> int:
+    """Return the binning at which slices of this size are linked."""
+    return binning_for(size, SIDE, shortest=8)
+
+
+def linked_slices(missing: Sequence[int], zs: range) -> range:
+    """Return the slices on which the links of a stretch depend."""
+    absent = set(missing)
+    earlier = [z for z in range(max(zs.start - STRETCH, 0), zs.start) if z not in absent]
+    return range(min(earlier[-OVERLAP:], default=zs.start), zs.stop)
+
+
+def link_slices(stack: Aligned, zs: range) -> list[Link]:
+    """Link each slice of a stretch to an earlier one.
+
+    A slice that matches none takes the pose of the majority of its predecessors.
     """
-    depth, size = stack.shape[0], slices_per_task(stack.shape)
-    match = partial(_relative_matrices, stack)
-    matrices = np.stack(journal.map("poses", match, depth, "coarse alignment", "slice", size=size))
-    for start in range(size, depth, size):
-        matrices[start : start + size] = matrices[start : start + size] @ matrices[start - 1]
-    return _relative_to_majority(matrices)
-
-
-def _relative_matrices(stack: Aligned, zs: range) -> Iterator[Matrix]:
-    """Yield the matrices of slices, relative to the slice before the first one."""
-    first = min([z for z in range(zs.start) if z not in stack.missing][-OVERLAP:], default=zs.start)
-    to_previous: Matrix = np.eye(3)
-    for z, matrix in enumerate(_chain_poses(stack, range(first, zs.stop)), first):
-        if z in zs:
-            yield matrix @ to_previous
-        else:
-            to_previous = np.linalg.inv(matrix).astype(np.float64)
-
-
-def _chain_poses(stack: Aligned, zs: range) -> Iterator[Matrix]:
-    """Yield the matrices of slices, relative to the first one."""
-    size = stack.shape[1:]
-    binning = binning_for(size, SIDE, shortest=8)
-    recent: list[tuple[Image, Matrix]] = []
-    failed_searches, matrix = 0, np.eye(3)
-    for image in read_ahead(stack, partial(thumbnails, stack, binning=binning), zs):
+    binning = thumbnail_binning(stack.shape[1:])
+    needed = linked_slices(stack.missing, zs)
+    images = read_ahead(stack, partial(thumbnails, stack, binning=binning), needed)
+    links = dict.fromkeys(needed, Link())
+    recent: list[_Linked] = []
+    failures = 0
+    for z, image in zip(needed, images, strict=True):
         if image is None:
-            yield matrix
             continue
-        for number, (reference, reference_matrix) in enumerate(reversed(recent)):
-            pose = relative_pose(reference, image, try_rotations=number < 2 and failed_searches < PATIENCE)
-            if pose.angle or pose.mirrored:
-                failed_searches = 0
-            elif number < 2 and pose.significance < SHIFT_SIGNIFICANCE:
-                failed_searches += 1
-            if pose.significance >= SHIFT_SIGNIFICANCE and _confirmed(pose, image, reference_matrix, recent):
-                matrix = about_centre(size, pose.linear, np.asarray(pose.shift) * binning) @ reference_matrix
-                break
-        else:
-            matrix = _majority([matrix for _, matrix in recent]).copy()
-        recent = [*recent, (image, matrix)][-MAX_LAG:]
-        yield matrix
+        thumbnail = _Thumbnail(image)
+        if not recent:
+            recent.append(_Linked(z, thumbnail, np.eye(2)))
+            continue
+        match = _first_match(thumbnail, recent, may_search=failures < PATIENCE)
+        failures = 0 if match else failures + 1
+        reference, pose = match or (_majority(recent), Pose())
+        shift = (pose.shift[0] * binning, pose.shift[1] * binning)
+        links[z] = Link(z - reference.z, pose._replace(shift=shift))
+        recent = [*recent, _Linked(z, thumbnail, pose.linear @ reference.orientation)][-MAX_LAG:]
+    return [links[z] for z in zs]
 
 
-def _confirmed(pose: Pose, image: Image, matrix: Matrix, recent: list[tuple[Image, Matrix]]) -> bool:
-    """Return whether a rotation is certain, or is also found against another recent slice."""
-    if pose.significance >= CERTAIN or not (pose.angle or pose.mirrored):
+def _first_match(moving: _Thumbnail, recent: list[_Linked], may_search: bool) -> tuple[_Linked, Pose] | None:
+    """Return the latest of the recent slices that a slice matches, and its pose."""
+    for number, reference in enumerate(reversed(recent)):
+        pose = _nearby_pose(reference.thumbnail, moving)
+        if pose.significance >= SHIFT_SIGNIFICANCE:
+            return reference, pose
+        if may_search and number < 2:
+            pose = _searched_pose(reference.thumbnail, moving)
+            if _is_confirmed(pose, moving, reference, recent):
+                return reference, pose
+    return None
+
+
+def _is_confirmed(pose: Pose, moving: _Thumbnail, reference: _Linked, recent: list[_Linked]) -> bool:
+    """Return whether the best of all angles is certain, or is also found against another recent slice."""
+    if pose.significance >= CERTAIN:
         return True
-    orientation = pose.linear @ matrix[:2, :2]
-    others = (
-        (relative_pose(reference, image), other_matrix)
-        for reference, other_matrix in recent
-        if other_matrix is not matrix
-    )
-    return any(
-        other.significance >= SHIFT_SIGNIFICANCE
-        and np.allclose(other.linear @ other_matrix[:2, :2], orientation, atol=MATRIX_TOLERANCE)
-        for other, other_matrix in others
-    )
+    if pose.significance < ROTATION_SIGNIFICANCE:
+        return False
+    orientation = pose.linear @ reference.orientation
+    for other in recent:
+        if other is not reference:
+            second = _searched_pose(other.thumbnail, moving)
+            agrees = np.allclose(second.linear @ other.orientation, orientation, atol=MATRIX_TOLERANCE)
+            if agrees and second.significance >= SHIFT_SIGNIFICANCE:
+                return True
+    return False
 
 
-def _majority(matrices: list[Matrix]) -> Matrix:
-    """Return the last matrix with the most common orientation."""
-    if not matrices:
-        return np.eye(3)
-    orientations = np.stack(matrices)[:, :2, :2]
+def _majority(recent: list[_Linked]) -> _Linked:
+    """Return the last slice with the most common orientation."""
+    orientations = np.stack([each.orientation for each in recent])
     votes = (np.abs(orientations[:, None] - orientations[None]).max((2, 3)) < 0.1).sum(1)
-    return matrices[len(matrices) - 1 - int(np.argmax(votes[::-1]))]
+    return recent[len(recent) - 1 - int(np.argmax(votes[::-1]))]
 
 
-def _relative_to_majority(matrices: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Change the common frame so that the majority of slices is not rotated."""
-    common = np.eye(3)
-    common[:2, :2] = _majority(list(matrices[:: max(len(matrices) // 500, 1)]))[:2, :2]
-    return matrices if np.allclose(common, np.eye(3)) else np.asarray(matrices @ np.linalg.inv(common))
+@dataclass(frozen=True)
+class CoarseAlignment:
+    """What the thumbnails show of each slice, in pixels.
+
+    * mirrored, rotations: the orientation that brings a slice close to its neighbours; see `motion_modes`.
+    * path: the sum of the shifts (z, 2) between slices in that orientation, which includes oblique tissue.
+    * errors: the standard errors (z, 1), which are infinite for slices that show nothing.
+    """
+
+    mirrored: NDArray[np.bool_]
+    rotations: Values
+    path: Values
+    errors: Values
+
+    def within(self, zs: range) -> CoarseAlignment:
+        """Return the part for some slices, with a path that starts at 0."""
+        path = self.path[zs] - self.path[zs.start]
+        return CoarseAlignment(self.mirrored[zs], self.rotations[zs], path, self.errors[zs])
+
+
+def chain_links(links: Sequence[Link], size: tuple[int, int], tissue: TissueLimits) -> CoarseAlignment:
+    """Follow the links through a stack."""
+    depth = len(links)
+    references = [max(z - (link.lag or 1), 0) for z, link in enumerate(links)]
+    errors = np.full((depth, 1), np.inf)
+    mirrored = np.zeros(depth, np.bool_)
+    for z, link in enumerate(links):
+        mirrored[z] = mirrored[references[z]] ^ link.pose.mirrored
+        if link.lag:
+            errors[[references[z], z]] = thumbnail_binning(size) / 2
+    if mirrored[:STRETCH].mean() > 0.5:
+        mirrored = ~mirrored
+
+    angles = np.zeros(depth)
+    for z, link in enumerate(links[1:], 1):
+        angle = angles[references[z]] + (-link.pose.angle if mirrored[z] else link.pose.angle)
+        # A slice that lies upside down must not add a whole turn to all later ones.
+        usual = np.median(angles[max(z - 2 * MAX_LAG - 1, 0) : z])
+        angles[z] = angle - 360 * np.rint((angle - usual) / 360)
+    half = max(size) / 2
+    turning = Motion.of_path(np.deg2rad(angles)[:, None] * half, 2 * errors)
+    rotations = np.rint(solve_trajectory(turning, tissue, ROTATION).displacements[:, 0])
+
+    path = np.zeros((depth, 2))
+    for z, link in enumerate(links):
+        x, y = rotation_matrix(-rotations[z] / half) @ _mirror(mirrored[z]) @ link.pose.shift
+        path[z] = path[references[z]] + np.rint([y, x])
+    return CoarseAlignment(mirrored, rotations, path, errors)

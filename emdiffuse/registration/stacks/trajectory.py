@@ -1,16 +1,21 @@
 """Separate the displacement of slices from the motion of tissue.
 
-* Each mode of motion (`motion_modes`) is solved separately, for all slices at once, in pixels.
-* Tissue is continuous: an oblique process keeps its direction over several slices. A displaced slice deviates
-  as a whole from the lines through its neighbours. For displacements d, each lag k measures::
+Each mode of motion (`motion_modes`) is solved separately, in pixels. A displacement has two parts:
+
+* *Jitter* moves single slices. Tissue is continuous: an oblique process keeps its direction over several
+  slices, whereas a displaced slice deviates as a whole from the lines through its neighbours. For
+  displacements d, each lag k measures::
 
       offsets[k - 1, z] = d(z) - (d(z - k) + d(z + k)) / 2  +  curvature of the tissue
 
-* These measurements do not constrain the stack's position or slow trends. A prior keeps d small, with a width
-  estimated from the measurements, so slow trends are kept as tissue.
-* A jump, after which all slices stay displaced, is too abrupt to be tissue. Jumps are detected first, in the
-  cumulative steps between slices: large ones in any stack, and small ones between slices that are aligned.
-* All fits use Cauchy weights, so single measurements and slices may be arbitrarily wrong.
+  These measurements do not constrain slow trends. A prior keeps d small, with a width estimated from the
+  measurements, so slopes and slow turns are kept as tissue.
+* *Lasting motion* moves all later slices too, so an error in it would never end. It is therefore only what
+  tissue and jitter cannot do: a step that is unlike all those around it, or a steady drift that is too fast.
+
+Both are found in windows of two stretches, which begin at fixed slice numbers. The displacement of a slice
+thus depends, bit for bit, only on the measurements within two stretches of it and on the lasting motion
+before it. All fits use Cauchy weights, so single measurements and slices may be arbitrarily wrong.
 """
 
 from __future__ import annotations
@@ -20,22 +25,39 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 from scipy.linalg import solveh_banded
-from scipy.ndimage import median_filter
+from scipy.ndimage import median_filter, percentile_filter
 
 MAX_LAG = 3
 """Number of neighbours on each side that a slice is compared with."""
-JUMP_WINDOW, MIN_WINDOW = 8, 3
-"""Maximum and minimum number of slices on each side of a jump that are fitted."""
-SIGNIFICANCE = 5.0
-"""Significance threshold for a jump, in standard errors."""
+STRETCH = 32
+"""Number of slices that are measured together, and by which the windows of a fit advance."""
+SHIFTS, ROTATION, RIGID = slice(0, 2), 2, slice(0, 3)
+"""Positions among the modes. Only rigid motion can last."""
+SIGNIFICANCE = 5.5
+"""Standard deviations by which lasting motion must stand out."""
+MIN_JUMP_DEPTH = 6
+"""Number of slices that are needed to tell a jump from displaced slices."""
+SLOPE_WINDOW, SPREAD_WINDOW = 13, 49
+"""Numbers of steps that give the usual step near a slice, and the spread around it."""
+LONGEST_RUN = 3
+"""Number of slices in a row that count as jitter if the stack returns after them."""
 MARGIN = 3.0
-"""Standard errors of a step by which a motion must exceed the limits of tissue. Patches disagree about the
+"""Standard errors of a step by which a drift must exceed the limit of tissue. Patches disagree about the
 motion of tissue, but not about that of a slice."""
-ITERATIONS = 25
+ITERATIONS = 10
 CAUCHY = 9.0
 """Squared standardised residual at which a measurement has half weight."""
 MIN_SCATTER = 0.1
 """Minimum width of the prior, in measurement errors; a narrower one would pin a lone displaced slice."""
+TWIST = 4.0
+"""Typical step of tissue in a mode other than a shift, in units of its bend."""
+UNMEASURED = 1e3
+"""Standard error in pixels with which a step that was not measured still holds a path together."""
+MEDIAN_DEVIATION, UPPER_QUARTILE = 0.6745, 1.1503
+"""Median and upper quartile of the absolute values of a standard normal distribution."""
+OFFSET, STEP = (-0.5, 1.0, -0.5), (-1.0, 1.0)
+"""Coefficients of the slices that a measurement combines."""
+LAGS = np.arange(1, MAX_LAG + 1)[:, None, None]
 Values = NDArray[np.float64]
 
 
@@ -43,117 +65,197 @@ Values = NDArray[np.float64]
 class TissueLimits:
     """How far a whole field of tissue can move between two slices, in pixels.
 
-    `jump` is the largest single step, `slope` the largest steady step, and `bend` the typical offset from the
-    line between neighbours. A jump below `tolerance` is never removed.
+    `slope` is the largest steady step, and `bend` the typical offset from the line between neighbours. A jump
+    below `tolerance` is never removed. If steps vary by more than `scatter`, as for sections that lie at any
+    angle, the slices have no common position to return to, and every step lasts.
     """
 
-    jump: float
     slope: float
     bend: float
     tolerance: float = 1.0
+    scatter: float = np.inf
 
 
-def solve_displacements(
-    offsets: Values, offset_errors: Values, steps: Values, step_errors: Values, tissue: TissueLimits
-) -> Values:
-    """Return the displacement (z,) of each slice along one mode, in pixels.
+@dataclass(frozen=True)
+class Motion:
+    """Measurements (MAX_LAG, z, modes) in pixels, whose errors are infinite where nothing was measured.
 
-    All inputs are (MAX_LAG, z). `offsets` are defined above; `steps` are the motion from slice z to z + k.
-    Standard errors are infinite where nothing was measured.
+    `offsets` are defined above, and `steps` are the motion from slice z to z + k.
     """
-    offset_errors = np.hypot(offset_errors, tissue.bend * np.arange(1, MAX_LAG + 1)[:, None])
-    baseline = _baseline(_integrate(steps, step_errors), step_errors, tissue)
-    scatter = _scatter(offsets[0], offset_errors[0])
-    weights = np.ones_like(offsets)
-    prior_weights = np.ones_like(baseline)
-    farthest = max(float(np.abs(offsets[np.isfinite(offset_errors)]).max(initial=0)), scatter)
-    # anneal the prior from wide to narrow, so that a lone outlier in an aligned stack can move
-    for width in (*np.geomspace(farthest, scatter, ITERATIONS), *[scatter] * ITERATIONS):
-        normal, rhs = _normal_equations(offsets, weights / offset_errors**2, (-0.5, 1.0, -0.5))
-        normal[-1] += prior_weights / width**2
-        rhs += baseline * prior_weights / width**2
-        displacements: Values = solveh_banded(normal, rhs)
-        weights = 1 / (1 + ((offsets_of(displacements) - offsets) / offset_errors) ** 2 / CAUCHY)
-        prior_weights = 1 / (1 + ((displacements - baseline) / width) ** 2 / CAUCHY)
-    return displacements
+
+    offsets: Values
+    offset_errors: Values
+    steps: Values
+    step_errors: Values
+
+    @classmethod
+    def of_path(cls, path: Values, errors: Values) -> Motion:
+        """Return the measurements of a path (z, modes), given the standard errors (z, 1) of its points."""
+        offset_errors = np.full((MAX_LAG, *path.shape), np.inf)
+        step_errors = offset_errors.copy()
+        for k in range(1, MAX_LAG + 1):
+            step_errors[k - 1, :-k] = np.maximum(errors[:-k], errors[k:])
+            offset_errors[k - 1, k:] = np.maximum(step_errors[k - 1, :-k], step_errors[k - 1, k:])
+        return cls(_offsets_of(path), offset_errors, _steps_of(path), step_errors)
+
+    def plus(self, path: Values) -> Motion:
+        """Return the motion of slices that are further displaced by a path (z, modes)."""
+        offsets = self.offsets + _offsets_of(path)
+        steps = self.steps + _steps_of(path)
+        return Motion(offsets, self.offset_errors, steps, self.step_errors)
+
+    def within(self, window: slice) -> Motion:
+        """Return the measurements that involve only the slices of a window."""
+        offset_errors = self.offset_errors[:, window].copy()
+        step_errors = self.step_errors[:, window].copy()
+        for k in range(1, MAX_LAG + 1):
+            offset_errors[k - 1, :k] = np.inf
+            offset_errors[k - 1, -k:] = np.inf
+            step_errors[k - 1, -k:] = np.inf
+        return Motion(self.offsets[:, window], offset_errors, self.steps[:, window], step_errors)
+
+    def of_modes(self, modes: slice) -> Motion:
+        """Return the measurements of some modes."""
+        return Motion(*(values[..., modes] for values in vars(self).values()))
 
 
-def _integrate(steps: Values, errors: Values) -> Values:
-    """Return the zero-mean path (z,) that best fits the measured steps."""
-    weights = np.ones_like(steps)
-    for _ in range(ITERATIONS):
-        normal, rhs = _normal_equations(steps, weights / errors**2, (-1.0, 1.0))
-        normal[-1] += 1e-9
-        path: Values = solveh_banded(normal, rhs)
-        weights = 1 / (1 + ((steps_of(path) - steps) / errors) ** 2 / CAUCHY)
-    return path - path.mean()
+@dataclass(frozen=True)
+class Trajectory:
+    """The displacements of slices (z, modes) in pixels: `jumps` from one slice on, and `jitter` of one."""
+
+    jumps: Values
+    jitter: Values
+
+    @property
+    def displacements(self) -> Values:
+        """The total displacement of each slice."""
+        return self.jumps.cumsum(0) + self.jitter
 
 
-def _baseline(path: Values, step_errors: Values, tissue: TissueLimits) -> Values:
-    """Return the jumps of a path (z,), and the part of its slope that is not tissue, with zero mean."""
-    depth = len(path)
-    baseline = np.zeros(depth)
-    if depth < 3:
-        return baseline
-    errors = step_errors[0, np.isfinite(step_errors[0])]
-    margin = MARGIN * np.median(errors) if len(errors) else 0.0
-    residual = median_filter(path, 3, mode="nearest")  # a single displaced slice is not a jump
-    for _ in range(depth if depth >= 2 * MIN_WINDOW else 0):
-        jumps, errors = _jumps(residual)
-        significance = np.where(np.abs(jumps) > tissue.jump + margin, np.abs(jumps) / errors, 0)
-        z = int(significance.argmax())
-        if significance[z] < SIGNIFICANCE:
-            break
-        baseline[z + 1 :] += jumps[z]
-        residual[z + 1 :] -= jumps[z]
-    small = _small_jumps(path - baseline, step_errors, tissue.tolerance).cumsum()
-    baseline += small
-    slope, start = np.polyfit(np.arange(depth), residual - small, 1)
-    scatter = np.median(np.abs(path - baseline - start - slope * np.arange(depth))) / 0.67
-    # random displacements produce a spurious slope; split the slope by the ratio of the variances
-    slope_error, tissue_error = scatter * np.sqrt(12 / depth**3), tissue.slope / 3
-    share = 1.0 if abs(slope) > tissue.slope + margin else slope_error**2 / (slope_error**2 + tissue_error**2)
-    baseline += share * slope * np.arange(depth)
-    return baseline - baseline.mean()
+def solve_trajectory(motion: Motion, tissue: TissueLimits, first_mode: int = 0) -> Trajectory:
+    """Return the displacements of the slices; the modes of `motion` begin with `first_mode`."""
+    _, depth, count = motion.steps.shape
+    modes = first_mode + np.arange(count)
+    rigid = slice(0, int((modes < RIGID.stop).sum()))
+    jumps = np.zeros((depth, count))
+    for start in range(0, depth, STRETCH):
+        first = max(start - STRETCH // 2, 0)
+        window = slice(first, start + STRETCH + STRETCH // 2)
+        found = _lasting_steps(motion.within(window).of_modes(rigid), tissue)
+        jumps[start : start + STRETCH, rigid] = found[start - first :][:STRETCH]
+
+    jitter = np.zeros((depth, count))
+    for window, weights in _overlapping_windows(depth):
+        remaining = motion.within(window).plus(-jumps[window].cumsum(0))
+        jitter[window] += weights[:, None] * _jitter(remaining, tissue, modes < SHIFTS.stop)
+    return Trajectory(jumps, jitter)
 
 
-def _jumps(path: Values) -> tuple[Values, Values]:
-    """Fit a line plus a step after each slice; return the steps and their standard errors."""
-    depth = len(path)
-    jumps, errors = np.zeros(depth - 1), np.full(depth - 1, np.inf)
-    zs = np.arange(MIN_WINDOW - 1, depth - MIN_WINDOW)
-    lags = np.arange(1 - JUMP_WINDOW, JUMP_WINDOW + 1)
-    windows = zs[:, None] + lags
-    inside = (windows >= 0) & (windows < depth)
-    design = np.stack([np.ones(len(lags)), lags, lags > 0], 1) * inside[..., None]
-    values = (path[windows.clip(0, depth - 1)] * inside)[..., None]
-    transposed = design.swapaxes(1, 2)
-    inverse = np.linalg.inv(transposed @ design)
-    fitted = inverse @ (transposed @ values)
-    variances = ((values - design @ fitted) ** 2).sum((1, 2)) / (inside.sum(1) - 3)
-    jumps[zs], errors[zs] = fitted[:, 2, 0], np.sqrt(inverse[:, 2, 2] * variances) + 1e-3
-    return jumps, errors
+def _overlapping_windows(depth: int) -> list[tuple[slice, Values]]:
+    """Return windows of two stretches, and weights (z,) that fade from one window to the next."""
+    rising = np.sin(np.pi / 2 * (np.arange(STRETCH) + 0.5) / STRETCH) ** 2
+    starts = range(0, max(depth - STRETCH, 1), STRETCH)
+    windows = []
+    for start in starts:
+        weights = np.ones(2 * STRETCH)
+        if start != starts[0]:
+            weights[:STRETCH] = rising
+        if start != starts[-1]:
+            weights[STRETCH:] = 1 - rising
+        windows.append((slice(start, start + 2 * STRETCH), weights[: depth - start]))
+    return windows
 
 
-def _small_jumps(path: Values, step_errors: Values, tolerance: float) -> Values:
-    """Return by how much a path (z,) jumps before each slice, where a step is unlike all those around it.
+def _lasting_steps(motion: Motion, tissue: TissueLimits) -> Values:
+    """Return the lasting motion (z, modes) from the previous slice to each slice of a window."""
+    path = _integrate(motion)
+    lasting = np.zeros_like(path)
+    lags, firsts = np.nonzero(np.isfinite(motion.step_errors[..., 0]))
+    zs = np.union1d(firsts, firsts + lags + 1)  # without the slices that match no other
+    if len(zs) < 3:
+        return lasting
+    gaps = np.diff(zs)
+    errors = motion.step_errors[gaps.clip(max=MAX_LAG) - 1, zs[:-1]]
+    errors[~np.isfinite(errors)] = tissue.slope  # such a step is known only from the coarse alignment
+    for mode, steps in enumerate(np.diff(path[zs], axis=0).T):
+        lasting[zs[1:], mode] = _lasting_part(steps, gaps, errors[:, mode], tissue)
+    return lasting
 
-    A line plus a step also fits the curved path of tissue, which spreads its turns over several slices.
-    """
-    jumps = np.zeros(len(path))
-    lags, firsts = np.nonzero(np.isfinite(step_errors))
-    zs = np.union1d(firsts, firsts + lags + 1)  # without missing slices
-    if len(zs) < 2 * MIN_WINDOW:
-        return jumps
-    gaps, window = np.diff(zs), 2 * JUMP_WINDOW + 1
-    usual = gaps * median_filter(np.diff(path[zs]) / gaps, 2 * MIN_WINDOW + 1, mode="mirror")
-    excess = np.diff(path[zs]) - usual
-    lasting = np.diff(median_filter(np.append(0, excess.cumsum()), 3, mode="mirror"))
-    jitter = median_filter(np.abs(excess), window, mode="mirror") / 0.67
-    errors = np.maximum(step_errors[gaps.clip(max=MAX_LAG) - 1, zs[:-1]], jitter)
-    abrupt = np.abs(excess) > np.maximum(SIGNIFICANCE * errors, tolerance)
-    jumps[zs[1:]] = excess * (abrupt & (lasting * excess > excess**2 / 2))
+
+def _lasting_part(steps: Values, gaps: NDArray[np.int64], errors: Values, tissue: TissueLimits) -> Values:
+    """Return the part of each step that lasts; the steps lead to slices that are `gaps` further on."""
+    slopes = steps / gaps
+    excess = steps - gaps * median_filter(slopes, SLOPE_WINDOW, mode="mirror")
+    spread = percentile_filter(np.abs(excess), 75, SPREAD_WINDOW, mode="mirror") / UPPER_QUARTILE
+    if np.median(spread) > tissue.scatter:
+        return steps
+
+    lasting = np.zeros_like(steps)
+    drift = np.median(slopes)
+    uncertainty = MARGIN * np.median(errors) + SIGNIFICANCE * np.median(spread) / np.sqrt(len(steps))
+    if abs(drift) > tissue.slope + uncertainty:
+        lasting += drift * gaps
+    if len(steps) + 1 >= MIN_JUMP_DEPTH:
+        lasting += _jumps(excess, np.maximum(SIGNIFICANCE * np.maximum(errors, spread), tissue.tolerance))
+    return lasting
+
+
+def _jumps(steps: Values, limits: Values) -> Values:
+    """Return the steps that exceed their limits, and from which the path does not soon return."""
+    jumps = np.zeros_like(steps)
+    # A median filter keeps the edges of a path, but not its short excursions.
+    levels = median_filter(np.append(0, steps.cumsum()), 2 * LONGEST_RUN + 1, mode="mirror")
+    abrupt = np.flatnonzero(np.abs(steps) > limits)
+    # Abrupt steps that are close together count as one, so that those of displaced slices cancel.
+    groups = np.split(abrupt, np.flatnonzero(np.diff(abrupt) > LONGEST_RUN) + 1)
+    for group in filter(len, groups):
+        first, stop = group[0], group[-1] + 1
+        size = steps[first:stop].sum()
+        if abs(size) > limits[group].min() and (levels[stop] - levels[first]) / size > 0.5:
+            # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
+            jumps[group[np.argmax(steps[group] / size)]] = np.rint(size)
     return jumps
+
+
+def _integrate(motion: Motion) -> Values:
+    """Return the path (z, modes) that best fits the measured steps."""
+    weights = 1 / motion.step_errors**2
+    for _ in range(ITERATIONS):
+        weights[0] += 1 / UNMEASURED**2
+        equations = _Equations(motion.steps.shape[1:])
+        equations.add(motion.steps, weights, STEP)
+        equations.diagonal[0] += 1  # the path starts at 0
+        path = equations.solve()
+        weights = _cauchy_weights(_steps_of(path) - motion.steps, motion.step_errors)
+    return path
+
+
+def _jitter(motion: Motion, tissue: TissueLimits, is_shift: NDArray[np.bool_]) -> Values:
+    """Return the displacements (z, modes) of the slices of a window that has no lasting motion."""
+    offset_errors = np.hypot(motion.offset_errors, tissue.bend * LAGS)
+    # Tissue may be oblique, but a whole field hardly twists or swells, so steps measure the other modes too.
+    step_errors = np.where(is_shift, np.inf, TWIST * np.hypot(motion.step_errors, tissue.bend * LAGS))
+    scatter = np.array([*map(_scatter, motion.offsets[0].T, offset_errors[0].T)])
+    farthest = np.abs(motion.offsets).max((0, 1), where=np.isfinite(offset_errors), initial=0)
+    # The prior narrows gradually, so that a lone outlier in an aligned stack can move.
+    widths = [*np.geomspace(np.maximum(farthest, scatter), scatter, ITERATIONS), *[scatter] * ITERATIONS]
+
+    offset_weights = 1 / offset_errors**2
+    step_weights = 1 / step_errors**2
+    jitter = np.zeros(motion.offsets.shape[1:])
+    for width in widths:
+        equations = _Equations(jitter.shape)
+        equations.add(motion.offsets, offset_weights, OFFSET)
+        equations.add(motion.steps, step_weights, STEP)
+        equations.diagonal[:] += _cauchy_weights(jitter, width)
+        jitter = equations.solve()
+        offset_weights = _cauchy_weights(_offsets_of(jitter) - motion.offsets, offset_errors)
+        step_weights = _cauchy_weights(_steps_of(jitter) - motion.steps, step_errors)
+    return jitter
+
+
+def _cauchy_weights(residuals: Values, errors: Values) -> Values:
+    return 1 / (errors**2 + residuals**2 / CAUCHY)
 
 
 def _scatter(offsets: Values, errors: Values) -> float:
@@ -161,41 +263,49 @@ def _scatter(offsets: Values, errors: Values) -> float:
     known = np.isfinite(errors)
     if not known.any():
         return 1e-3
-    error = float(np.median(errors[known] ** 2))
-    typical = float(np.median(offsets[known] ** 2)) / 0.455 - error
-    return float(np.sqrt(max(typical / 1.5, MIN_SCATTER**2 * error)))
+    error_variance = np.median(errors[known] ** 2)
+    variance = np.median(offsets[known] ** 2) / MEDIAN_DEVIATION**2 - error_variance
+    return float(np.sqrt(max(variance / np.square(OFFSET).sum(), MIN_SCATTER**2 * error_variance)))
 
 
-def steps_of(path: Values) -> Values:
-    """Return the motion (MAX_LAG, z) from each slice z to z + k."""
-    steps = np.zeros((MAX_LAG, len(path)))
+def _steps_of(path: Values) -> Values:
+    """Return the motion (MAX_LAG, z, modes) from each slice z to z + k."""
+    steps = np.zeros((MAX_LAG, *path.shape))
     for k in range(1, MAX_LAG + 1):
         steps[k - 1, :-k] = path[k:] - path[:-k]
     return steps
 
 
-def offsets_of(path: Values) -> Values:
-    """Return each slice's offset (MAX_LAG, z) from the lines between its neighbours."""
-    offsets = np.zeros((MAX_LAG, len(path)))
+def _offsets_of(path: Values) -> Values:
+    """Return each slice's offset (MAX_LAG, z, modes) from the lines between its neighbours."""
+    offsets = np.zeros((MAX_LAG, *path.shape))
     for k in range(1, MAX_LAG + 1):
         offsets[k - 1, k:-k] = path[k:-k] - (path[: -2 * k] + path[2 * k :]) / 2
     return offsets
 
 
-def _normal_equations(values: Values, weights: Values, stencil: tuple[float, ...]) -> tuple[Values, Values]:
-    """Return the banded normal equations for measurements that combine slices k apart.
+class _Equations:
+    """The banded normal equations of a weighted least-squares fit of a path of a `shape` (z, modes)."""
 
-    A stencil of three coefficients applies to slices z - k, z and z + k; one of two, to z and z + k.
-    """
-    depth = values.shape[1]
-    normal, rhs = np.zeros((2 * MAX_LAG + 1, depth)), np.zeros(depth)
-    for k in range(1, MAX_LAG + 1):
-        first = k if len(stencil) == 3 else 0
-        zs = np.arange(first, depth - k)
-        weight, value = weights[k - 1, zs], values[k - 1, zs]
-        indices = [zs - first + k * number for number in range(len(stencil))]
-        for i, coefficient in enumerate(stencil):
-            np.add.at(rhs, indices[i], coefficient * weight * value)
-            for j in range(i, len(stencil)):
-                np.add.at(normal[-1 - k * (j - i)], indices[j], coefficient * stencil[j] * weight)
-    return normal, rhs
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        self.bands = np.zeros((2 * MAX_LAG + 1, *shape))
+        self.diagonal = self.bands[-1]
+        self.right_side = np.zeros(shape)
+
+    def add(self, values: Values, weights: Values, stencil: tuple[float, ...]) -> None:
+        """Add offsets, which combine the slices z - k, z and z + k, or steps, which combine z and z + k."""
+        for k in range(1, MAX_LAG + 1):
+            count = max(len(self.diagonal) - k * (len(stencil) - 1), 0)
+            first = k if stencil == OFFSET else 0
+            weight = weights[k - 1, first : first + count]
+            weighted = weight * values[k - 1, first : first + count]
+            for i, coefficient in enumerate(stencil):
+                self.right_side[k * i : k * i + count] += coefficient * weighted
+                for j in range(i, len(stencil)):
+                    self.bands[-1 - k * (j - i), k * j : k * j + count] += coefficient * stencil[j] * weight
+
+    def solve(self) -> Values:
+        """Return the path. The modes are independent, and follow each other in one system."""
+        bands = self.bands.swapaxes(1, 2).reshape(len(self.bands), -1)
+        solution: Values = solveh_banded(bands, self.right_side.T.ravel())
+        return solution.reshape(self.right_side.T.shape).T

@@ -16,7 +16,6 @@ from emdiffuse.registration.register import move_slices, register
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.flow_alignment import corrections
 from emdiffuse.registration.stacks.quick_check import check_stack
-from emdiffuse.registration.stacks.trajectory import MAX_LAG, TissueLimits, solve_displacements
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.transforms import Transforms, matrix_of
 from emdiffuse.stores.volume import open_volume
@@ -87,52 +86,6 @@ def test_aligned_stack_stays_bit_identical(tmp_path, specimen):
     assert not check_stack(open_source(str(path)), 2).needs_alignment
     align_stack(str(path), tmp_path / "out.tif", StackOptions(spacing=2))
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "out.tif"), specimen[:12:2])
-
-
-def measured(path, noise, rng):
-    """Return simulated patch measurements of a path: offsets from lines and steps, with their errors."""
-    depth = len(path)
-    off, steps = np.zeros((MAX_LAG, depth)), np.zeros((MAX_LAG, depth))
-    off_error, step_error = np.full((MAX_LAG, depth), np.inf), np.full((MAX_LAG, depth), np.inf)
-    for k in range(1, MAX_LAG + 1):
-        steps[k - 1, :-k], step_error[k - 1, :-k] = path[k:] - path[:-k], noise
-        off[k - 1, k:-k], off_error[k - 1, k:-k] = path[k:-k] - (path[: -2 * k] + path[2 * k :]) / 2, noise
-    shake = rng.normal(0, noise, (2, MAX_LAG, depth))
-    return off + shake[0], off_error, steps + shake[1], step_error
-
-
-@pytest.mark.parametrize("kind", ["jitter", "jump", "lost slice"])
-def test_jumps_and_jitter_are_corrected_but_oblique_tissue_is_not(kind):
-    rng = np.random.default_rng(3)
-    truth = rng.uniform(-2, 2, 40)
-    truth[20:] += 80.0 * (kind == "jump")
-    truth[13] += 300.0 * (kind == "lost slice")
-    slanted = truth + 0.5 * np.arange(40)  # the same tissue, cut at an angle
-    result = solve_displacements(*measured(slanted, 0.1, rng), TissueLimits(4.0, 2.0, 0.2))
-    rest = result - truth
-    rest -= np.polyval(np.polyfit(np.arange(40), rest, 1), np.arange(40))
-    assert np.sqrt(np.mean(rest**2)) < 0.8
-    assert np.abs(np.diff(rest, 2)).max() < 0.6
-
-
-@pytest.mark.parametrize("z", [0, 7, 19])
-def test_single_slice_that_jumps_in_an_aligned_stack_is_found(z):
-    path = 20.0 * (np.arange(20) == z)
-    result = solve_displacements(*measured(path, 0.05, np.random.default_rng(0)), TissueLimits(4, 2, 0.2))
-    np.testing.assert_allclose(result - np.median(result), path, atol=0.5)
-
-
-@pytest.mark.parametrize("missing", [None, 11])
-@pytest.mark.parametrize("size", [0, -3, 7])
-def test_jump_within_the_reach_of_tissue_is_removed_but_a_turn_is_kept(size, missing):
-    jump = size * (np.arange(24) > 11.0)
-    turning = 4 * np.tanh((np.arange(24) - 6) / 4) - 1.5 * np.arange(24)
-    offsets, offset_errors, steps, step_errors = measured(jump + turning, 0.3, np.random.default_rng(0))
-    for k in range(1, MAX_LAG + 1) if missing else ():
-        step_errors[k - 1, [missing - k, missing]] = np.inf
-        offset_errors[k - 1, [missing - k, missing, missing + k]] = np.inf
-    result = solve_displacements(offsets, offset_errors, steps, step_errors, TissueLimits(14, 7, 0.6))
-    assert np.ptp((result - jump)[np.arange(24) != missing]) < 1
 
 
 @pytest.mark.slow

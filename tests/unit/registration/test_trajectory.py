@@ -1,0 +1,131 @@
+"""The trajectory alone, on simulated measurements of long and short paths."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from scipy.ndimage import gaussian_filter1d
+
+from emdiffuse.registration.stacks.trajectory import (
+    MAX_LAG,
+    ROTATION,
+    STRETCH,
+    Motion,
+    TissueLimits,
+    solve_trajectory,
+)
+
+TISSUE = TissueLimits(slope=3.0, bend=0.3)
+
+
+def measured(path, noise=0.1, seed=0, missing=()):
+    """Return noisy measurements of a path (z,) or (z, modes)."""
+    path = path.reshape(len(path), -1)
+    errors = np.full((len(path), 1), noise)
+    errors[list(missing)] = np.inf
+    exact = Motion.of_path(path, errors)
+    offset_noise, step_noise = np.random.default_rng(seed).normal(0, noise, (2, *exact.steps.shape))
+    return replace(exact, offsets=exact.offsets + offset_noise, steps=exact.steps + step_noise)
+
+
+def solved(path, tissue=TISSUE, **measuring):
+    return solve_trajectory(measured(path, **measuring), tissue).displacements.reshape(path.shape)
+
+
+def wandering_tissue(shape, rng):
+    """Return the path of tissue whose direction changes within a few slices."""
+    return gaussian_filter1d(rng.normal(size=shape), 3, axis=0).cumsum(0)
+
+
+def rms(errors):
+    return np.sqrt(errors.var(0).mean())
+
+
+@pytest.mark.parametrize("draw", ["normal", "laplace"])
+@pytest.mark.parametrize("size", [0.5, 4, 12])
+def test_jitter_of_a_long_stack_is_never_taken_for_jumps(draw, size):
+    rng = np.random.default_rng(0)
+    jitter = getattr(rng, draw)(0, size, (2000, 2))
+    path = jitter + wandering_tissue(jitter.shape, rng)
+    trajectory = solve_trajectory(measured(path), TISSUE)
+    plain = path - gaussian_filter1d(path, 10, axis=0)
+    assert not trajectory.jumps.any()
+    assert rms(trajectory.jitter - jitter) < min(rms(plain - jitter) + 0.2, rms(jitter))
+
+
+def test_every_jump_of_a_long_stack_is_removed_wherever_it_lies():
+    rng = np.random.default_rng(1)
+    jumps = np.zeros(1200)
+    jumps[35::33] = rng.choice([-40, -12, 9, 25], len(jumps[35::33]))  # at every position within a stretch
+    path = jumps.cumsum() + rng.normal(0, 0.3, len(jumps)) + wandering_tissue(len(jumps), rng)
+    np.testing.assert_allclose(solve_trajectory(measured(path), TISSUE).jumps[:, 0], jumps, atol=2)
+
+
+@pytest.mark.parametrize("depth", [12, 500])
+@pytest.mark.parametrize("slope", [0.3, -2.5])
+def test_oblique_tissue_keeps_its_slope(depth, slope):
+    z = np.arange(depth)
+    path = slope * z + np.random.default_rng(0).normal(0, 2, depth)
+    assert abs(np.polyfit(z, solved(path), 1)[0]) < 0.02
+
+
+def test_drift_beyond_the_limit_of_tissue_is_removed():
+    path = 6.0 * np.arange(200)
+    assert np.ptp(solved(path) - path) < 3
+
+
+@pytest.mark.parametrize("run", [[0], [7], [99], [0, 1], [31, 32], [40, 41, 42], [*range(60, 68)]])
+def test_displaced_slices_are_put_back_and_move_no_others(run):
+    path = np.zeros(100)
+    path[run] = 30
+    np.testing.assert_allclose(solved(path, noise=0.05), path, atol=0.5)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_burst_of_jitter_does_not_move_the_rest_of_the_stack(seed):
+    path = np.zeros(120)
+    path[50:59] = np.random.default_rng(seed).normal(0, 15, 9)
+    assert np.abs(solved(path)[70:]).max() < 0.5
+
+
+@pytest.mark.parametrize("missing", [[], [11], [10, 11]])
+@pytest.mark.parametrize("size", [0, -4, 7])
+def test_jump_within_the_reach_of_tissue_is_removed_but_a_turn_is_kept(size, missing):
+    z = np.arange(24)
+    jump = size * (z > 11.0)
+    turning = 4 * np.tanh((z - 6) / 4) - 1.5 * z
+    result = solved(jump + turning, TissueLimits(7, 0.6), noise=0.3, missing=missing)
+    assert np.ptp(np.delete(result - jump, missing)) < 1.5
+
+
+def test_jump_across_many_missing_slices_is_known_from_the_coarse_path():
+    path = 40.0 * (np.arange(60) >= 30)
+    missing = range(24, 30)
+    assert np.ptp(np.delete(solved(path, missing=missing) - path, missing)) < 1.5
+
+
+def test_sections_at_any_angle_follow_each_other():
+    path = np.random.default_rng(0).uniform(-300, 300, (200, 1))
+    trajectory = solve_trajectory(measured(path), replace(TISSUE, scatter=80), ROTATION)
+    assert np.ptp(trajectory.displacements - path) < 4
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_distant_slices_stay_exactly_the_same_after_a_local_change(seed):
+    rng = np.random.default_rng(seed)
+    path = rng.normal(0, 1, (400, 3)) + wandering_tissue((400, 3), rng)
+    path[20:] += 30
+    motion = measured(path)
+    before = solve_trajectory(motion, TISSUE).displacements
+    reach = 2 * STRETCH + MAX_LAG
+
+    z = rng.integers(150, 250)
+    change = np.zeros_like(path)
+    change[z] = 17.3
+    after = solve_trajectory(motion.plus(change), TISSUE).displacements
+    distant = np.abs(np.arange(len(path)) - z) > reach
+    assert not np.array_equal(after, before)
+    np.testing.assert_array_equal(after[distant], before[distant])
+
+    shorter = solve_trajectory(motion.within(slice(0, z)), TISSUE).displacements
+    np.testing.assert_array_equal(shorter[: z - reach], before[: z - reach])
