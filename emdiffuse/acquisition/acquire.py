@@ -51,6 +51,7 @@ from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
+from emdiffuse.stores.digests import record_pixel_digests
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Placement, Step
@@ -217,6 +218,7 @@ def _convert(
     else:
         missing = untrusted_slices(corrected, statistics.doubtful(corrected.missing))
         fill_untrusted(array, missing, journal)
+    record_pixel_digests(array, f"acquire {name}: digests", journal, threads)
     if rescaled := [] if images else statistics.locally_changed(missing):
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
         announce(message, source.name, in_words(rescaled))
@@ -331,6 +333,7 @@ def keep_every(
         read = partial(_read_thinned, original, factor, weights, disturbances)
         threads, block = default_workers(), (1, height, width) if disturbances else (1, 1, 1)
         statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
+        record_pixel_digests(array, f"keep-every {name}: digests", store.journal, threads)
         if share:
             return
         missing_positions = [divmod(z, factor) for z in original.facts.missing]

@@ -205,6 +205,10 @@ class Array:
         """Return whether the chunk (or shard) at a grid position was written."""
         return self.chunk_path(index).exists()
 
+    def has_slab(self, number: int) -> bool:
+        """Return whether all chunks (or shards) at a position along the first axis were written."""
+        return all(self.exists((number, *position)) for position in np.ndindex(*self.grid[1:]))
+
     def intact(self, index: Sequence[int]) -> bool:
         """Return whether the chunk (or shard) at a grid position was written, and is not damaged."""
         return self.exists(index) and self._read_or_discard(self.box(index))
@@ -243,6 +247,10 @@ class Array:
         for path in _files(self.path / "c"):
             if not path.name.isdigit():
                 path.unlink(missing_ok=True)
+
+    def slab_path(self, number: int) -> Path:
+        """Return the folder of the chunks (or shards) at a position along the first axis."""
+        return self.chunk_path([number])
 
     def chunk_path(self, index: Sequence[int]) -> Path:
         """Return the file of the chunk (or shard) at a grid position."""
@@ -354,6 +362,15 @@ def shard_shape(
     return tuple(min(s, ceil(n / c) * c) for n, c, s in zip(shape, chunk, shard, strict=True))
 
 
+def slab_depth(shape: Sequence[int]) -> int:
+    """Return the number of slices in the shards of an image of this shape (z, y, x)."""
+    return shard_shape(shape, _image_chunk(shape))[0]
+
+
+def _image_chunk(shape: Sequence[int]) -> tuple[int, ...]:
+    return CHUNK if shape[0] > 1 else (1, *CHUNK[1:])  # a single image is not padded to 32 slices
+
+
 def create_image_array(
     path: Path,
     shape: Sequence[int],
@@ -364,7 +381,7 @@ def create_image_array(
     check: Check = None,
 ) -> Array:
     """Create one level (z, y, x) of an OME-Zarr image, sharded, with the standard chunks."""
-    chunk = CHUNK if shape[0] > 1 else (1, *CHUNK[1:])  # a single image is not padded to 32 slices
+    chunk = _image_chunk(shape)
     return create_array(
         path,
         shape,

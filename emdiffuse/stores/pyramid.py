@@ -39,12 +39,10 @@ class Pyramid:
 
     def __init__(self, image: Path, voxel_size: Sequence[float], image_hash: str = "") -> None:
         self.levels = [Array(image / "0")]
-        self.scales: list[tuple[int, int, int]] = [(1, 1, 1)]
-        while step := halving(self.levels[-1].shape, np.multiply(voxel_size, self.scales[-1]).tolist()):
-            shape = [ceil(n / s) for n, s in zip(self.levels[-1].shape, step, strict=True)]
-            self.levels.append(_level(image / str(len(self.levels)), shape, self.levels[0], image_hash))
-            z, y, x = (s * t for s, t in zip(self.scales[-1], step, strict=True))
-            self.scales.append((z, y, x))
+        finest = self.levels[0]
+        self.scales = level_scales(finest.shape, voxel_size)
+        for number, scale in enumerate(self.scales[1:], 1):
+            self.levels.append(_level(image / str(number), _reduced(finest.shape, scale), finest, image_hash))
 
     def shared_level(self, workers: int) -> int:
         """Return the coarsest level whose shards are numerous enough to be shared among workers."""
@@ -99,6 +97,19 @@ def build_pyramid(image: Path, voxel_size: Sequence[float]) -> list[tuple[int, i
     pyramid = Pyramid(image, voxel_size)
     pyramid.complete()
     return pyramid.scales
+
+
+def level_scales(shape: Sequence[int], voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:
+    """Return the downsampling (z, y, x) of every level of an image."""
+    scales = [(1, 1, 1)]
+    while step := halving(_reduced(shape, scales[-1]), np.multiply(voxel_size, scales[-1]).tolist()):
+        z, y, x = (s * t for s, t in zip(scales[-1], step, strict=True))
+        scales.append((z, y, x))
+    return scales
+
+
+def _reduced(shape: Sequence[int], scale: Sequence[int]) -> list[int]:
+    return [ceil(n / s) for n, s in zip(shape, scale, strict=True)]
 
 
 def halving(shape: Sequence[int], voxel_size: Sequence[float]) -> tuple[int, int, int] | None:

@@ -17,7 +17,6 @@ import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
-from math import inf
 from pathlib import Path
 from typing import Any
 from zipfile import BadZipFile
@@ -31,6 +30,8 @@ from emdiffuse.restoration.corrections.empty import BLOCK, CONTRAST, NOISE_FACTO
 from emdiffuse.restoration.planning.plan import (
     Plan,
     has_tile_store,
+    kept_slabs,
+    level_spacing,
     open_array_of,
     open_input,
     restored_origin,
@@ -91,11 +92,9 @@ def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> N
 
 def pyramids_of(plan: Plan) -> dict[str, Pyramid]:
     """Return the levels of each output."""
-    spacing, *pixel = restored_voxel_size(plan)
-    if plan.facts.kind == "images" or plan.facts.display.frames:
-        spacing = inf  # coarser levels never average two images
+    spacing = level_spacing(plan)
     images = {name: open_array_of(plan, plan.restored / name / "0").path.parent for name in plan.outputs}
-    return {name: Pyramid(image, (spacing, *pixel), plan.hash) for name, image in images.items()}
+    return {name: Pyramid(image, spacing, plan.hash) for name, image in images.items()}
 
 
 def _share(indices: list[Index], worker: int, workers: int) -> list[Index]:
@@ -134,7 +133,8 @@ def pyramid(plan: Plan) -> None:
         image = _multiscale(plan, EMPTY_LAYER, [(1, summaries.block, summaries.block)])
         _write_image(plan, EMPTY_LAYER, {"multiscales": [image]})
     _remove_tiles(plan)
-    if len(summaries.parts) <= 1:  # otherwise they save a rerun of this job from reading the whole volume
+    # Many summaries save later runs from reading the whole volume, and `progress` reports the kept slabs.
+    if len(summaries.parts) <= 1 and not kept_slabs(plan):
         remove(plan.work)
     ome = {"version": "0.5", "multiscales": images}
     if len(images) == 1:
@@ -236,7 +236,7 @@ class Summaries:
 
     def of_part(self, index: tuple[int, ...]) -> Summary:
         """Return the summary of a part; compute it, and write its shard of the layer, unless they exist."""
-        path = self.plan.work / "summaries" / str(index[0]) / f"{index[1]}-{index[2]}.npz"
+        path = self.plan.summaries / str(index[0]) / f"{index[1]}-{index[2]}.npz"
         if not self.marks_empty or self.layer.exists(index):
             with suppress(OSError, EOFError, ValueError, BadZipFile, zlib.error), path.open("rb") as stored:
                 return dict(np.load(stored))

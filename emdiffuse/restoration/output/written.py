@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import shutil
 import time
-from math import prod
+from math import ceil, prod
 from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.restoration.planning.plan import Plan, has_tile_store
+from emdiffuse.restoration.planning.plan import Plan, has_tile_store, kept_slabs
 from emdiffuse.restoration.running.shards import Shards
-from emdiffuse.stores.array import Array
+from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.provenance import discard_record
 
 
@@ -27,9 +27,11 @@ class Completion(NamedTuple):
 
 def completion(plan: Plan, window: float) -> Completion:
     """Return how far an unfinished restoration has come; its speed is that of the last `window` seconds."""
-    grid, now, array = plan.grid, time.time(), Array(plan.restored / "restored" / "0")
+    grid, now, array = plan.grid, time.time(), Array(plan.finest_level)
     written = array.written()
-    work = 1 + Shards(plan).work if plan.skipped else np.ones(array.grid)  # blank shards hardly count
+    work = np.ones(array.grid)
+    if plan.skipped or kept_slabs(plan):
+        work += Shards(plan).work  # blank and kept shards hardly count
     if has_tile_store(plan) and len(written) < work.size:
         busy = [float(not grid.idle(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
         written = Array(plan.tiles).written()
@@ -44,6 +46,13 @@ def completion(plan: Plan, window: float) -> Completion:
     times = [mtime for level in levels for mtime in level.written().values()]
     share = len(times) / max(sum(prod(level.grid) for level in levels), 1)
     return Completion("stitch", share, None, max(times, default=now) > now - window)
+
+
+def describe_kept(plan: Plan) -> str:
+    """Return how much a plan has kept of an earlier result; nothing if it restores the whole volume."""
+    kept = len(kept_slabs(plan))
+    total = ceil(plan.shape[0] / slab_depth(plan.shape))
+    return f"{100 * kept // total} % kept from the earlier result" if kept else ""
 
 
 def discard_chunks(plan: Plan, stage: str = "restore") -> None:

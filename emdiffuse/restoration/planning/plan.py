@@ -3,8 +3,8 @@
 Conventions
 -----------
 * The *plan* (``plan.json``) names input, model, tiling and sampler, and records the provenance of tiles and
-  volume (`stores.provenance.Link`). Planning removes stores that were made with other settings; workers only
-  open the plan's stores, and refuse those with another hash. A plan that was edited is refused by its
+  volume (`stores.provenance.Link`). Planning removes what was made from other inputs (`renewal`); workers
+  only open the plan's stores, and refuse those with another hash. A plan that was edited is refused by its
   checksum, which is that of the file as it is written.
 * A worker may outlive its run. Whatever it writes is therefore renamed into place only if the restored volume
   still belongs to its plan (`Plan.require_current`).
@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import replace
 from fractions import Fraction
 from functools import lru_cache
-from math import ceil
+from math import ceil, inf
 from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
@@ -41,6 +41,7 @@ from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.stores.array import CHUNK, Array, create_image_array, require_hash
 from emdiffuse.stores.cached import CACHE_BYTES, CachedArray, UnchangedArray
+from emdiffuse.stores.digests import ATTRIBUTE, Digests
 from emdiffuse.stores.facts import CalibrationFacts, RestoredFacts, require_made
 from emdiffuse.stores.header import Header
 from emdiffuse.stores.intensity import Intensity
@@ -160,6 +161,11 @@ class Plan(Record):
         assert self.facts.sampler is not None
         return self.facts.sampler
 
+    def verdict(self, name: str, z: int) -> float | None:
+        """Return the value for one slice of a field that is `PerSlice`."""
+        shares = getattr(self, name)
+        return None if shares is None else _of_slice(shares, z)
+
     def consistency(self, z: int) -> float:
         """Return the share of the difference between the result and a thick slice that is put back."""
         return 1.0 if self.sampler.consistent else _of_slice(self.trust or 0.0, z)
@@ -217,7 +223,17 @@ class Plan(Record):
     @property
     def work(self) -> Path:
         """Folder of intermediate files, all of which can be computed again."""
-        return self.folder / f"{WORK_PREFIX}{self.hash[:12]}"
+        return work_folder(self.folder, self.hash)
+
+    @property
+    def summaries(self) -> Path:
+        """Folder of the summaries of the restored volume, with a folder for each slab; see `stitch`."""
+        return self.work / "summaries"
+
+    @property
+    def kept_file(self) -> Path:
+        """Path of the list of `kept_slabs`."""
+        return self.work / "kept.json"
 
     @property
     def strips(self) -> Path:
@@ -228,6 +244,11 @@ class Plan(Record):
     def restored(self) -> Path:
         """Path of the restored volume."""
         return self.folder / "restored.ome.zarr"
+
+    @property
+    def finest_level(self) -> Path:
+        """Path of level 0 of the restored image, whose hash and digests stand for the whole store."""
+        return self.restored / "restored" / "0"
 
     @property
     def quantities(self) -> tuple[str, ...]:
@@ -247,7 +268,7 @@ class Plan(Record):
 
     def require_current(self) -> None:
         """Raise `ReplacedError` if the restored volume no longer belongs to this plan."""
-        require_hash(self.restored / "restored" / "0", self.hash)
+        require_hash(self.finest_level, self.hash)
 
     def mark_done(self, mark: Path | None) -> None:
         """Write the mark of a worker that has finished its share, if it was given one."""
@@ -259,6 +280,18 @@ class Plan(Record):
         for pattern in (f".{MARKS[stage]}.partial-*", MARKS[stage]):  # first those that are being written
             for mark in self.folder.glob(pattern):
                 mark.unlink(missing_ok=True)
+
+
+def work_folder(folder: Path, plan_hash: str) -> Path:
+    """Return the folder of intermediate files of the plan with a hash."""
+    return folder / f"{WORK_PREFIX}{plan_hash[:12]}"
+
+
+def kept_slabs(plan: Plan) -> list[int]:
+    """Return the slabs that a plan found finished by an earlier one, so that workers share only the rest."""
+    with suppress(FileNotFoundError, ValueError):
+        return list(json.loads(plan.kept_file.read_bytes()))
+    return []
 
 
 def _of_slice(shares: PerSlice, z: int) -> float:
@@ -308,6 +341,14 @@ def restored_voxel_size(plan: Plan, volume: Volume | Header | None = None) -> tu
     return (z, y / plan.scale, x / plan.scale) if plan.images else (y, y, y)
 
 
+def level_spacing(plan: Plan) -> tuple[float, float, float]:
+    """Return the voxel size (z, y, x) that decides along which axes the coarser levels are averaged."""
+    z, y, x = restored_voxel_size(plan)
+    if plan.facts.kind == "images" or plan.facts.display.frames:
+        z = inf  # coarser levels never average two images
+    return z, y, x
+
+
 def restored_origin(plan: Plan, volume: Volume | Header | None = None) -> tuple[float, float, float]:
     """Return the position (z, y, x) of the restored volume: the centre of its first voxel, in nanometers.
 
@@ -327,10 +368,13 @@ def has_tile_store(plan: Plan) -> bool:
     return matches_plan(plan, plan.tiles)
 
 
-def create_output(plan: Plan, name: str, dtype: np.dtype[Any]) -> None:
+def create_output(plan: Plan, name: str, dtype: np.dtype[Any], digests: Digests | None = None) -> None:
     """Write the metadata of level 0 of an output; `dtype` is that of the input."""
     path, stored_type = plan.restored / name / "0", np.dtype(np.float32) if name == "uncertainty" else dtype
-    create_image_array(path, plan.shape, stored_type, {"hash": plan.hash}, keep_chunks=True)
+    attributes: dict[str, Any] = {"hash": plan.hash}
+    if digests is not None:
+        attributes[ATTRIBUTE] = digests.as_json()
+    create_image_array(path, plan.shape, stored_type, attributes, keep_chunks=True)
 
 
 def matches_plan(plan: Plan, path: Path) -> bool:
@@ -352,13 +396,18 @@ def open_array_of(plan: Plan, path: Path) -> Array:
     return array
 
 
-def write_plan(plan: Plan, path: Path) -> None:
-    """Write a plan with its checksum; `evened` is kept from an existing plan with the same tile hash."""
+def as_begun(plan: Plan, path: Path) -> Plan:
+    """Return a plan with `evened` as in an existing plan that has the same tile hash."""
     for file in (path, kept_copy(path)):
         with suppress(StoreError):
             before = read_plan(file)
             if before.restored_by.hash == plan.restored_by.hash:
                 plan = plan.model_copy(update={"evened": before.evened})
+    return plan
+
+
+def write_plan(plan: Plan, path: Path) -> None:
+    """Write a plan with its checksum."""
     content = plan.as_json()
     write = write_json if plan.evened else write_and_keep  # which Snakemake does not remove
     write(path, {**content, "checksum": digest(content)})

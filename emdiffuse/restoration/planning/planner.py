@@ -9,7 +9,6 @@ Conventions
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Sequence
 from fractions import Fraction
 from math import ceil, prod
@@ -41,24 +40,13 @@ from emdiffuse.restoration.corrections.trust import SliceTrust, denoising, judge
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
-from emdiffuse.restoration.planning.plan import (
-    MARKS,
-    WORK_PREFIX,
-    Plan,
-    create_output,
-    has_tile_store,
-    matches_plan,
-    open_input,
-    restored_origin,
-    restored_voxel_size,
-    write_plan,
-)
+from emdiffuse.restoration.planning.plan import Plan, as_begun, has_tile_store, open_input, write_plan
 from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
+from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.outputs import prepare_output_folder, require_apart, require_free
 from emdiffuse.runtime.mentions import announce
@@ -99,7 +87,7 @@ def make_plan(
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
     plan = with_noise(prepare(volume, model, settings, calibration, denoiser), volume)
-    plan = plan.model_copy(update={"folder": out.parent})
+    plan = as_begun(plan.model_copy(update={"folder": out.parent}), out)
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
         files += training_sources(denoiser) if denoiser and plan.facts.denoising else ()
@@ -373,13 +361,4 @@ def _make_stores(plan: Plan, volume: Volume) -> None:
         require_apart(store, inputs)
     if plan.tiles.exists() and not has_tile_store(plan):
         remove(prepare_output_folder(plan.tiles, inputs))
-    if all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs):
-        return
-    grid = Grid(plan.shape, restored_voxel_size(plan, volume), restored_origin(plan, volume))
-    prepare_output_folder(plan.restored, inputs, grid)
-    for work in plan.folder.glob(WORK_PREFIX + "[0-9a-f]" * 12):
-        shutil.rmtree(work, ignore_errors=True)  # a worker of an earlier run may still be writing there
-    for stage in MARKS:
-        plan.forget(stage)
-    for name in plan.outputs:
-        create_output(plan, name, volume.array.dtype)
+    renew_store(plan, volume)

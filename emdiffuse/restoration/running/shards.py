@@ -2,7 +2,8 @@
 
 A *region* is a box of shards that is restored in one pass, slab by slab and row by row, so that a tile stays
 in memory only until the next row or slab. The shards are ordered region by region. Each worker owns a run of
-the *busy* shards, with an equal share of the tiles that are computed, and a run of the others.
+the *busy* shards, with an equal share of the tiles that are computed, and a run of the others, which are
+blank or were kept from an earlier plan.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from emdiffuse.core.boxes import Box, hull, intersect
 from emdiffuse.core.tiles import Tile, TileAxis, require_worker, support
 from emdiffuse.restoration.corrections.reach import required_box
 from emdiffuse.restoration.planning.footprint import REGION
-from emdiffuse.restoration.planning.plan import Plan, open_array_of
+from emdiffuse.restoration.planning.plan import Plan, kept_slabs, open_array_of
 from emdiffuse.restoration.running.skipping import expected_tiles
 
 Index = tuple[int, ...]
@@ -45,7 +46,12 @@ class Shards:
 
     @cached_property
     def work(self) -> NDArray[np.float64]:
-        """For each shard, the estimated number of its voxels that come from computed tiles."""
+        """For each shard, the estimated number of its voxels that come from tiles that this plan computes."""
+        work = self._restored_voxels().copy()
+        work[kept_slabs(self.plan)] = 0
+        return work
+
+    def _restored_voxels(self) -> NDArray[np.float64]:
         if not self.plan.skipped:
             return self._voxels
         array, zs, expected = self._array, self.grid.z, expected_tiles(self.plan)

@@ -5,7 +5,8 @@ list was written in steps or by an earlier version; its nodes match `STANDARD_NO
 array, file or attribute is an addition.
 
 Additions refer to voxels, so they are kept only if the new images have the same shape, voxel size and
-position. Otherwise the result is not replaced, unless the user passes `overwrite`.
+position, or if a restored volume only gains slices at its end. Otherwise the result is not replaced, unless
+the user passes `overwrite`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ STANDARD_NODES = re.compile(
     r"\d+|restored|uncertainty|lower|upper|empty|fixed|moving|mask|condition|target|origin|positions"
 )
 """Names of the groups and arrays that emdiffuse writes."""
-RESERVED_ATTRIBUTES = {"ome", "emdiffuse", "hash", "multiscales", "omero"}
+RESERVED_ATTRIBUTES = {"ome", "emdiffuse", "hash", "digests", "multiscales", "omero"}
 """Attributes that emdiffuse writes."""
 _STORE_FILE = re.compile(
     r"\.emdiffuse|\.added\.json|zarr\.json|\.zarr\.json\..*|slab\.scratch|\.zgroup|\.zattrs|\.zarray|info"
@@ -59,6 +60,13 @@ class Grid(NamedTuple):
             return False
         pairs = [*zip(self.size, other.size, strict=False), *zip(self.position, other.position, strict=False)]
         return all(abs(a - b) <= 1e-3 * min(self.size) for a, b in pairs)
+
+    def continues(self, earlier: Grid) -> bool:
+        """Return whether this grid has the voxels of an earlier one, and perhaps more slices after them."""
+        if len(self.shape) != len(earlier.shape) or self.shape[0] < earlier.shape[0]:
+            return False
+        beginning = self._replace(shape=(earlier.shape[0], *self.shape[1:]))
+        return beginning.same(earlier)
 
 
 NO_GRID = Grid(())
@@ -183,13 +191,14 @@ def _is_below(path: Path, folders: Collection[Path]) -> bool:
     return any(path.is_relative_to(folder) for folder in folders)
 
 
-def remove_ours(folder: Path, written: Collection[str]) -> None:
-    """Delete what emdiffuse wrote in a folder, keeping the marker and all additions."""
+def remove_ours(folder: Path, written: Collection[str], kept: Collection[Path] = ()) -> None:
+    """Delete what emdiffuse wrote in a folder, except for the marker, all additions and the `kept` paths."""
     added = list(additions(folder, written))
+    staying = {*added, *kept}
     attributes = {node: added_attributes(folder / node) for node in ("", *nodes(folder))}
 
     def remove(path: Path) -> int:
-        if path in added or path.name == MARKER:
+        if path in staying or path.name == MARKER:
             return 0
         if path.is_symlink() or not path.is_dir():
             path.unlink(missing_ok=True)

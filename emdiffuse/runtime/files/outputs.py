@@ -19,7 +19,7 @@ import json
 import os
 import struct
 import zipfile
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -117,8 +117,10 @@ def written_in(folder: Path) -> set[str]:
     return set(marker.read_text(encoding="utf-8").splitlines()[1:]) if marker.is_file() else set()
 
 
-def prepare_output_folder(folder: Path, inputs: Iterable[Path | str] = (), grid: Grid | None = None) -> Path:
-    """Create or clear an output folder, and mark it unless a parent is marked.
+def prepare_output_folder(
+    folder: Path, inputs: Iterable[Path | str] = (), grid: Grid | None = None, kept: Collection[Path] = ()
+) -> Path:
+    """Create or clear an output folder, except for the `kept` paths, and mark it unless a parent is marked.
 
     User additions are kept if `grid` matches the existing images; otherwise they raise `OutputError`.
     """
@@ -126,7 +128,7 @@ def prepare_output_folder(folder: Path, inputs: Iterable[Path | str] = (), grid:
     folder.mkdir(parents=True, exist_ok=True)
     if not is_marked(folder):
         mark(folder)
-    remove_ours(folder, written_in(folder))
+    remove_ours(folder, written_in(folder), kept)
     return folder
 
 

@@ -1,0 +1,155 @@
+"""What each slab of a restored volume is computed from, as a digest; see `stores.digests`.
+
+Two plans that give a slab the same digest give it the same voxels, in all outputs. A digest therefore covers
+
+* the settings, which hold for all slabs. Every field of the plan counts as one, unless it is listed here;
+* the position of the slab;
+* its *context*: the input slices that any of its voxels may depend on, with their pixels, intensity ranges,
+  verdicts, positions, transforms and tissue mask.
+
+A digest may cover too much, which only costs time. It must never cover too little.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.models.description import model_link
+from emdiffuse.restoration.corrections import flicker
+from emdiffuse.restoration.corrections.reach import required_box
+from emdiffuse.restoration.corrections.tissue_border import fading_gaps
+from emdiffuse.restoration.planning.plan import PerSlice, Plan, restored_voxel_size
+from emdiffuse.restoration.running.conditions import NEIGHBOURS, trusted_around
+from emdiffuse.stores.context import context_slices
+from emdiffuse.stores.digests import Digests, slice_digests
+from emdiffuse.stores.provenance import digest
+from emdiffuse.stores.volume import Volume
+from emdiffuse.version import __version__
+
+MARGIN = NEIGHBOURS + 2 * flicker.REACH
+"""Slices on each side that an input slice of a network depends on.
+
+It is denoised with its neighbours. Their flicker is measured against further slices, whose intensity ranges
+are medians over further ones again.
+"""
+VERDICTS = [
+    name for name, field in Plan.model_fields.items() if field.annotation in (PerSlice, PerSlice | None)
+]
+"""Fields of a plan that have a value for each slice."""
+COVERED_SEPARATELY = {
+    *("input", "slices", "missing", "offsets", "shape", *VERDICTS),
+    *("model", "denoiser", "tiling", "restored_by", "facts"),
+}
+"""Fields of a plan of which the digest covers only the content, or the part that concerns a slab."""
+WITHOUT_EFFECT = {"reliable", "blocks", "memory_mb", "skipped"}
+"""Fields of a plan that change no voxel."""
+
+
+def slab_digests(plan: Plan, volume: Volume, depth: int) -> Digests:
+    """Return the digests of the slabs of a plan, which are `depth` slices deep; `volume` is its input."""
+    settings = {name: digest(value) for name, value in _settings(plan, volume).items()}
+    slices = dict(enumerate(_input_digests(plan, volume)))
+    values = []
+    for start in range(0, plan.shape[0], depth):
+        slab = range(start, min(start + depth, plan.shape[0]))
+        scaling = plan.intensity.at(slab)
+        # None stands for a slice beyond an end, near which the volume is restored differently.
+        context = [(z, slices.get(z)) for z in context_of(plan, volume, slab)]
+        values.append(digest(settings, slab.start, slab.stop, _bytes(scaling.low, scaling.high), context))
+    return Digests(depth=depth, values=tuple(values), settings=settings)
+
+
+def context_of(plan: Plan, volume: Volume, slab: range) -> range:
+    """Return the input slices on which some output slices may depend, also those beyond the ends."""
+    grid = plan.grid.z
+    plane = [slice(0, side) for side in plan.shape[1:]]
+    blended = required_box(plan, (slice(slab.start, slab.stop), *plane))[0]
+    first_gap = grid.gap_of(blended.start)
+    last_gap = grid.gap_of(blended.stop - 1)
+    if isinstance(grid, SliceGrid):
+        shown = [*grid.around(first_gap), *grid.around(last_gap)]
+    else:  # a missing image is interpolated between the nearest others
+        shown = [first_gap, last_gap, *trusted_around(volume, first_gap), *trusted_around(volume, last_gap)]
+    if plan.context:
+        shown += [n for z in shown for n in context_slices(z, plan.slices, plan.missing)]
+    margin = max(MARGIN, fading_gaps(plan))
+    return range(min(shown) - margin, max(shown) + margin + 1)
+
+
+def _settings(plan: Plan, volume: Volume) -> dict[str, Any]:
+    """Return all that holds for every slab, under the names by which a message calls it."""
+    facts, grid = plan.facts, plan.grid.z
+    calibration = plan.calibration.scale if plan.calibration else None
+    field_of_view = [volume.array.shape[1:], volume.facts.valid]
+    kind_of_input = [facts.kind, facts.display.frames, volume.array.dtype.name, volume.intensity.invert]
+    # The mean spacing of uneven slices changes with their number, so their own positions count instead.
+    spacing = "uneven" if plan.offsets else str(plan.factor)
+    return {
+        "the version of emdiffuse": __version__,
+        "the model": plan.restored_by.inputs[1].hash,
+        "the denoiser": plan.denoiser_link.hash if plan.denoiser_link else None,
+        "the sampler": plan.sampler,
+        "the tiling": plan.tiling,
+        "the calibration": calibration,
+        "the field of view": field_of_view,
+        "the voxel size": [restored_voxel_size(plan, volume), spacing, grid.thick, fading_gaps(plan)],
+        "the kind of input": [*kind_of_input, facts.real_slices is not None],
+        "the tissue mask": volume.tissue_mask.cell if volume.tissue_mask else None,
+        "the choice of steps": plan.model_dump(mode="json", exclude=COVERED_SEPARATELY | WITHOUT_EFFECT),
+    }
+
+
+def _input_digests(plan: Plan, volume: Volume) -> list[str]:
+    """Return a digest of each input slice and of all that the plan knows about it."""
+    grid, tissue = plan.grid.z, volume.tissue_mask
+    missing = set(plan.missing)
+    bounding_gaps = set(grid.good) if isinstance(grid, SliceGrid) else set()
+    transforms = _transform_digests(volume)
+    denoiser = model_link(model_folder(plan.denoiser)).hash if plan.denoiser else None
+    digests = []
+    for z, pixels in enumerate(slice_digests(volume)):
+        scaling = volume.intensity.at(z)
+        verdicts = {name: plan.verdict(name, z) for name in VERDICTS}
+        # A plan names the model's own denoiser as soon as any slice needs it, which does not concern others.
+        verdicts["denoised"] = plan.denoised_share(z)
+        known = {
+            "pixels": pixels,
+            "range": _bytes(scaling.low, scaling.high),
+            "missing": z in missing,
+            "bounds a gap": z in bounding_gaps,
+            "position": plan.offsets[z] if plan.offsets else None,
+            "transform": transforms.get(z),
+            "tissue": _bytes(tissue.cells[z // tissue.cell[0]]) if tissue else None,
+            "verdicts": verdicts,
+            "denoiser": denoiser if plan.denoised_share(z) else None,
+        }
+        digests.append(digest(known))
+    return digests
+
+
+def _transform_digests(volume: Volume) -> dict[int, str]:
+    """Return a digest of the transform of each slice that was moved, from which its margins follow."""
+    steps = volume.placement.all_steps
+    if not (steps and steps[-1].alignment):
+        return {}
+    from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
+
+    transforms = unpacked(steps[-1].alignment, steps[-1].shape)
+    digests = {}
+    for z, (matrix, bend) in enumerate(zip(transforms.matrices, transforms.bends, strict=True)):
+        if bend.any():
+            digests[z] = _bytes(matrix, np.array(bend.shape), bend)
+        elif not np.array_equal(matrix, np.eye(3)):
+            digests[z] = _bytes(matrix)
+    return digests
+
+
+def _bytes(*arrays: NDArray[Any]) -> str:
+    """Return a digest of the bytes of some arrays."""
+    return hashlib.sha256(b"".join(array.tobytes() for array in arrays)).hexdigest()

@@ -1,0 +1,201 @@
+"""Hand the restored volume over to a new plan, in place, and keep the slabs that this leaves unchanged.
+
+Level 0 of the image ``restored`` records the digests of the slabs (`dependencies`). At every moment, each
+shard of the store, in any output and level, was computed from what these digests state. So a kill is harmless
+after any of these steps:
+
+1. The groups lose their metadata, so that the store counts as unfinished.
+2. The arrays lose their hash, so that late workers of the earlier plan stop.
+3. All is removed that the new plan does not keep, and that users did not add.
+4. The arrays get the new shape and hash, and last of all the new digests are recorded.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Collection
+from contextlib import suppress
+from math import ceil
+from pathlib import Path
+
+from emdiffuse.restoration.planning.dependencies import slab_digests
+from emdiffuse.restoration.planning.plan import (
+    MARKS,
+    WORK_PREFIX,
+    Plan,
+    create_output,
+    level_spacing,
+    matches_plan,
+    restored_origin,
+    restored_voxel_size,
+    work_folder,
+)
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.additions import Grid, grid_of
+from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.moving import move
+from emdiffuse.runtime.files.outputs import prepare_output_folder, require_own_folder
+from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import plural
+from emdiffuse.stores.array import Array, slab_depth
+from emdiffuse.stores.digests import UNKNOWN, Digests, read_digests, write_digests
+from emdiffuse.stores.facts import EMPTY_LAYER
+from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.provenance import discard_record, kept_copy
+from emdiffuse.stores.pyramid import level_scales
+from emdiffuse.stores.volume import Volume
+
+
+def renew_store(plan: Plan, volume: Volume) -> None:
+    """Make the restored volume that of a plan, whose input is `volume`, unless it already is."""
+    digests = slab_digests(plan, volume, slab_depth(plan.shape))
+    earlier = read_digests(plan.finest_level)
+    if all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs):
+        _revise_digests(plan, earlier, digests)
+        return
+    inputs = (plan.input, plan.model)
+    grid = Grid(plan.shape, restored_voxel_size(plan, volume), restored_origin(plan, volume))
+    earlier_grid = grid_of(plan.restored)
+    if earlier_grid is not None and grid.continues(earlier_grid):
+        grid = earlier_grid  # what users have added still lies on the same voxels
+    require_own_folder(plan.restored, inputs, grid)
+
+    unchanged = _unchanged_slabs(earlier, digests)
+    earlier_hash = _hash_of(plan.finest_level)
+    _unfinish(plan)
+    kept = _withdraw(plan, unchanged, digests.depth) if unchanged else []
+    if grid is earlier_grid:
+        kept += _withdraw_description(plan)
+    prepare_output_folder(plan.restored, inputs, grid, kept)
+    _renew_work_folder(plan, earlier_hash, unchanged)
+    for stage in MARKS:
+        plan.forget(stage)
+
+    finished = _finished_slabs(plan, unchanged)
+    if finished:
+        write_json(plan.kept_file, finished)
+    for name in plan.outputs[1:]:
+        create_output(plan, name, volume.array.dtype)
+    create_output(plan, "restored", volume.array.dtype, digests)
+    if earlier is not None or earlier_hash is not None:
+        logger.info("%s: %s", plan.restored, _what_is_kept(earlier, digests, len(finished)))
+
+
+def _unchanged_slabs(earlier: Digests | None, digests: Digests) -> set[int]:
+    if earlier is None or earlier.depth != digests.depth:
+        return set()
+    pairs = zip(earlier.values, digests.values, strict=False)
+    return {slab for slab, (before, now) in enumerate(pairs) if before == now}
+
+
+def _revise_digests(plan: Plan, earlier: Digests | None, digests: Digests) -> None:
+    """Keep the digests of a store that is resumed true.
+
+    The same provenance can have other digests, after an upgrade or if the data at a URL have changed. Shards
+    are never discarded for that, but their slab may end up with parts of both.
+    """
+    if earlier is None or earlier == digests or earlier.depth != digests.depth:
+        return
+    begun = {index[0] for name in plan.outputs for index in Array(plan.restored / name / "0").written()}
+    in_doubt = begun - _unchanged_slabs(earlier, digests)
+    values = [UNKNOWN if slab in in_doubt else value for slab, value in enumerate(digests.values)]
+    settings = earlier.settings if in_doubt else digests.settings
+    revised = Digests(depth=digests.depth, values=tuple(values), settings=settings)
+    if revised != earlier:
+        write_digests(plan.finest_level, revised)
+
+
+def _withdraw(plan: Plan, unchanged: Collection[int], depth: int) -> list[Path]:
+    """Take the arrays from the earlier plan; return their metadata and their folders of unchanged slabs."""
+    scales = level_scales(plan.shape, level_spacing(plan))
+    levels = {
+        plan.restored / name / str(number): scale[0]
+        for name in plan.outputs
+        for number, scale in enumerate(scales)
+    }
+    layer = plan.restored / EMPTY_LAYER / "0"
+    levels[layer] = 1
+    kept = []
+    for path, scale in levels.items():
+        try:
+            level = Array(path)
+        except StoreError:  # not yet begun, or damaged
+            continue
+        _remove_hash(path)
+        if path != layer:  # whose metadata are written again only if they are missing
+            kept.append(path / "zarr.json")
+        covered = level.chunk[0] * scale  # slices of level 0 that are averaged into a slab of this level
+        for number, start in enumerate(range(0, plan.shape[0], covered)):
+            stop = min(start + covered, plan.shape[0])
+            if all(slab in unchanged for slab in range(start // depth, ceil(stop / depth))):
+                kept.append(level.slab_path(number))
+    return kept
+
+
+def _withdraw_description(plan: Plan) -> list[Path]:
+    """Return the files that state the grid and users' attributes, which must outlast an unfinished run."""
+    _remove_hash(plan.finest_level)
+    groups = [plan.restored, *(plan.restored / name for name in plan.outputs)]
+    return [plan.finest_level / "zarr.json", *(kept_copy(group / "zarr.json") for group in groups)]
+
+
+def _unfinish(plan: Plan) -> None:
+    """Remove the metadata of the volume and of its images, each of which can be opened on its own."""
+    for group in (plan.restored, *(plan.restored / name for name in (*plan.outputs, EMPTY_LAYER))):
+        try:
+            discard_record(group / "zarr.json")
+        except (ValueError, KeyError, TypeError, AttributeError):  # damaged
+            (group / "zarr.json").unlink(missing_ok=True)
+
+
+def _hash_of(array: Path) -> str | None:
+    with suppress(StoreError):
+        return Array(array).attributes.get("hash")
+    return None
+
+
+def _remove_hash(array: Path) -> None:
+    with suppress(StoreError):
+        metadata = read_metadata(array, "array")
+        if metadata.get("attributes", {}).pop("hash", None):
+            write_json(array / "zarr.json", metadata)
+
+
+def _renew_work_folder(plan: Plan, earlier_hash: str | None, unchanged: Collection[int]) -> None:
+    """Remove the intermediate files of earlier plans, except for the summaries of unchanged slabs."""
+    # A worker of an earlier run may still be writing in these folders.
+    shutil.rmtree(plan.work, ignore_errors=True)
+    if earlier_hash is not None:
+        summaries = work_folder(plan.folder, earlier_hash) / plan.summaries.name
+        for slab in map(str, unchanged):
+            if (summaries / slab).is_dir():
+                plan.summaries.mkdir(parents=True, exist_ok=True)
+                move(summaries / slab, plan.summaries / slab)
+    for work in plan.folder.glob(WORK_PREFIX + "[0-9a-f]" * 12):
+        if work != plan.work:
+            shutil.rmtree(work, ignore_errors=True)
+
+
+def _finished_slabs(plan: Plan, slabs: Collection[int]) -> list[int]:
+    """Return those of some slabs that have all their shards, in every output."""
+    try:
+        arrays = [Array(plan.restored / name / "0") for name in plan.outputs]
+    except StoreError:
+        return []
+    return [slab for slab in sorted(slabs) if all(array.has_slab(slab) for array in arrays)]
+
+
+def _what_is_kept(earlier: Digests | None, digests: Digests, count: int) -> str:
+    """Return a sentence that says how much of an earlier result is kept, or why nothing is."""
+    total = len(digests.values)
+    if count:
+        return (
+            f"{count} of {plural(total, 'slab')} of {digests.depth} slices ({100 * count // total} %) "
+            "are unchanged and kept; only the rest is restored again"
+        )
+    if earlier is None:
+        return "all is restored again, because the earlier result does not record what it was computed from"
+    changed = [name for name, value in digests.settings.items() if earlier.settings.get(name) != value]
+    if changed:
+        return f"all is restored again, because {' and '.join(changed)} changed"
+    return "all is restored again, because the input of every finished slab changed"

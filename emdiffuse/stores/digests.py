@@ -1,0 +1,86 @@
+"""Digests of the slices of an image, by which a later run finds what a change has left alone.
+
+* The provenance of a store (`provenance.Link`) changes as a whole. Its digests change only where its voxels
+  may: equal digests mean equal voxels, also between stores of different provenance.
+* A converted or aligned image records a digest of the pixels of each slice. A restored image records a digest
+  of all that each of its *slabs*, the slices of one row of shards, was computed from.
+* Digests are an attribute of the array. They follow it when it is linked, and end when it is created anew.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+from pydantic import Field, ValidationError
+
+from emdiffuse.config.settings import Record
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.atomic import Check, write_json
+from emdiffuse.runtime.journal import Journal
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.volume import Volume
+
+ATTRIBUTE = "digests"
+LENGTH = 16
+"""Hexadecimal digits of the digest of a slice."""
+UNKNOWN = ""
+"""Stands for the digest of voxels whose origin is in doubt."""
+
+
+class Digests(Record):
+    """The digests of an array: each of the `values` covers `depth` consecutive slices.
+
+    `settings` has a digest of each thing that all values depend on, under a name that a message can show.
+    """
+
+    depth: int = Field(ge=1)
+    values: tuple[str, ...]
+    settings: dict[str, str] = Field(default_factory=dict)
+
+    def of_slice(self, z: int) -> str:
+        """Return the digest that covers a slice; `UNKNOWN` beyond the end."""
+        number = z // self.depth
+        return self.values[number] if number < len(self.values) else UNKNOWN
+
+
+def read_digests(array: Path) -> Digests | None:
+    """Return the digests that an array records; those of earlier versions have none."""
+    try:
+        attributes = read_metadata(array, "array").get("attributes", {})
+        return Digests.model_validate(attributes[ATTRIBUTE])
+    except (StoreError, KeyError, ValidationError):
+        return None
+
+
+def write_digests(array: Path, digests: Digests, check: Check = None) -> None:
+    """Add digests to the attributes of an array."""
+    metadata = read_metadata(array, "array")
+    metadata.setdefault("attributes", {})[ATTRIBUTE] = digests.as_json()
+    write_json(array / "zarr.json", metadata, check)
+
+
+def slice_digests(volume: Volume) -> list[str]:
+    """Return a digest of each slice of a volume; where it records none, that is its provenance."""
+    digests = read_digests(volume.array.path) or Digests(depth=1, values=())
+    return [digests.of_slice(z) or volume.made.hash for z in range(volume.array.shape[0])]
+
+
+def record_pixel_digests(array: Array, label: str, journal: Journal, threads: int) -> None:
+    """Record a digest of each slice in an array whose pixels are final; workers may share the reading."""
+    slices, depth = array.shape[0], array.chunk[0]
+
+    def digest_slab(zs: range) -> Iterator[str]:
+        checksums = [hashlib.sha256() for _ in zs]
+        for position in np.ndindex(*array.grid[1:]):
+            shard = array[array.box((zs.start // depth, *position))]
+            for checksum, plane in zip(checksums, shard, strict=True):
+                checksum.update(np.ascontiguousarray(plane).data)
+        return (checksum.hexdigest()[:LENGTH] for checksum in checksums)
+
+    values = journal.map("digests", digest_slab, slices, label, "slice", size=depth, threads=threads)
+    if journal.share is None:
+        write_digests(array.path, Digests(depth=1, values=tuple(values)), journal.require_current)

@@ -1,0 +1,385 @@
+"""After a local change, the stages keep what it leaves alone, and give the result of a new project."""
+
+import json
+import logging
+import os
+import shutil
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import count, product
+from pathlib import Path
+from unittest import mock
+
+import numpy as np
+import pytest
+import simulated
+import tifffile
+import torch
+from exhaustive import subset
+from restoring import content
+
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.config import Restoration
+from emdiffuse.config.reading import Reading
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.output.written import describe_kept
+from emdiffuse.restoration.planning import dependencies
+from emdiffuse.restoration.planning.plan import kept_slabs, read_plan
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.worker import restore
+from emdiffuse.runtime import journal
+from emdiffuse.runtime.errors import OutputError, ReplacedError
+from emdiffuse.stores import array
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.digests import ATTRIBUTE
+
+HEIGHT, WIDTH = 32, 72
+TILING = {"tile": 96, "halo": 8, "blend": 8}
+
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _narrow_shards():
+    torch.set_num_threads(1)
+    narrow = partial(array.shard_shape, shard=(64, 64, 64))
+    with mock.patch.object(array, "shard_shape", narrow), mock.patch.object(journal, "GRACE_SECONDS", 0):
+        yield
+
+
+def scan(z: int, seed: int = 0, noise: float = 8.0) -> np.ndarray:
+    """Return a slice of a stack that runs forwards and backwards through the simulated tissue."""
+    tissue = simulated.tissue()
+    period = 2 * (len(tissue) - 1)
+    image = tissue[abs((z + len(tissue) - 1) % period - len(tissue) + 1), :HEIGHT, :WIDTH]
+    return np.random.default_rng([z, seed]).normal(image, noise).clip(0, 255).astype(np.uint8)
+
+
+@dataclass
+class Project:
+    """A folder of slices, and the stages that the workflow runs on it."""
+
+    folder: Path
+    model: Path
+    slices: int = 0
+    sampler: dict = field(default_factory=dict)
+    denoiser: str | None = None
+    thickness: float = 0.0
+    spacing: float = 80.0
+    without: tuple[int, ...] = ()
+    folds: tuple[int, ...] = ()
+    resin: tuple[int, ...] | None = None
+    results: str = "results"
+
+    @property
+    def store(self) -> Path:
+        return self.folder / self.results / "restored.ome.zarr"
+
+    def save(self, z: int, image: np.ndarray) -> Path:
+        path = self.folder / "stack" / f"{z:04}.tif"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        tifffile.imwrite(path, image)
+        return path
+
+    def append(self, slices: int) -> "Project":
+        for z in range(self.slices, self.slices + slices):
+            self.save(z, scan(z))
+        self.slices += slices
+        return self
+
+    def shorten(self, slices: int) -> None:
+        for z in range(self.slices - slices, self.slices):
+            (self.folder / "stack" / f"{z:04}.tif").unlink()
+        self.slices -= slices
+
+    def mask(self, name: str, marked: tuple[int, ...], invert: bool = False) -> str:
+        mask = np.zeros((self.slices, HEIGHT, WIDTH), np.uint8)
+        mask[[z for z in marked if z < self.slices], :, 30 : WIDTH if invert else 36] = 1
+        path = self.folder / name
+        tifffile.imwrite(path, 1 - mask if invert else mask, photometric="minisblack")
+        return str(path)
+
+    @property
+    def acquired(self) -> Path:
+        return self.store.with_name("acquired.ome.zarr")
+
+    def acquire(self) -> None:
+        volume = self.acquired
+        reading = Reading(
+            without=[z for z in self.without if z < self.slices],
+            damage_mask=self.mask("damage.tif", self.folds) if self.folds else None,
+        )
+        size = (self.spacing, 10, 10)
+        acquire(
+            self.folder / "stack", size, volume, "a", reading=reading, thickness=self.thickness, workers=1
+        )
+
+    def plan(self):
+        self.acquire()
+        return self.plan_alone()
+
+    def plan_alone(self):
+        keys = {"sampler": self.sampler, "tiling": TILING, "denoiser": self.denoiser}
+        settings = Restoration.model_validate({"dataset": "a", "model": "m", **keys})
+        tissue = None if self.resin is None else self.mask("tissue.tif", self.resin, invert=True)
+        denoiser = model_folder(self.denoiser) if self.denoiser else None
+        path = self.store.with_name("plan.json")
+        make_plan(self.acquired, self.model, settings, path, tissue_mask=tissue, denoiser=denoiser)
+        return read_plan(path)
+
+    def run(self, workers: int = 1):
+        plan = self.plan()
+        for worker in range(workers, 0, -1):
+            restore(plan, worker, workers, "cpu")
+        for worker in range(1, workers + 1):
+            stitch(plan, worker, workers)
+        pyramid(plan)
+        return plan
+
+    def require_like_new(self) -> None:
+        """Compare every file of the converted and of the restored volume with those of a new project."""
+        new = replace(self, results="new")
+        shutil.rmtree(new.store.parent, ignore_errors=True)
+        new.run()
+        for name in ("acquired.ome.zarr/0", "restored.ome.zarr"):
+            ours, theirs = (content(each.store.parent / name) for each in (self, new))
+            ours = {path: values for path, values in ours.items() if "labels" not in path.parts}
+            assert sorted(ours) == sorted(theirs)
+            assert [path for path in ours if ours[path] != theirs[path]] == []
+
+    def shards(self) -> dict[Path, tuple[int, int]]:
+        files = (path for path in self.store.glob("*/*/c/*/*/*") if path.name.isdigit())
+        return {path: (path.stat().st_ino, path.stat().st_mtime_ns) for path in files}
+
+    def add_labels(self) -> Path:
+        labels = self.store / "labels"
+        labels.mkdir()
+        (labels / "zarr.json").write_text(json.dumps({"zarr_format": 3, "node_type": "group"}))
+        return labels / "zarr.json"
+
+
+class Killed(BaseException):
+    pass
+
+
+@contextmanager
+def killed_after(changes: int):
+    """Let a process rename or delete so many files, and none after that, not even to clean up."""
+    calls = count()
+
+    def limited(function):
+        def call(*arguments, **keywords):
+            if next(calls) >= changes:
+                raise Killed
+            return function(*arguments, **keywords)
+
+        return call
+
+    functions = {name: limited(getattr(os, name)) for name in ("replace", "unlink", "rmdir", "link")}
+    with suppress(Killed), mock.patch.multiple(os, **functions):
+        yield
+
+
+def change(project: Project, random: np.random.Generator) -> str:
+    """Apply a random change, and return its description."""
+    kinds = ["leave out", "leave out several", "take back", "replace", "blank", "fold", "append", "shorten"]
+    kind = random.choice(kinds if project.resin is None else [*kinds, "resin"])
+    z = int(random.choice([random.integers(project.slices), project.slices - 1], p=[0.8, 0.2]))
+    if kind == "leave out":
+        project.without += (z,)
+    elif kind == "leave out several":
+        project.without += tuple(range(max(z - 3, 0), z + 1))
+    elif kind == "take back":
+        project.without = project.without[:-1]
+    elif kind == "replace":
+        project.save(z, scan(z, seed=int(random.integers(1, 100)), noise=random.choice([1, 8, 30])))
+    elif kind == "blank":
+        project.save(z, np.zeros((HEIGHT, WIDTH), np.uint8))
+    elif kind == "fold":
+        project.folds += (z,)
+    elif kind == "resin":
+        project.resin += tuple(range(z, z + 6))
+    elif kind == "append":
+        project.append(int(random.integers(1, 12)))
+    else:
+        project.shorten(int(random.integers(1, 6)))
+    return f"{kind} {z}"
+
+
+KINDS = {
+    "interpolated": {"model": "linear", "resin": (3,), "spacing": 75.0},
+    "samples": {"sampler": {"steps": 2, "samples": 2, "empty": "mark"}, "resin": (3,), "slices": 64},
+    "thick, denoised": {"model": "vemdiffuse", "denoiser": "emdiffuse-n", "thickness": 1.0, "slices": 56},
+    "thin, even": {"model": "vemdiffuse", "sampler": {"even": True, "uncertainty": True}, "slices": 64},
+    "slices": {"model": "emdiffuse-n", "sampler": {"neighbours": True}, "spacing": 10.0, "slices": 200},
+}
+USUAL = [("interpolated", 0), ("thick, denoised", 0)]
+CASES = [
+    pytest.param(*case, marks=() if case in USUAL else pytest.mark.exhaustive)
+    for case in product(KINDS, range(3))
+]
+
+
+@pytest.mark.parametrize(("kind", "seed"), CASES)
+def test_random_changes_and_kills_give_the_result_of_a_new_project(tmp_path, small_model, kind, seed):
+    random = np.random.default_rng([seed, list(KINDS).index(kind)])
+    options = dict(KINDS[kind])
+    model = model_folder(options.pop("model", small_model))
+    slices = options.pop("slices", 80)
+    project = Project(tmp_path, model, **options).append(slices)
+    project.run()
+    kept = 0
+    for _ in range(3):
+        print(change(project, random))
+        if random.random() < 0.7:
+            with killed_after(int(random.integers(150))):
+                project.run(int(random.integers(1, 4)))
+            if random.random() < 0.5:
+                print(change(project, random))
+        before = project.shards()
+        project.run(int(random.integers(1, 4)))
+        project.require_like_new()
+        kept += len(before.items() & project.shards().items())
+    assert kept
+
+
+@pytest.fixture(scope="module")
+def finished(tmp_path_factory) -> Project:
+    """A project of 9 slabs, which needs no network; never written to."""
+    project = Project(tmp_path_factory.mktemp("finished"), model_folder("linear")).append(68)
+    project.run()
+    return project
+
+
+@pytest.fixture
+def project(finished, tmp_path) -> Project:
+    return replace(finished, folder=shutil.copytree(finished.folder, tmp_path / "project"))
+
+
+def test_only_the_slabs_around_a_change_are_written_again(project, caplog):
+    before = project.shards()
+    project.without = (10,)
+    with caplog.at_level(logging.INFO, "emdiffuse"):
+        plan = project.run()
+    rewritten = {
+        path.relative_to(project.store).parts[1:4] for path, _ in project.shards().items() - before.items()
+    }
+    assert kept_slabs(plan) == list(range(9 - len(kept_slabs(plan)), 9)) and len(kept_slabs(plan)) >= 4
+    assert max(int(slab) for level, _, slab in rewritten if level == "0") == kept_slabs(plan)[0] - 1
+    assert {level for level, _, _ in rewritten} == {"0", "1"}
+    assert all(int(slab) <= 2 for level, _, slab in rewritten if level == "1")
+    assert f"{len(kept_slabs(plan))} of 9 slabs of 64 slices" in caplog.text
+    assert describe_kept(plan) == f"{100 * len(kept_slabs(plan)) // 9} % kept from the earlier result"
+    project.require_like_new()
+
+
+def test_workers_share_the_remaining_tiles_evenly(project):
+    project.append(8)
+    plan = project.plan()
+    compute = Engine.compute
+    tiles = []
+
+    def counting(engine, plan, volume, wanted, on_progress):
+        for part in compute(engine, plan, volume, wanted, on_progress):
+            tiles[-1] += 1
+            yield part
+
+    with mock.patch.object(Engine, "compute", counting):
+        for worker in (1, 2, 3):
+            tiles.append(0)
+            restore(plan, worker, 3, "cpu")
+    assert sum(tiles) < 40 and min(tiles) > 0.5 * max(tiles)
+
+
+def test_the_log_says_why_nothing_is_kept(project, caplog):
+    project.sampler = {"even": True}
+    with caplog.at_level(logging.INFO, "emdiffuse"):
+        assert kept_slabs(project.plan()) == []
+    assert "all is restored again, because the sampler changed" in caplog.text
+    assert project.shards() == {}
+
+
+def test_a_kill_at_any_step_of_planning_keeps_labels_and_slabs_and_never_looks_finished(project, tmp_path):
+    labels = project.add_labels()
+    earlier = content(project.store)
+    project.append(5)
+    original = shutil.copytree(project.store, tmp_path / "original")
+    kept = kept_slabs(project.plan())
+    for changes in subset(range(1000), 5):
+        shutil.rmtree(project.store)
+        shutil.copytree(original, project.store)
+        plan = None
+        with killed_after(changes):
+            plan = project.plan_alone()
+        now = content(project.store)
+        for group in ("", "restored"):
+            if (project.store / group / "zarr.json").exists():
+                assert all(now.get(path) == earlier[path] for path in earlier if "c" in path.parts)
+        assert kept_slabs(project.plan_alone()) == kept
+        if plan is not None:
+            break
+    project.run()
+    assert 10 < changes < 900 and kept and labels.exists()
+    project.require_like_new()
+
+
+def test_labels_outlast_a_second_change_during_an_unfinished_run(project):
+    labels = project.add_labels()
+    project.append(3).plan()
+    project.append(3).plan()
+    project.sampler = {"even": True}
+    project.append(3).run()
+    assert labels.exists()
+
+
+def test_labels_prevent_a_shorter_volume(project):
+    project.add_labels()
+    before = content(project.store)
+    project.shorten(3)
+    with pytest.raises(OutputError, match="labels: emdiffuse did not write this"):
+        project.plan()
+    assert content(project.store) == before
+
+
+def test_a_late_worker_of_the_earlier_plan_writes_nothing(project):
+    finest = Array(project.store / "restored/0")
+    coarser = Array(project.store / "restored/1")
+    project.without = (2,)
+    project.plan()
+    for level in (finest, coarser):
+        with pytest.raises(ReplacedError):
+            level[level.box((0, 0, 0))] = np.zeros((), np.uint8)
+        assert not level.exists((0, 0, 0))
+
+
+def test_a_result_without_digests_stays_until_its_first_change(project, caplog):
+    for metadata in project.store.parent.glob("*.ome.zarr/**/0/zarr.json"):
+        record = json.loads(metadata.read_bytes())
+        record["attributes"].pop(ATTRIBUTE, None)
+        metadata.write_text(json.dumps(record))
+    before = project.shards()
+    project.run()
+    assert project.shards() == before
+    project.without = (50,)
+    with caplog.at_level(logging.INFO, "emdiffuse"):
+        assert kept_slabs(project.run()) == []
+    assert "does not record what it was computed from" in caplog.text
+    project.require_like_new()
+
+
+def test_an_upgrade_redoes_nothing_until_the_first_change(project, caplog):
+    before = project.shards()
+    with mock.patch.object(dependencies, "__version__", "99"), caplog.at_level(logging.INFO, "emdiffuse"):
+        project.run()
+        assert project.shards() == before
+        project.without = (50,)
+        assert kept_slabs(project.plan()) == []
+    assert "because the version of emdiffuse changed" in caplog.text
+
+
+def test_every_field_with_a_value_for_each_slice_is_found():
+    assert {"denoised", "replaced", "trust"} <= set(dependencies.VERDICTS)
