@@ -1,10 +1,14 @@
 """PSNR at very small and very large anisotropy factors, beside the best smoothed interpolation.
 
-    python -m benchmarks voxel_sizes VOLUME.tif ... [--factors 1.6 12.5 16] [--noise 0 0.15 0.3]
+    python -m benchmarks voxel_sizes VOLUME.tif ... [--factors 1.25 1.5 12.5 16] [--noise 0 0.15 0.3]
 
-The volumes are isotropic TIFFs (z, y, x). Thick slices average them over the whole spacing, and thin ones
-sample them by cubic splines. The noise is relative to the standard deviation of a volume. The interpolation
-and its smoothing are oracle-tuned, and only generated slices are scored.
+The volumes are isotropic TIFFs (z, y, x). Input and truth both consist of measured slices: for a factor of
+q/p, the volume is binned p x p in the plane, the truth takes every p-th slice, and the input every q-th.
+Thick slices are the means of so many. Slices that were interpolated from the truth would contain its noise,
+and reward interpolation.
+
+The noise is relative to the standard deviation of a volume. The interpolation and its smoothing are
+oracle-tuned, and only generated slices are scored. Cells are gains over that interpolation, in dB.
 """
 
 from __future__ import annotations
@@ -16,12 +20,12 @@ from pathlib import Path
 
 import numpy as np
 import tifffile
-from scipy.interpolate import CubicSpline
 
 import emdiffuse
 from benchmarks.support.data import Images, smoothed_interpolations, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.imaging.resampling import block_means
 
 SIDE, SLICES = 112, 9
 SIGMAS = (0, 0.6, 1, 1.5, 2.2, 3)
@@ -30,37 +34,41 @@ SIGMAS = (0, 0.6, 1, 1.5, 2.2, 3)
 def main(
     volumes: Sequence[Path],
     *,
-    factors: Sequence[float] = (1.6, 12.5, 16),
+    factors: Sequence[float] = (1.25, 1.5, 12.5, 16),
     thicknesses: Sequence[int] = (0, 1),
     noise: Sequence[float] = (0, 0.15, 0.3),
-    model: str = "vemdiffuse",
+    models: Sequence[str] = ("vemdiffuse",),
 ) -> None:
-    table = Table("volume", "factor", "slices", "noise", "interpolation", model, "gain")
+    table = Table("volume", "factor", "slices", "noise", "interpolation (PSNR)", *models)
     for path, factor, thickness, sigma in product(volumes, factors, thicknesses, noise):
-        truth = tifffile.imread(path)[:, :SIDE, :SIDE].astype(np.float32)
-        count = min(SLICES, int(len(truth) / factor))
-        grid = SliceGrid(count, Fraction(str(factor)), thickness=Fraction(thickness))
-        clean = slices_of(truth, grid)
+        exact = Fraction(factor).limit_denominator(10)
+        clean, truth = acquire(tifffile.imread(path), exact, bool(thickness))
+        grid = SliceGrid(len(clean), exact, thickness=Fraction(thickness))
         slices = to_uint8(clean + np.random.default_rng(0).normal(0, sigma * truth.std(), clean.shape))
-        restored = emdiffuse.restore(slices, model, factor=factor, thickness=thickness)[:]
         baseline = max(score(each, truth, grid) for each in smoothed_interpolations(slices, grid, SIGMAS))
-        result = score(restored, truth, grid)
+        gains = []
+        for model in models:
+            restored = emdiffuse.restore(slices, model, factor=factor, thickness=thickness)[:]
+            gains.append(f"{score(restored, truth, grid) - baseline:+.2f}")
         kind = "thick" if thickness else "thin"
-        table.row(path.stem, f"{factor:g}", kind, f"{sigma:g}", baseline, result, result - baseline)
+        table.row(path.stem, f"{factor:g}", kind, f"{sigma:g}", baseline, *gains)
 
 
-def slices_of(truth: Images, grid: SliceGrid) -> Images:
-    """Return the slices that a microscope would take of a volume, which varies smoothly within its voxels.
+def acquire(volume: Images, factor: Fraction, thick: bool) -> tuple[Images, Images]:
+    """Return the slices that a microscope would take at an anisotropy factor, and the isotropic truth."""
+    spacing, binning = factor.numerator, factor.denominator
+    count = min(SLICES, len(volume) // spacing)
+    part = volume[: count * spacing, : SIDE * binning, : SIDE * binning].astype(np.float32)
+    binned = np.stack([block_means(image, binning) for image in part])
+    return every(binned, spacing, thick), every(binned, binning, thick)
 
-    Weighted means of whole voxels would blur the slices that straddle two, and reward undoing that blur.
-    """
-    if not grid.thick:
-        depths = [float(grid.centre(real)) for real in range(grid.slices)]
-        return np.asarray(CubicSpline(np.arange(len(truth)), truth)(depths))
-    sums = np.cumsum([np.zeros_like(truth[0]), *truth], axis=0, dtype=float)
-    integral, window = CubicSpline(np.arange(len(sums)), sums), float(grid.window)
-    starts = np.array([float(grid.start(real)) for real in range(grid.slices)])
-    return np.asarray((integral(starts + window) - integral(starts)) / window)
+
+def every(volume: Images, step: int, thick: bool) -> Images:
+    """Return one slice in `step`, or if they are `thick` the means of so many."""
+    if not thick:
+        return volume[::step]
+    count = len(volume) // step
+    return np.asarray(volume[: count * step].reshape(count, step, *volume.shape[1:]).mean(1))
 
 
 def score(volume: Images, truth: Images, grid: SliceGrid) -> float:

@@ -21,8 +21,7 @@ from fractions import Fraction
 from pathlib import Path
 from typing import NamedTuple
 
-import numpy as np
-
+from emdiffuse.compat.noisy_sample import is_noisy_sample
 from emdiffuse.config import MINIMUM_FACTOR, Sampler
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
 from emdiffuse.config.shipped import SHIPPED_FOLDER, is_pinned, model_folder, name_of
@@ -48,12 +47,6 @@ from emdiffuse.stores.survey import Survey
 
 DENOISER = model_folder("emdiffuse-n")
 FILLER = model_folder("vemdiffuse")
-NOISY_THICK = 0.13
-"""Noise from which thick slices are no longer kept as measured."""
-NOISY_THIN = 0.24
-"""The same for thin slices; most clean FIB-SEM has 0.1 to 0.23."""
-EVENLY = 0.7
-"""Share of the threshold that three quarters of the slices must reach for all of them to be denoised."""
 FARTHEST = 8
 """Largest distance, in pixels, at which noisy slices are denoised together before their gaps are filled."""
 
@@ -124,7 +117,7 @@ def has_narrow_gaps(
 ) -> bool:
     """Return whether slices are closer than a model knows. Uneven ones count only if they are `denoised`."""
     regular = factor > 1 and not uneven
-    return (regular or denoised) and model.only_interpolates(factor, sampler)
+    return (regular or denoised) and model.interpolates(factor, sampler)
 
 
 def _correct(request: Request, survey: Survey, model: Description) -> Correct | None:
@@ -184,25 +177,23 @@ def _denoise_before_filling(
         has_own_denoiser = filler.corrects_slices or filler.noise
         return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
 
-    reason = _reason_to_denoise(request, survey)
-    all_slices = reason is not Reason.PARTLY_CLEAN
-    largest_distance = FARTHEST if all_slices else MINIMUM_FACTOR
+    reason = _reason_to_denoise(request, survey, filler)
+    all_slices = reason not in (Reason.EACH_SLICE, Reason.PARTLY_CLEAN)
+    largest_distance = MINIMUM_FACTOR if reason is Reason.PARTLY_CLEAN else FARTHEST
     are_close = survey.factor <= largest_distance
     by_default = request.rules.neighbours and are_close and not read_description(denoiser).learned_from
     neighbours = bool(switched(sampler.neighbours, by_default))
     return Denoise(denoiser, "all" if all_slices else "noisy", neighbours, reason)
 
 
-def _reason_to_denoise(request: Request, survey: Survey) -> Reason:
+def _reason_to_denoise(request: Request, survey: Survey, filler: Description) -> Reason:
     if request.sampler.denoise_first:
         return Reason.ASKED_FOR
     if not (has_gaps(survey.factor) or _has_chosen_model(request)):
         return Reason.CUBIC_VOXELS
-
-    is_thick = request.thickness * survey.factor > 1
-    threshold = NOISY_THICK if is_thick else NOISY_THIN
-    lower_quartile, median = np.quantile(survey.noise or 0.0, [0.25, 0.5])
-    if median > threshold and lower_quartile > EVENLY * threshold:
+    if filler.denoises_gradually:
+        return Reason.EACH_SLICE
+    if is_noisy_sample(survey.noise, thick=request.thickness * survey.factor > 1):
         return Reason.NOISY
     return Reason.PARTLY_CLEAN
 

@@ -40,6 +40,7 @@ class Reason(Enum):
     ASKED_FOR = auto()
     SWITCHED_OFF = auto()
     CUBIC_VOXELS = auto()
+    EACH_SLICE = auto()
     NOISY = auto()
     PARTLY_CLEAN = auto()
 

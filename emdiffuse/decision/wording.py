@@ -29,6 +29,7 @@ REASONS = {
     Reason.ASKED_FOR: "it was asked for",
     Reason.SWITCHED_OFF: "it was switched off",
     Reason.CUBIC_VOXELS: "the voxels are cubic",
+    Reason.EACH_SLICE: "each is judged by its own noise; `denoise_first: false` keeps all as measured",
     Reason.NOISY: "a sample is noisy",
     Reason.PARTLY_CLEAN: "the sample has clean ones; `denoise_first: true` denoises all",
 }
@@ -97,7 +98,9 @@ def _why_denoised(step: Denoise, survey: Survey) -> str:
 
 def _filled(step: Fill, request: Request) -> str:
     text = f"the gaps with {name_of(step.model)}"
-    if step.narrow_gaps:
+    if step.narrow_gaps and read_description(step.model).helps_in_narrow_gaps:
+        text += ", averaged with interpolation where they are narrower than 2 pixels"
+    elif step.narrow_gaps:
         text = f"gaps of less than 2 pixels by interpolation, and any others with {name_of(step.model)}"
     if request.sampler.even:
         text += ", and give the measured slices the texture of the new ones"

@@ -113,11 +113,11 @@ def _has_gaps(volume: Volume) -> bool:
 
 
 def check_interpolation(volume: Volume, settings: Enhancement, name: str) -> NoiseCheck:
-    """Test the denoiser of a model that only interpolates the slices, since no other network takes part."""
+    """Test the denoiser of a model for slices that are so close that interpolation does most of the rest."""
     if settings.sampler.denoise_first is False:
         raise DataError(
-            f"{name}: there is no network to test, because slices that are less than two pixels apart are "
-            "only interpolated; omit `denoise_first: false` to test their denoising"
+            f"{name}: there is nothing to test, because for slices that are less than two pixels apart only "
+            "the denoising can be tested; omit `denoise_first: false`"
         )
     denoiser = settings.denoiser or model_folder(read_description(settings.model).denoiser)
     sampler = Sampler(neighbours=bool(settings.sampler.neighbours), strength=settings.sampler.strength)

@@ -12,7 +12,7 @@ from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, name_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.models.description import model_link, weights_hash
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.planning.planner import CUBIC, has_wide_gaps
+from emdiffuse.restoration.planning.planner import BLENDED, CUBIC, has_wide_gaps
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import RestoredFacts, VolumeFacts
 from emdiffuse.stores.provenance import Link
@@ -75,6 +75,9 @@ def _last_step(model: str, facts: RestoredFacts, grid: SliceGrid | ImageStack) -
         action = f"enlarged {facts.zoom or 2}-fold" if facts.task == "emdiffuse-r" else "denoised"
     else:
         action = f"upsampled {float(grid.factor):g}-fold along z" if grid.factor > 1 else "completed along z"
+    if facts.estimator == BLENDED:
+        narrow = "In gaps of less than two pixels, its result was averaged with cubic interpolation."
+        return f"{action} with {model}. {narrow}"
     if facts.estimator == CUBIC:
         if not has_wide_gaps(grid):
             return f"{action} by cubic interpolation."
@@ -126,8 +129,12 @@ def _denoising(
     neighbours = "using adjacent slices and" if facts.sampler and facts.sampler.neighbours else "with"
     model = trained.get(step.model) or cited(f"the model {step.model}", step.weights)
     yield f"Beforehand, {step.slices} of the {grid.slices} slices were denoised {neighbours} {model}."
-    if not grid.thick:
-        yield f"Denoised slices replaced {step.replaced or 'none'} of the measured ones in the result."
+    if grid.thick:
+        return
+    sentence = f"Denoised slices replaced {step.replaced or 'none'} of the measured ones in the result"
+    if step.in_part:
+        sentence += f", {step.in_part} of them only in part, because they had little noise"
+    yield f"{sentence}."
 
 
 def _options(facts: RestoredFacts, grid: SliceGrid | ImageStack) -> list[str]:
@@ -135,11 +142,13 @@ def _options(facts: RestoredFacts, grid: SliceGrid | ImageStack) -> list[str]:
     sampler = facts.sampler or Sampler()
     evened = sampler.even and grid.real(0) is not None
     replaced = facts.denoising and facts.denoising.replaced == grid.slices
-    gradual = sampler.consistent is None and grid.thick and facts.estimator != CUBIC and not replaced
+    interpolated = facts.estimator in (CUBIC, BLENDED)
+    gradual = sampler.consistent is None and grid.thick and not (interpolated or replaced)
     blended = 0 < sampler.strength < 1 and (facts.denoising or isinstance(grid, ImageStack))
     sentences = (
         (sampler.consistent, "The result was constrained to average to the measured thick slices."),
         (gradual, "The measured thick slices were given less weight the noisier they were."),
+        (facts.shown_inverted, "The contrast was inverted for the network, and inverted back afterwards."),
         (evened, "Measured slices were replaced by interpolating the generated ones beside them."),
         (blended, f"The restored images were blended with the scan (strength {sampler.strength:g})."),
     )

@@ -6,11 +6,13 @@ The estimators are not interchangeable: thresholds and model descriptions depend
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import cache
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.imaging.featureless import featureless
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.resampling import block_means
 
@@ -20,7 +22,9 @@ ORDER = 4
 """Order of the differences between rows; they multiply the variance of white noise by 70."""
 BLOCK = 16
 """Side of the blocks whose spectra are measured, in pixels."""
-BANDS = {(0.7, np.inf): 1.0, (0.4, 0.7): 0.6, (0.2, 0.4): 0.14}
+FINEST = 0.7
+"""Frequency from which the finest band begins, in multiples of the Nyquist frequency."""
+BANDS = {(FINEST, np.inf): 1.0, (0.4, FINEST): 0.6, (0.2, 0.4): 0.14}
 """Bands of frequencies, in multiples of the Nyquist frequency, and their weights. Coarse ones count less,
 because more of their power is tissue."""
 SHARED, LEAST_NOISE = 0.2, 0.3
@@ -29,6 +33,8 @@ as noise, because an interpolated or resampled slice shares its noise too."""
 GRAINY, GRAIN_WEIGHT = 3.0, 1.5
 """Ratio of the middle band's amplitude to the finest band's at which it counts in full, and its largest
 weight. Clean tissue has a ratio of 1 to 2.3, and the coarse grain of a real block face 7."""
+FEWEST_BLOCKS = 4
+"""Number of blocks of tissue below which featureless regions are measured too."""
 TINY = 1e-30
 
 
@@ -85,13 +91,72 @@ def _parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:
             yield from np.array_split(strip, max(strip.shape[1] // PART, 1), axis=1)
 
 
-def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = False) -> float | None:
+def tissue_pixels(image: NDArray[Any]) -> NDArray[np.bool_]:
+    """Return the mask (y, x) of an image without padding, and without featureless regions if any is left."""
+    imaged = np.isfinite(image) & ~fill(image)
+    tissue = imaged & ~featureless(image)
+    if _blocks(tissue[None]).all((2, 3)).sum() < FEWEST_BLOCKS:
+        return np.asarray(imaged)
+    return np.asarray(tissue)
+
+
+def tissue_noise_ratio(stack: NDArray[Any], tissue: NDArray[np.bool_]) -> float | None:
     """Return the noise of the first slice of a stack (n, y, x) relative to its contrast; None if it is blank.
 
-    The other slices are its neighbours. In each band, noise is the power that is left without the tissue,
-    which is estimated from what the slices share. The band with the most noise counts, so that noise with a
-    wide grain is found too. With `coarse_grain`, so is noise that hardly reaches the finest band.
-    Padding is left out.
+    Both are measured in its `tissue_pixels`. The other slices are its neighbours. In each band, noise is the
+    power that is left without the tissue, which is estimated from what the slices share. The band with the
+    most noise counts, so that noise is also found if it has a wide grain, or runs along the scan lines.
+    """
+    from scipy.fft import dctn
+
+    in_tissue = _blocks(tissue[None])[0].all((1, 2))
+    blocks = _blocks(stack)[:, in_tissue].astype(np.float64)
+    if not in_tissue.any() or not blocks[0].var():
+        return None
+    own, *others = dctn(blocks, axes=(2, 3), norm="ortho")
+    covariances = []
+    for neighbour, other in zip(stack[1:], others, strict=True):
+        imaged = np.isfinite(neighbour) & ~fill(neighbour)
+        both = _blocks(imaged[None])[0, in_tissue].all((1, 2))
+        if both.any():
+            covariances.append(_band_covariances(own[both], other[both]))
+    shared = np.min(covariances, 0) if covariances else 0.0
+    power = _band_powers(own)
+    unshared = np.clip(power - shared / SHARED, 0, power)
+    fine, middle, coarse, along_y, along_x = np.maximum(unshared, LEAST_NOISE * power)
+    _, middle_weight, coarse_weight = BANDS.values()
+    # Coarse grain hardly reaches the finest band. Nor does tissue without noise, but the slices share that.
+    grain_weight = min(np.sqrt(middle / (fine + TINY)) / GRAINY, GRAIN_WEIGHT)
+    grain = grain_weight**2 * unshared[1]
+    noise = max(fine, along_y, along_x, middle_weight**2 * middle, coarse_weight**2 * coarse, grain)
+    return float(np.sqrt(noise / blocks[0].var()))
+
+
+@cache
+def _band_masks() -> list[NDArray[np.bool_]]:
+    """Return the coefficients (y, x) of a block in each of `BANDS`, and the finest along y and along x."""
+    along_y, along_x = np.indices((BLOCK, BLOCK)) / BLOCK
+    frequency = np.hypot(along_y, along_x)
+    rings = [(low < frequency) & (frequency <= high) for low, high in BANDS]
+    return [*rings, along_y > FINEST, along_x > FINEST]
+
+
+def _band_powers(spectra: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return the median power of spectra (block, y, x) in each of `_band_masks`."""
+    power = spectra**2
+    return np.asarray(np.median([power[:, mask].mean(1) for mask in _band_masks()], 1))
+
+
+def _band_covariances(first: NDArray[np.float64], second: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return the covariance of two sets of spectra in each of `_band_masks`, from median powers."""
+    return (_band_powers(first) + _band_powers(second) - _band_powers(first - second)) / 2
+
+
+def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = False) -> float | None:
+    """Return the forerunner of `tissue_noise_ratio`, by which models before revision 2 judge a slice.
+
+    It leaves out only padding, and has no bands along the axes. Without `coarse_grain`, it also misses noise
+    that hardly reaches the finest band.
     """
     from scipy.fft import dctn
 

@@ -76,11 +76,12 @@ DOMAIN_TOLERANCE = 2.0
 NOISE_TOLERANCE = 1.3
 """The same for `Description.input_noise`, which is a narrow range."""
 
-REVISION = 1
+REVISION = 2
 """The `Description.revision` of new models. Raise it when the steps around a network change voxels.
 
 1. Noise is measured in the tissue, slice by slice (`corrections.trust`), and interpolated slices are not used
    as neighbours (`neighbours.covariance`).
+2. The verdict on a slice depends only on its neighbourhood, and denoised slices enter the result gradually.
 """
 
 CORRECTING: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
@@ -103,6 +104,8 @@ class Description(Record):
     * shortfall: by how many dB it was worse than the shipped model on its held-out data; 0 if unclear.
     * denoiser: the version of the shipped denoiser for noisy slices.
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
+    * prefers_dark_membranes: whether a volume model is shown slices with bright membranes inverted.
+    * helps_in_narrow_gaps: whether it improves on interpolation even in gaps of less than two pixels.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
@@ -132,6 +135,8 @@ class Description(Record):
     shortfall: float | None = added_field(None)
     denoiser: str = added_field("emdiffuse-n@2", pattern=r"^emdiffuse-n@\d+$")
     corrects_slices: bool = added_field(False)
+    prefers_dark_membranes: bool = added_field(False)
+    helps_in_narrow_gaps: bool = added_field(False)
     neighbours: bool = added_field(False)
     student: bool = added_field(False)
     untrained_sampler: bool = added_field(False)
@@ -177,8 +182,21 @@ class Description(Record):
         """Whether the model gives the posterior mean of a single noisy image."""
         return self.task == "emdiffuse-n" and self.native and not self.context
 
+    @property
+    def denoises_gradually(self) -> bool:
+        """Whether each slice's own noise decides how much of its denoising enters the result."""
+        return self.revision >= 2
+
+    def weighs_thick_slices(self, denoising_step: bool) -> bool:
+        """Return whether the result follows thick slices less, the noisier they are."""
+        return self.corrects_slices or (denoising_step and self.denoises_gradually)
+
     def only_interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
-        """Return whether slices are closer than the model knows, and no texture is wanted."""
+        """Return whether the network has no part in filling the gaps."""
+        return self.interpolates(factor, sampler) and not self.helps_in_narrow_gaps
+
+    def interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
+        """Return whether slices are so close that interpolation has a part, unless texture is wanted."""
         exact = Fraction(factor).limit_denominator(1000)
         return exact < MINIMUM_FACTOR and not (self.trained_for(exact) or sampler.texture or sampler.sharpen)
 

@@ -170,12 +170,16 @@ class RealSlices(Record):
 
 
 class Denoising(Record):
-    """The step before gaps were filled: so many `slices` were denoised, and `replaced` in the result."""
+    """The step before gaps were filled: so many `slices` were denoised, and `replaced` in the result.
+
+    Of the latter, so many were replaced `in_part`.
+    """
 
     model: str
     weights: str
     slices: int
     replaced: int
+    in_part: int = added_field(0)
 
 
 class RestoredFacts(VolumeFacts):
@@ -193,6 +197,7 @@ class RestoredFacts(VolumeFacts):
     zoom: Literal[3, 4] | None = added_field(None)
     real_slices: RealSlices | None = None
     denoising: Denoising | None = added_field(None)
+    shown_inverted: int = added_field(0)  # slices whose bright membranes the network saw dark
     reliability: Reliability | None = None
     empty: EmptyFacts | None = None
 

@@ -23,7 +23,8 @@ from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio
+from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio, tissue_pixels
+from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
 from emdiffuse.models.backups import keep_model
 from emdiffuse.models.card import write_card
 from emdiffuse.models.description import (
@@ -264,6 +265,8 @@ def _description(run: Run) -> Description:
         zoom=zoom,
         input_noise=_input_noise(patches) if _is_specialised(model) else None,
         revision=state.revision,
+        prefers_dark_membranes=start is not None and _still_prefers_dark_membranes(patches, start),
+        helps_in_narrow_gaps=start is not None and start.helps_in_narrow_gaps,
         **_slices_known(patches, model, start),
     )
 
@@ -302,6 +305,14 @@ def _pixel_range(patches: PatchStore, model: Model, start: Description | None) -
     ranges = [own, start.pixels] if start else [own]
     ends = [end for pixels in ranges if pixels is not None for end in pixels]
     return None if None in ranges else (min(ends), max(ends))
+
+
+def _still_prefers_dark_membranes(patches: PatchStore, start: Description) -> bool:
+    """Return whether the starting model prefers dark membranes, and was not trained on bright ones now."""
+    if not start.prefers_dark_membranes:
+        return False
+    scores = [membrane_darkness(image[0], tissue_pixels(image[0])) for image in _inputs(patches, 1)]
+    return bool(np.mean(scores) >= BRIGHT)
 
 
 def _slices_known(patches: PatchStore, model: Model, start: Description | None) -> dict[str, Any]:

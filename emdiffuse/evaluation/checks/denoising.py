@@ -54,7 +54,7 @@ class NoiseCheck(Answer):
     * pixel_size: in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
     * adaptable: whether the data are a stack that `adapt` can train on.
-    * interpolator: the model that was asked for, if it only denoises with this one and interpolates.
+    * interpolator: the model that was asked for, if it denoises with this one and mainly interpolates.
     """
 
     source: str
@@ -310,8 +310,8 @@ class NoiseCheck(Answer):
             )
         if self.interpolator:
             remarks.append(
-                f"The slices are less than two pixels apart, so {self.interpolator} interpolates them "
-                "without its network. It uses this denoiser first, as far as they are noisy."
+                f"The slices are less than two pixels apart, so {self.interpolator} stays close to their "
+                "interpolation. It uses this denoiser first, as far as they are noisy."
             )
         return remarks
 

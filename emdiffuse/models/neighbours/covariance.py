@@ -7,7 +7,6 @@ from typing import NamedTuple
 import numpy as np
 from torch import Tensor
 
-from emdiffuse.models.description import REVISION
 from emdiffuse.models.neighbours.bands import CENTRES, Floats, as_tensor, bands_of
 
 COPY = 0.9
@@ -44,22 +43,23 @@ class Evidence(NamedTuple):
 
 
 class StackCovariance:
-    """The spectra and covariances of a stack (n, y, x), without neighbours that are blank or copies.
+    """The spectra and covariances of a stack (n, y, x), without blank, copied or interpolated neighbours."""
 
-    Interpolated neighbours are left out too, unless the model's `revision` is 0.
-    """
-
-    def __init__(self, stack: Tensor | Floats, revision: int = REVISION) -> None:
+    def __init__(self, stack: Tensor | Floats) -> None:
         stack = as_tensor(stack)
         self.image, self.bands = stack[0], bands_of(tuple(stack.shape[1:]), stack.device)
         spectra = self.bands.spectra(stack)
         covariance = self.bands.covariances(spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
-        usable = _independent(covariance, _unmixed(covariance) if revision else list(range(len(stack))))
+        usable = _independent(covariance, self.measured_slices(covariance))
         rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
         self.slices, self.spectra = stack[rows], spectra[rows]
         self.covariance = covariance[:, usable][:, :, usable]
         self.precision = _precision(self.covariance, self.bands.sizes)
+
+    def measured_slices(self, covariance: Floats) -> list[int]:
+        """Return the first slice, and the neighbours that were not interpolated."""
+        return _unmixed(covariance)
 
     def shared(self, image: Tensor | Floats) -> Floats:
         """Return the covariances (band, n) of an image with the slices."""

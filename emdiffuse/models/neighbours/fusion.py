@@ -51,11 +51,11 @@ class Draft(NamedTuple):
     context: Tensor
 
 
-def fuse_by_refiner(stack: Tensor, denoise: Operator, refine: Operator, revision: int) -> Fusion[Tensor]:
-    """Denoise the first slice of a stack (n, y, x), given a denoiser of images and the refiner."""
-    image = stack[0]
-    alone = denoise(image)
-    wiener = WienerFilter(stack, alone, revision)
+def fuse_by_refiner(
+    wiener: WienerFilter, alone: Tensor, denoise: Operator, refine: Operator
+) -> Fusion[Tensor]:
+    """Denoise the first slice of a stack, given its filter, the slice denoised `alone`, and two networks."""
+    image = wiener.image
     share = float(np.interp(wiener.gain, GAINS, (0, 1)))
     if not share:
         return Fusion(alone, image, 0.0)

@@ -23,9 +23,9 @@ EXCESS = (2.5, 4.0)
 """Local power of the removed part, relative to that of noise, from which it is put back, and in full."""
 
 
-def fuse_by_student(stack: Tensor, denoise: Operator, student: Operator, revision: int) -> Fusion[Tensor]:
-    """Denoise the first slice of a stack (n, y, x), given a denoiser of images and the student."""
-    image, wiener = stack[0], WienerFilter(stack, revision=revision)
+def fuse_by_student(wiener: WienerFilter, denoise: Operator, student: Operator) -> Fusion[Tensor]:
+    """Denoise the first slice of a stack, given its filter, a denoiser of images and the student."""
+    image = wiener.image
     if wiener.gain < LEAST_GAIN:
         return Fusion(denoise(image), image, 0.0)
     linear, average, context = linear_draft(wiener)

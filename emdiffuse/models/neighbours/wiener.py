@@ -15,7 +15,6 @@ from __future__ import annotations
 import numpy as np
 from torch import Tensor
 
-from emdiffuse.models.description import REVISION
 from emdiffuse.models.neighbours.bands import Floats
 from emdiffuse.models.neighbours.covariance import RIDGE, TINY, StackCovariance
 from emdiffuse.models.neighbours.networks import estimate_noise
@@ -24,10 +23,8 @@ from emdiffuse.models.neighbours.networks import estimate_noise
 class WienerFilter(StackCovariance):
     """The filter of a stack, whose first slice may also be given as a denoiser restores it `alone`."""
 
-    def __init__(
-        self, stack: Tensor | Floats, alone: Tensor | Floats | None = None, revision: int = REVISION
-    ) -> None:
-        super().__init__(stack, revision)
+    def __init__(self, stack: Tensor | Floats, alone: Tensor | Floats | None = None) -> None:
+        super().__init__(stack)
         self.noise, coupling = estimate_noise(self.evidence(alone))
         self.direction = np.einsum("bnm,bm->bn", self.precision, coupling)
         self.ceiling = 1 / np.einsum("bn,bn->b", self.direction, coupling)  # most noise that C allows

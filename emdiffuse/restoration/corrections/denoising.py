@@ -18,6 +18,7 @@ from emdiffuse.models.inference import RestorationModel, WhiteNoise, at_strength
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
+from emdiffuse.models.neighbours.revisions import wiener_filter_of
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.restoration.planning.plan import Plan
 
@@ -42,13 +43,16 @@ def fuse(model: RestorationModel, stack: Floats) -> Fusion[Floats]:
 @torch.inference_mode()
 def fuse_tensors(model: RestorationModel, stack: Tensor, ensemble: int = 1) -> Fusion[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others, as the model specifies."""
-    alone, revision = partial(denoise, model, ensemble=ensemble), model.description.revision
+    denoise_image = partial(denoise, model, ensemble=ensemble)
     if len(stack) == 1:
-        return Fusion(alone(stack[0]), stack[0], 0.0)
+        return Fusion(denoise_image(stack[0]), stack[0], 0.0)
+    wiener_filter = wiener_filter_of(model.description)
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-        return fuse_by_student(stack, alone, student, revision)
-    return fuse_by_refiner(stack, alone, partial(estimate_error, model, "refiner"), revision)
+        return fuse_by_student(wiener_filter(stack), denoise_image, student)
+    alone = denoise_image(stack[0])
+    refiner = partial(estimate_error, model, "refiner")
+    return fuse_by_refiner(wiener_filter(stack, alone), alone, denoise_image, refiner)
 
 
 def restore_with_neighbours(

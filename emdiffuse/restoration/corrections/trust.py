@@ -1,164 +1,214 @@
-"""Decide from the noise of a volume's slices how far they are trusted, and whether they are denoised.
+"""Decide for each slice how far it is denoised and trusted, and whether the network sees it inverted.
 
-A model that was trained on disturbed slices (`Description.corrects_slices`) removes noise, flicker and warps
-itself, but also a little of the finest texture. The *trust* in a thick slice says how much of what it removed
-is put back. The denoiser removes noise better still, so the network sees noisy slices denoised. Other models
-reproduce the slices, and see all of them denoised if they are noisier than a threshold.
+=========  ===================================================================================================
+denoised   The network sees a noisy slice denoised. It never sees one denoised in part, because it would take
+           that slice for clean, and keep the noise that is left.
+replaced   With a denoising step, the denoised slice also enters the result, the more so the noisier the slice
+           is. A clean slice is kept exactly.
+trust      A model that was trained on disturbed slices removes noise, flicker and warps itself, but also a
+           little of the finest texture. The trust in a thick slice says how much of that is put back.
+inverted   A model that prefers dark membranes is shown bright ones inverted, and its result is inverted back.
+=========  ===================================================================================================
 
-`SliceTrust` judges each slice. Models of revision 0 (`Description.revision`) judge the whole volume by one
-figure from its centre instead: `volume_trust` and `denoising`.
+A verdict depends only on slices nearby, so neither a local change nor further slices affect the rest of a
+stack. Models of earlier revisions have their own rules; see `judges`.
 
-Noise is relative to the contrast. Clean FIB-SEM measures 0.1 to 0.25, its averaged slices 0.07 to 0.15, and
-real serial sections 0.15 or more.
+Noise is relative to the contrast of the tissue. Clean FIB-SEM measures 0.12 to 0.2, its averaged slices 0.06
+to 0.15, and real serial sections 0.25 or more.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from math import ceil
-from typing import Any
+from math import ceil, prod
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
-from emdiffuse.core.boxes import central_box
-from emdiffuse.imaging.noise import row_difference_noise_ratio, slice_noise_ratio
+from emdiffuse.imaging.noise import row_difference_noise_ratio, tissue_noise_ratio, tissue_pixels
+from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
 from emdiffuse.restoration.planning.probes import Window, spread_windows
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.volume import Volume
 
-DISTRUST = (0.08, 0.18)
+REPLACE = (0.19, 0.3)
+"""Range of noise over which the share of a denoised slice in the result rises from 0 to 1."""
+DISTRUST = (0.09, 0.18)
 """Range of noise over which the trust in a thick slice falls from 1 to 0."""
-DENOISE_THICK, DENOISE_THIN = 0.13, 0.17
-"""Noise from which a slice is denoised.
+NOISY_THIN, NOISY_THICK = REPLACE[0], 0.14
+"""Noise from which the network sees a thin slice, and a thick one, denoised."""
+DENOISE_CUBIC_THIN, DENOISE_CUBIC_THICK = (0.13, 0.22), (0.08, 0.14)
+"""Ranges of noise over which slices that are interpolated (`Plan.cubic`) are denoised more and more.
 
-It is never denoised in part: the network would take it for clean, and keep the noise that is left.
+Interpolation passes all their noise on, so they are denoised sooner than others, and at first in part.
 """
-REPLACE = 0.3
-"""Noise from which a denoising step replaces a measured slice, even in a volume that counts as clean."""
-DENOISE_CUBIC = (0.1, 0.28)
-"""Range of noise over which slices that are only interpolated (`Plan.cubic`) are denoised more and more."""
 STEPS = 8
 """Shares are rounded to so many steps, so that they hardly depend on which pixels were measured."""
-SEARCHED, MEASURED = 8, 256
-"""Largest numbers of slices in which the tissue is looked for, and whose noise is measured."""
+
+POLARITY_REACH = 2
+"""Slices on each side whose polarity is averaged with that of a slice."""
+
 WINDOWS, SIDE = 3, 128
 """Number and side of the windows in which a slice is measured."""
+SEARCHED_PIXELS, FARTHEST_SEARCH = 2**18, 64
+"""Pixels per slice in which the tissue is looked for, and the most slices that share one search."""
+REMEMBERED = 1024
+"""Number of slices whose measurements are kept."""
 
-NOISY = 1.4
-"""Noise, relative to that of the model's training data, from which denoising gains 0.1 dB or more."""
+NOISIER = 1.4
+"""Noise, relative to that of a model's training data, from which denoising gains 0.1 dB or more."""
 VOLUME_SLICES, VOLUME_SIDE = 5, 256
 """Number and side of the windows from which a volume gets one figure."""
-VOLUME_DISTRUST, VOLUME_DENOISE_THICK, VOLUME_DENOISE_THIN = (0.09, 0.16), (0.14, 0.34), (0.24, 0.36)
-"""Ranges of that figure over which the trust falls, and the share of the denoised slices rises."""
+
+VolumeAt = Callable[[int], Volume]
+"""Returns the input, of which the given slice and its neighbours are then read."""
 
 
-def judges_slices(description: Description) -> bool:
-    """Return whether `SliceTrust` decides for a model."""
-    return description.corrects_slices and description.revision > 0
+class Measurement(NamedTuple):
+    """The relative noise of a slice, and its `membrane_darkness`; both are 0 if it is blank."""
+
+    noise: float = 0.0
+    darkness: float = 0.0
 
 
 class SliceTrust:
-    """Measures the noise of slices in their tissue, each slice once and only when it is needed.
+    """Judges the slices of a plan. Each is measured only when needed, with the same result in any order."""
 
-    `volume_at(z)` returns the input, of which slice z and its neighbours are read. The result for a slice
-    does not depend on which others are measured, so a lazy volume gets the same as a stored one.
-    """
-
-    def __init__(self, plan: Plan, volume_at: Callable[[int], Volume]) -> None:
-        self.plan, self.volume_at, self.description = plan, volume_at, read_description(plan.model)
-        self._windows: Memo[list[Window]] = Memo(SEARCHED)
-        self._noise: Memo[float] = Memo(MEASURED)
+    def __init__(self, plan: Plan, volume_at: VolumeAt) -> None:
+        self.plan = plan
+        self.volume_at = volume_at
+        self.description = read_description(plan.model)
+        self._windows: Memo[list[Window]] = Memo(REMEMBERED)
+        self._measurements: Memo[Measurement] = Memo(REMEMBERED)
 
     def plan_for(self, slices: range) -> Plan:
         """Return the plan with the verdicts on some slices; the others are treated like the nearest."""
-        plan, sampler, is_step = self.plan, self.plan.sampler, self.plan.denoising_step
-        if not (is_step or judges_slices(self.description)):
+        plan = self.plan
+        if not (plan.denoising_step or self.description.corrects_slices):
             return plan
-        noise = np.pad([self.noise(z) for z in slices], (slices.start, plan.slices - slices.stop), "edge")
-        noisy = noise > (DENOISE_THICK if plan.grid.z.thick else DENOISE_THIN)
-        replaced = is_step & ((noise > REPLACE) | bool(sampler.denoise_first))
-        denoised = np.maximum(replaced, [_ramp(n, DENOISE_CUBIC) for n in noise] if plan.cubic else noisy)
-        denoised = denoised * float(sampler.denoise_first is not False)
-        verdicts: dict[str, object] = {}
-        if plan.trust is not None and sampler.consistent is None:
-            trust = np.minimum([1 - _ramp(each, DISTRUST) for each in noise], 1 - replaced * denoised)
-            verdicts["trust"] = _per_slice(1 - sampler.strength * (1 - trust))
-        if is_step or denoised.any():
+        noise, inverted = [], []
+        for z in slices:
+            noise.append(self.noise(z))
+            inverted.append(self._is_inverted(z))
+
+        def for_all(values: Iterable[float]) -> PerSlice:
+            return per_slice(np.pad(list(values), (slices.start, plan.slices - slices.stop), "edge"))
+
+        verdicts: dict[str, object] = {"inverted": for_all(inverted)}
+        if plan.trust is not None and plan.sampler.consistent is None:
+            verdicts["trust"] = for_all(map(self._trust, noise))
+        denoised = [self._denoised(each) for each in noise]
+        if plan.denoising_step or any(denoised):
             verdicts["denoiser"] = plan.denoiser or self.description.denoiser
-            verdicts |= {"denoised": _per_slice(denoised), "replaced": _per_slice(replaced)}
+            verdicts["denoised"] = for_all(denoised)
+            verdicts["replaced"] = for_all(map(self._replaced, noise))
         return plan.model_copy(update=verdicts)
 
     def noise(self, z: int) -> float:
-        """Return the noise of a slice, or in a long stack that of one nearby; 0 if it is blank."""
-        measured = self._representative(z, MEASURED)
-        return self._noise.get(measured, partial(self._measure, measured))
+        """Return the noise of a slice relative to the contrast of its tissue; 0 if it is blank."""
+        return self._measurement(z).noise
 
-    def _representative(self, z: int, parts: int) -> int:
-        """Return the middle slice of the part that z lies in, if the stack is divided into so many."""
-        depth = ceil(self.plan.slices / parts)
-        return min(z // depth * depth + depth // 2, self.plan.slices - 1)
+    def _denoised(self, noise: float) -> float:
+        """Return the share of the denoiser's result in what the network sees of a slice."""
+        plan = self.plan
+        if plan.sampler.denoise_first is False:
+            return 0.0
+        if plan.denoising_step and plan.sampler.denoise_first:
+            return 1.0
+        if plan.cubic:
+            return ramp(noise, DENOISE_CUBIC_THICK if plan.grid.z.thick else DENOISE_CUBIC_THIN)
+        threshold = NOISY_THICK if plan.grid.z.thick else NOISY_THIN
+        return float(noise > threshold)
 
-    def _measure(self, z: int) -> float:
-        searched = self._representative(z, SEARCHED)
-        windows = self._windows.get(searched, partial(self._find_tissue, searched))
-        ratios = self._ratios(z, windows) or self._ratios(z, self._find_tissue(z))  # the specimen may move
-        return float(np.median(ratios)) if ratios else 0.0
+    def _replaced(self, noise: float) -> float:
+        """Return the share with which that enters the result, in place of the measured slice."""
+        forced = self.plan.sampler.denoise_first
+        if not self.plan.denoising_step:
+            return 0.0
+        if forced is not None:
+            return float(forced)
+        return ramp(noise, REPLACE)
 
-    def _find_tissue(self, z: int) -> list[Window]:
-        return spread_windows(self.volume_at(z), [z], SIDE, WINDOWS)
+    def _trust(self, noise: float) -> float:
+        return 1 - self.plan.sampler.strength * ramp(noise, DISTRUST)
 
-    def _ratios(self, z: int, windows: Sequence[Window]) -> list[float]:
-        """Return the noise of a slice at the positions of some windows, unless it is blank there."""
-        volume, zs = self.volume_at(z), range(max(z - 1, 0), min(z + 2, self.plan.slices))
-        neighbours = [n for n in zs if n != z and n not in volume.facts.missing]  # the missing are copies
-        order = [n - zs.start for n in (z, *neighbours)]
-        stacks = (volume.array[slice(zs.start, zs.stop), each.y, each.x][order] for each in windows)
-        ratios = (slice_noise_ratio(stack, self.plan.denoising_step) for stack in stacks)
-        return [ratio for ratio in ratios if ratio is not None]
+    def _is_inverted(self, z: int) -> bool:
+        set_by_user = self.volume_at(z).intensity.invert
+        if set_by_user or not self.description.prefers_dark_membranes:
+            return False
+        nearby = range(max(z - POLARITY_REACH, 0), min(z + POLARITY_REACH + 1, self.plan.slices))
+        return bool(np.mean([self._measurement(n).darkness for n in nearby]) < BRIGHT)
+
+    def _measurement(self, z: int) -> Measurement:
+        return self._measurements.get(z, partial(self._measure, z))
+
+    def _measure(self, z: int) -> Measurement:
+        """Return the medians of the windows of a slice."""
+        searched = self._searched_for(z)
+        measurements = self._measure_in(z, self._tissue_of(searched))
+        if not measurements and searched != z:  # the specimen has moved
+            measurements = self._measure_in(z, self._tissue_of(z))
+        if not measurements:
+            return Measurement()
+        return Measurement(*np.median(measurements, 0).tolist())
+
+    def _searched_for(self, z: int) -> int:
+        """Return the slice whose windows slice z uses; large slices share a search, which may read all."""
+        pixels = prod(self.plan.shape[1:])
+        sharing = min(ceil(pixels / SEARCHED_PIXELS), FARTHEST_SEARCH)
+        return z // sharing * sharing
+
+    def _tissue_of(self, z: int) -> list[Window]:
+        return self._windows.get(z, lambda: spread_windows(self.volume_at(z), [z], SIDE, WINDOWS))
+
+    def _measure_in(self, z: int, windows: Sequence[Window]) -> list[Measurement]:
+        """Measure a slice at the positions of some windows, unless it is blank there."""
+        measurements = []
+        for window in windows:
+            stack = read_with_neighbours(self.volume_at(z), z, window)
+            tissue = tissue_pixels(stack[0])
+            noise = tissue_noise_ratio(stack, tissue)
+            if noise is not None:
+                measurements.append(Measurement(noise, membrane_darkness(stack[0], tissue)))
+        return measurements
 
 
-def _per_slice(values: NDArray[Any]) -> PerSlice:
-    return float(values[0]) if len(set(values)) == 1 else tuple(map(float, values))
+def read_with_neighbours(volume: Volume, z: int, window: Window) -> NDArray[Any]:
+    """Return slice z at the position of a window, followed by the adjacent slices that were measured."""
+    zs = range(max(z - 1, 0), min(z + 2, volume.array.shape[0]))
+    neighbours = [n for n in zs if n != z and n not in volume.facts.missing]  # the missing are copies
+    stack = volume.array[slice(zs.start, zs.stop), window.y, window.x]
+    return stack[[n - zs.start for n in (z, *neighbours)]]
 
 
-def _ramp(noise: float, ends: tuple[float, float]) -> float:
+def per_slice(values: NDArray[Any]) -> PerSlice:
+    """Return the shares of all slices, or just one if they are equal."""
+    if len(set(values)) == 1:
+        return float(values[0])
+    return tuple(map(float, values))
+
+
+def ramp(noise: float, ends: tuple[float, float]) -> float:
     """Return where some noise lies in a range, from 0 to 1."""
     return round(float(np.interp(noise, ends, (0, STEPS)))) / STEPS
 
 
-def volume_trust(volume: Volume, description: Description, sampler: Sampler, thick: bool) -> float | None:
-    """Return the trust in all slices, 0 to 1, or None unless the model is left to correct them."""
-    if not (thick and description.corrects_slices) or sampler.consistent:
+def initial_trust(volume: Volume, sampler: Sampler) -> float | None:
+    """Return the trust in thick slices until they are measured; None if the result must average to them."""
+    if sampler.consistent:
         return None
-    if sampler.consistent is False:
+    return 0.0 if sampler.consistent is False else 1.0
+
+
+def volume_denoising(volume: Volume, description: Description, sampler: Sampler, thick: bool) -> float:
+    """Return 1 if a model that knows only clean slices is to see a whole volume denoised, and otherwise 0."""
+    if description.corrects_slices or description.noise is None or not sampler.denoise_first:
         return 0.0
-    if judges_slices(description):
-        return 1.0  # until they are measured
-    return 1 - _ramp(_volume_noise(volume, description), VOLUME_DISTRUST)
-
-
-def denoising(volume: Volume, description: Description, sampler: Sampler, thick: bool) -> float:
-    """Return the share of the denoised slices in what the network sees of a whole volume, 0 to 1."""
-    if description.corrects_slices and sampler.denoise_first is not False:
-        ends = VOLUME_DENOISE_THICK if thick else VOLUME_DENOISE_THIN
-        return _ramp(_volume_noise(volume, description), ends)
-    if description.noise is None or not sampler.denoise_first:
-        return 0.0
-    return float(_volume_noise(volume, description) > NOISY * description.noise)
-
-
-def _volume_noise(volume: Volume, description: Description) -> float:
-    """Return the noise of the finest grain in a few windows, which lie in the tissue from revision 1 on."""
-    count = volume.array.shape[0]
-    if description.revision:
-        windows = spread_windows(volume, range(count), VOLUME_SIDE, VOLUME_SLICES)
-    else:
-        centre = central_box([side.stop for side in volume.valid], VOLUME_SIDE)
-        slices = np.unique(np.linspace(0, count - 1, VOLUME_SLICES, dtype=int)).tolist()
-        windows = [Window(z, *centre) for z in slices]
-    return row_difference_noise_ratio(window.read(volume) for window in windows)
+    windows = spread_windows(volume, range(volume.array.shape[0]), VOLUME_SIDE, VOLUME_SLICES)
+    noise = row_difference_noise_ratio(window.read(volume) for window in windows)
+    return float(noise > NOISIER * description.noise)

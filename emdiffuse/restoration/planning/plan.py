@@ -76,12 +76,14 @@ class Plan(Record):
     * evened: whether the brightness of the slices around a gap is matched. Commit efc07a6 did not, and
       what it began is finished in the same way.
     * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
-    * replaced: 1 for the slices that are denoised in the result too, which needs a `denoising_step`.
+    * replaced: the share with which denoised slices enter the result too, which needs a `denoising_step`.
     * denoising_step: whether denoising is a step of its own, and not part of the model.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
-    * cubic: whether gaps of less than two pixels get cubic interpolation, which beats the network there.
     * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges.
+    * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
+    * cubic: whether gaps of less than two pixels get cubic interpolation.
+    * blended: whether they get the mean of that and the network's result.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
     * skipped: estimated share of the tiles that need no network call; see `skipping`.
     * folder: that of the plan and its stores; not written.
@@ -109,8 +111,10 @@ class Plan(Record):
     denoised: PerSlice = added_field(1.0)
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
+    inverted: PerSlice = added_field(0.0)
     cubic: bool = added_field(False)
     matched_ranges: bool = added_field(False)
+    blended: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
     skipped: float = added_field(0.0, ge=0, le=1)
     folder: Path = Field(Path(), exclude=True)
@@ -189,8 +193,16 @@ class Plan(Record):
         return self.sampler.strength * _of_slice(self.denoised, z) if self.denoiser else 0.0
 
     def replaces(self, z: int) -> bool:
-        """Return whether the result shows a slice denoised."""
-        return bool(_of_slice(self.replaced, z) and self.denoised_share(z))
+        """Return whether the result shows a slice denoised, in full or in part."""
+        return bool(self.replaced_share(z) and self.denoised_share(z))
+
+    def replaced_share(self, z: int) -> float:
+        """Return how far the result goes from a measured slice to what the network sees of it."""
+        return _of_slice(self.replaced, z)
+
+    def inverts(self, z: int) -> bool:
+        """Return whether the network sees the gap after a slice with inverted contrast."""
+        return bool(_of_slice(self.inverted, z))
 
     def scaled(self, volume: Volume) -> Volume:
         """Return the input with the intensity ranges by which the model sees it."""
@@ -201,7 +213,7 @@ class Plan(Record):
         return replace(volume, facts=volume.facts.model_copy(update={"intensity": intensity}))
 
     def interpolates(self, gap: int) -> bool:
-        """Return whether a gap is filled by cubic interpolation instead of the network."""
+        """Return whether a gap is filled by cubic interpolation, alone or `blended` with the network."""
         return self.cubic and self.grid.z.width(gap) < MINIMUM_FACTOR
 
     @property

@@ -10,11 +10,12 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from fractions import Fraction
 from math import ceil, prod
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, cast
 
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import model_file, model_folder, name_of
@@ -36,7 +37,7 @@ from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.corrections.flicker import result_intensity
-from emdiffuse.restoration.corrections.trust import SliceTrust, denoising, judges_slices, volume_trust
+from emdiffuse.restoration.corrections.judges import judges_of, slice_judge
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
@@ -52,7 +53,8 @@ from emdiffuse.runtime.files.outputs import prepare_output_folder, require_apart
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
-from emdiffuse.stores.array import SHARD
+from emdiffuse.stores.array import CHUNK, SHARD, Array
+from emdiffuse.stores.cached import CachedArray
 from emdiffuse.stores.context import require_neighbours
 from emdiffuse.stores.facts import Denoising, RealSlices, RestoredFacts, require_made
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
@@ -62,6 +64,10 @@ from emdiffuse.version import __version__
 
 CUBIC = "cubic interpolation of the slices, which are denoised first if they are noisy"
 """The estimator of a volume whose voxels are nearly cubic."""
+BLENDED = "mean of cubic interpolation and the posterior mean in one network evaluation"
+"""The same for a model that `helps_in_narrow_gaps`."""
+JUDGED_CELL = (CHUNK[0], 128, 128)
+"""Shape of the cells in which the input is cached while its slices are judged."""
 
 
 def make_plan(
@@ -95,6 +101,8 @@ def make_plan(
         plan = plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": sources})})
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)
+    if plan.facts.shown_inverted:
+        announce("the membranes are bright, so the network sees them inverted; the result keeps them bright")
     if not plan.facts.denoising:
         warn_if_noisy(volume, description, range(plan.slices))
     shards = prod(ceil(length / side) for length, side in zip(plan.shape, SHARD, strict=True))
@@ -145,6 +153,9 @@ def prepare(
     others = volume.tissue_link, _denoiser_link(settings, denoiser)
     link = restoration_link(settings, volume.made, model_link(model), *others)
     facts = _facts(volume, model, link, settings, grid, calibration, cubic)
+    trust = None
+    if grid.thick and not cubic and description.weighs_thick_slices(bool(settings.denoiser)):
+        trust = judges_of(description).trust(volume, sampler)
     plan = Plan(
         input=dataset,
         model=model,
@@ -162,9 +173,10 @@ def prepare(
         denoiser=str(denoiser) if denoiser else description.denoiser if denoised else None,
         denoising_step=denoiser is not None,
         denoised=denoised or 1.0,
-        trust=None if cubic else volume_trust(volume, description, sampler, grid.thick),
+        trust=trust,
         cubic=cubic,
         matched_ranges=description.revision >= 2,
+        blended=cubic and description.helps_in_narrow_gaps,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
@@ -185,8 +197,10 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
 
 def with_noise(plan: Plan, volume: Volume) -> Plan:
     """Return a plan that has judged the noise of all slices of a volume, and records what follows."""
-    plan = with_facts(SliceTrust(plan, lambda z: volume).plan_for(range(plan.slices)), volume)
-    return plan.model_copy(update={"facts": plan.facts.model_copy(update={"denoising": denoising_of(plan)})})
+    cached = replace(volume, array=cast(Array, CachedArray(volume.array, JUDGED_CELL)))
+    plan = with_facts(slice_judge(plan, lambda z: cached).plan_for(range(plan.slices)), volume)
+    verdicts = {"denoising": denoising_of(plan), "shown_inverted": sum(map(plan.inverts, range(plan.slices)))}
+    return plan.model_copy(update={"facts": plan.facts.model_copy(update=verdicts)})
 
 
 def denoising_of(plan: Plan) -> Denoising | None:
@@ -194,10 +208,14 @@ def denoising_of(plan: Plan) -> Denoising | None:
     denoised = list(filter(plan.denoised_share, set(range(plan.slices)) - set(plan.missing)))
     if not denoised:
         return None
-    folder, replaced = model_folder(str(plan.denoiser)), sum(map(plan.replaces, denoised))
+    folder = model_folder(str(plan.denoiser))
+    replaced = list(filter(plan.replaces, denoised))
+    in_part = sum(plan.replaced_share(z) < 1 for z in replaced)
     version = shipped_version(folder)
     name, weights = version or name_of(folder), weights_hash(model_folder(version) if version else folder)
-    return Denoising(model=name, weights=weights, slices=len(denoised), replaced=replaced)
+    return Denoising(
+        model=name, weights=weights, slices=len(denoised), replaced=len(replaced), in_part=in_part
+    )
 
 
 def _denoiser_link(settings: Restoration, folder: Path | None) -> Link | None:
@@ -239,7 +257,10 @@ def _facts(
         provenance = intervals_link(link, require_made(intervals, calibration))
         calibrated = intervals.model_copy(update={"made": None})  # already part of `made`
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
-    only_cubic = cubic and not (sampler.draws or sampler.uncertainty or has_wide_gaps(grid))
+    estimator = description.estimator(sampler) + neighbours
+    if cubic:
+        estimator = BLENDED if description.helps_in_narrow_gaps else CUBIC
+    only_cubic = estimator == CUBIC and not (sampler.draws or sampler.uncertainty or has_wide_gaps(grid))
     return RestoredFacts(
         dataset=settings.dataset,
         made=provenance,
@@ -255,7 +276,7 @@ def _facts(
         model=settings.model,
         task=description.task,
         zoom=description.zoom,
-        estimator=CUBIC if cubic else description.estimator(sampler) + neighbours,
+        estimator=estimator,
         sampler=sampler,
         weights=None if only_cubic else weights,
         calibration=calibrated,
@@ -287,8 +308,9 @@ def resolve_sampler(
 ) -> tuple[Sampler, float]:
     """Return a sampler with the defaults of model and data, and how much the input is denoised."""
     description = read_description(model)
-    by_slice = settings.denoiser or judges_slices(description)
-    denoised = 0.0 if by_slice else denoising(volume, description, settings.sampler, grid.thick)
+    denoised = 0.0
+    if not settings.denoiser:  # a denoising step judges each slice
+        denoised = judges_of(description).denoising(volume, description, settings.sampler, grid.thick)
     sampler = complete_sampler(settings, description, bool(denoised), grid.thick)
     description.require_ensemble(sampler, model)
     if sampler.neighbours and not (settings.denoiser or description.denoises_images):

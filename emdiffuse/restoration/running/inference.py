@@ -32,7 +32,7 @@ from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile, support
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import upsample
-from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.inference import RestorationModel, at_strength
 from emdiffuse.models.networks.precision import arithmetic
 from emdiffuse.restoration.corrections.brightness import (
     Brightness,
@@ -152,37 +152,61 @@ class Inference:
         if not grid.generated(inputs[0].tile.gap):
             return [[] for _ in inputs]
         conditions, matches = zip(*map(self._matched, inputs), strict=True)
+        # the last tile is repeated until the batch is full
         padding = self.batch - len(inputs)
         tiles = [each.tile for each in inputs] + [inputs[-1].tile] * padding
-        gaps = [[grid.width(tile.gap), grid.thickness_of(tile.gap)] for tile in tiles]
-        batch = Batch(
-            torch.stack(conditions + conditions[-1:] * padding) if self.batch > 1 else conditions[0][None],
-            self._upload(np.stack([grid.positions(tile.gap) for tile in tiles])),
-            *self._upload(np.array(gaps, np.float32).T),
-        )
-        quantities: Sequence[Tensor] = ()
-        if (
-            plan.sampler.draws
-            or plan.sampler.uncertainty
-            or not all(plan.interpolates(tile.gap) for tile in tiles)
-        ):
-            corners = [(grid.generated(tile.gap).start, *self._origin(tile)) for tile in tiles]
-            quantities = self.model.restore(
-                batch, plan.sampler, partial(self._noise, corners, batch.shape[1])
-            )
-        results = [
-            [quantity[n] for quantity in quantities[: len(plan.quantities)]] for n in range(len(inputs))
-        ]
-        for n, (values, match) in enumerate(zip(results, matches, strict=True)):
-            if plan.interpolates(tiles[n].gap):
-                values[:1] = cubic_interpolation(Batch(*(tensor[n, None] for tensor in batch)))
+        batch = self._batch_of(tiles, conditions + conditions[-1:] * padding)
+        predicted = self._predict(tiles, batch)
+        results = []
+        for n, (each, match) in enumerate(zip(inputs, matches, strict=True)):
+            single = Batch(*(tensor[n, None] for tensor in batch))
+            values = [quantity[n] for quantity in predicted]
+            if plan.interpolates(each.tile.gap):
+                spline = cubic_interpolation(single)[0]
+                restored = (spline + values[0]) / 2 if plan.blended else spline
+                values = [restored, *values[1:]]
             if match:
-                match.undo(grid.positions(tiles[n].gap).tolist(), *values)
+                match.undo(grid.positions(each.tile.gap).tolist(), *values)
             # the errors of denoising carry over into the gap, unless the variance head knows them
             if plan.sampler.uncertainty and plan.denoiser and not self._shows_removed:
-                errors = torch.stack([self._denoised(inputs[n], z)[1] for z in inputs[n].slices])
-                values[1] = values[1].hypot(linear_interpolation(errors[None], batch.positions[n, None])[0])
+                errors = torch.stack([self._denoised(each, z)[1] for z in each.slices])
+                values[1] = values[1].hypot(linear_interpolation(errors[None], single.positions)[0])
+            results.append(values)
         return results
+
+    def _batch_of(self, tiles: Sequence[Tile], conditions: Sequence[Tensor]) -> Batch:
+        grid = self.grid.z
+        condition = torch.stack(list(conditions)) if len(tiles) > 1 else conditions[0][None]
+        positions = self._upload(np.stack([grid.positions(tile.gap) for tile in tiles]))
+        gaps = [[grid.width(tile.gap), grid.thickness_of(tile.gap)] for tile in tiles]
+        factor, thickness = self._upload(np.array(gaps, np.float32).T)
+        return Batch(condition, positions, factor, thickness)
+
+    def _predict(self, tiles: Sequence[Tile], batch: Batch) -> list[Tensor]:
+        """Return the plan's quantities (N, D, H, W) as the network gives them; none if it is not needed."""
+        plan, grid, sampler = self.plan, self.grid.z, self.plan.sampler
+        only_interpolated = not plan.blended and all(plan.interpolates(tile.gap) for tile in tiles)
+        if only_interpolated and not (sampler.draws or sampler.uncertainty):
+            return []
+        corners = [(grid.generated(tile.gap).start, *self._origin(tile)) for tile in tiles]
+        white = partial(self._noise, corners, batch.shape[1])
+        signs = self._signs(tiles)
+        if signs is not None:
+            batch = batch._replace(condition=signs * batch.condition)
+        restored, deviation = self.model.restore(batch, sampler, white)
+        if signs is not None:
+            restored = signs * restored
+        return [restored, deviation][: len(plan.quantities)]
+
+    def _signs(self, tiles: Sequence[Tile]) -> Tensor | None:
+        """Return -1 for the tiles that the network sees inverted and 1 for the others; None if none is."""
+        grid = self.grid.z
+        if not isinstance(grid, SliceGrid):
+            return None
+        inverted = [self.plan.inverts(grid.good[tile.gap]) for tile in tiles]
+        if not any(inverted):
+            return None
+        return self._upload(np.where(inverted, -1, 1).astype(np.float32))[:, None, None, None]
 
     def _between_neighbours(self, tile: Tile) -> Quantities:
         """Return a missing slice of a stack, interpolated between the nearest restored ones."""
@@ -203,10 +227,21 @@ class Inference:
         return pieces[0] if len(pieces) == 1 else [torch.cat(each) for each in zip(*pieces, strict=False)]
 
     def _real_slice(self, inputs: Inputs, z: int) -> Quantities:
-        if self.plan.sampler.draws and self.plan.replaces(z) and not self._denoiser.description.mean_only:
-            return self._with_neighbours(self._denoiser, inputs, z)
-        image, error = self._denoised(inputs, z)
-        return [image[None], (error if self.plan.replaces(z) else torch.zeros_like(image))[None]]
+        """Return a real slice with its share of the denoising, and the uncertainty of that."""
+        sampler = self.plan.sampler
+        if not self.plan.replaces(z):
+            image = self._denoised(inputs, z)[0][None]  # the assembly copies the measured slice over it
+            return [image, torch.zeros_like(image)]
+        if sampler.draws and not self._denoiser.description.mean_only:
+            image, error = self._with_neighbours(self._denoiser, inputs, z)
+        else:
+            image, error = (quantity[None] for quantity in self._denoised(inputs, z))
+        share = self.plan.replaced_share(z)
+        if share == 1:
+            return [image, error]
+        measured = inputs.images[z][None]
+        error = at_strength(error, measured - image, share, sampler.uncertainty)
+        return [torch.lerp(measured, image, share), error]
 
     @cached_property
     def _denoiser(self) -> RestorationModel:

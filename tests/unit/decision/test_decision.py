@@ -16,6 +16,8 @@ from emdiffuse.stores.survey import Survey
 
 NOISY, CLEAN, FAINT = (0.5,) * 4, (0.05,) * 4, (0.18,) * 4
 FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
+FIFTH = {"model": "vemdiffuse@5"}
+"""The last version for which a sample of the noise decides whether all slices are denoised."""
 OWN = "emdiffuse-n@3"
 NAMES = {Correct: "correct", Align: "align", DenoiseForNetwork: "denoise"}
 
@@ -49,24 +51,28 @@ TABLE = [
     ({"model": "emdiffuse-r"}, stack(1), "emdiffuse-r"),
     ({"model": "vemdiffuse"}, stack(4), "correct denoise vemdiffuse"),
     ({"model": "vemdiffuse@2", "align": True}, stack(4), "correct align denoise vemdiffuse@2"),
-    ({"model": "vemdiffuse", "strength": 0.5}, stack(4), "correct emdiffuse-n+ vemdiffuse"),
+    ({"model": "vemdiffuse", "strength": 0.5}, stack(4), "correct emdiffuse-n+? vemdiffuse"),
     (FIB, stack(1.05, CLEAN), "correct align emdiffuse-n+"),
     (FIB, stack(0.5, missing=True), "correct align emdiffuse-n+"),
     (FIB, stack(1, CLEAN, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB, stack(0.99, uneven=True), "correct align emdiffuse-n+ vemdiffuse"),
-    (FIB, stack(1.06), "correct align emdiffuse-n+ vemdiffuse"),
-    (FIB, stack(2, CLEAN), "correct align emdiffuse-n+? vemdiffuse"),
-    (FIB, stack(4, FAINT), "correct align emdiffuse-n? vemdiffuse"),
-    (SBF, stack(4, FAINT), "correct align emdiffuse-n+ vemdiffuse"),
-    (SBF, stack(1.5, FAINT), "correct align emdiffuse-n+ vemdiffuse"),
-    (FIB | {"thickness": 0.25}, stack(4, FAINT), "correct align emdiffuse-n? vemdiffuse"),
+    (FIB, stack(1.06), "correct align emdiffuse-n+? vemdiffuse"),
+    (FIB, stack(4, CLEAN), "correct align emdiffuse-n+? vemdiffuse"),
+    (SBF, stack(8), "correct align emdiffuse-n+? vemdiffuse"),
+    (SBF, stack(9), "correct align emdiffuse-n? vemdiffuse"),
     ({"model": "vemdiffuse", "denoise_first": False}, stack(4), "correct vemdiffuse"),
-    (SBF, stack(4, (0.11,) * 4), "correct align emdiffuse-n? vemdiffuse"),
-    (SBF, stack(4, (0.11, 0.12, 0.14, 0.15, 0.15)), "correct align emdiffuse-n+ vemdiffuse"),
-    (FIB, stack(4, CLEAN + NOISY * 2), "correct align emdiffuse-n? vemdiffuse"),
-    (FIB, stack(4, ()), "correct align emdiffuse-n? vemdiffuse"),
-    (SBF, stack(8), "correct align emdiffuse-n+ vemdiffuse"),
-    (SBF, stack(9), "correct align emdiffuse-n vemdiffuse"),
+    (FIB | FIFTH, stack(1.06), "correct align emdiffuse-n+ vemdiffuse@5"),
+    (FIB | FIFTH, stack(2, CLEAN), "correct align emdiffuse-n+? vemdiffuse@5"),
+    (FIB | FIFTH, stack(4, FAINT), "correct align emdiffuse-n? vemdiffuse@5"),
+    (SBF | FIFTH, stack(4, FAINT), "correct align emdiffuse-n+ vemdiffuse@5"),
+    (SBF | FIFTH, stack(1.5, FAINT), "correct align emdiffuse-n+ vemdiffuse@5"),
+    (FIB | FIFTH | {"thickness": 0.25}, stack(4, FAINT), "correct align emdiffuse-n? vemdiffuse@5"),
+    (SBF | FIFTH, stack(4, (0.11,) * 4), "correct align emdiffuse-n? vemdiffuse@5"),
+    (SBF | FIFTH, stack(4, (0.11, 0.12, 0.14, 0.15, 0.15)), "correct align emdiffuse-n+ vemdiffuse@5"),
+    (FIB | FIFTH, stack(4, CLEAN + NOISY * 2), "correct align emdiffuse-n? vemdiffuse@5"),
+    (FIB | FIFTH, stack(4, ()), "correct align emdiffuse-n? vemdiffuse@5"),
+    (SBF | FIFTH, stack(8), "correct align emdiffuse-n+ vemdiffuse@5"),
+    (SBF | FIFTH, stack(9), "correct align emdiffuse-n vemdiffuse@5"),
     (FIB | {"denoise_first": True}, stack(4, CLEAN), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB | {"denoise_first": False}, stack(4), "correct align vemdiffuse"),
     (FIB | {"strength": 0, "align": False}, stack(4), "correct vemdiffuse"),
@@ -120,7 +126,8 @@ def test_no_pair_of_options_cancels_a_step_or_each_other(instrument, factor):
         decision = decide(request(instrument=instrument, **{key: OPTIONS[key][0] for key in pair}), survey)
         fills = factor > 1 or survey.uneven or survey.missing
         assert list(map(type, decision.steps)) == [Correct, Align, Denoise, *[Fill] * fills], pair
-        assert "?" not in summary(decision), pair
+        by_noise = factor > 1 and "denoise_first" not in pair
+        assert decision.step(Denoise).slices == ("noisy" if by_noise else "all"), pair
         assert set(dict(decision.unused)) == {key for key in pair if not OPTIONS[key][1](decision)}, pair
 
 
@@ -151,9 +158,9 @@ def test_unused_options(options, unused):
         (FIB | {"odd_slices": "keep"}, stack(4), "inverted", False),
         (FIB | {"odd_slices": "keep"}, stack(4), "blank", True),
         (FIB | {"auto_correct": False}, stack(4), "blank", False),
-        (FIB, stack(4), "only noisy", False),
+        (FIB | {"denoise_first": True}, stack(4), "only noisy", False),
         (FIB, stack(4, CLEAN), "only noisy", True),
-        (FIB, stack(4), "0.50", True),
+        (FIB | FIFTH, stack(4), "0.50", True),
         (FIB, stack(4), "thick", False),
         (SBF, stack(4), "thick", True),
         (FIB, stack(4), "interpolat", False),

@@ -21,7 +21,7 @@ from emdiffuse.core.networks.mean import PlainBlock
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import REVISION, WEIGHTS_FILE, training_sources, weights_hash
+from emdiffuse.models.description import WEIGHTS_FILE, training_sources, weights_hash
 from emdiffuse.models.filters import blur
 from emdiffuse.models.importing import import_model, imported_version
 from emdiffuse.models.inference import RestorationModel
@@ -197,7 +197,7 @@ def test_student_keeps_structure_that_its_network_removes():
     def erase(context):
         return F.pad(torch.full((8, 8), -60.0), (40, 48, 40, 48))
 
-    denoised = fuse_by_student(stack, pytest.fail, erase, REVISION).denoised
+    denoised = fuse_by_student(WienerFilter(stack), pytest.fail, erase).denoised
     assert abs((denoised - stack[0])[42:46, 42:46].mean()) < 12
 
 

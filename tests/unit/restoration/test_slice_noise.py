@@ -1,22 +1,19 @@
 """The noise of slices is measured in their tissue, along z and at every grain, lazily or not."""
 
-from dataclasses import replace
-
 import numpy as np
 import pytest
 import tifffile
 from awkward import KINDS, SPACING, awkward, sections
+from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from benchmarks.support.data import write_volume
-from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.imaging.noise import slice_noise_ratio
-from emdiffuse.imaging.voxels import LazyVoxels
+from emdiffuse.imaging.noise import tissue_noise_ratio, tissue_pixels
 from emdiffuse.models.description import read_description
-from emdiffuse.restoration.corrections.trust import MEASURED, SEARCHED, WINDOWS, SliceTrust, denoising
-from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_noise
-from emdiffuse.stores.volume import open_volume
+from emdiffuse.restoration.corrections import trust
+from emdiffuse.restoration.corrections.trust import SliceTrust, volume_denoising
+from emdiffuse.restoration.planning.planner import warn_if_noisy
+from emdiffuse.restoration.planning.probes import spread_windows
 
 
 def restore(slices, **options):
@@ -29,10 +26,14 @@ def measured(slices, **options):
     return restored.volume.around(0, len(restored))
 
 
+def noise_ratio(stack):
+    return tissue_noise_ratio(stack, tissue_pixels(stack[0]))
+
+
 def noise_of(slices, **options):
     plan, volume = measured(slices, **options)
-    trust = SliceTrust(plan, lambda z: volume)
-    return np.array([np.nan if z in plan.missing else trust.noise(z) for z in range(len(slices))])
+    judge = SliceTrust(plan, lambda z: volume)
+    return np.array([np.nan if z in plan.missing else judge.noise(z) for z in range(len(slices))])
 
 
 @pytest.mark.slow
@@ -54,13 +55,13 @@ def test_noise_with_a_wide_grain_is_removed():
 def test_detail_that_slices_share_counts_less_than_noise():
     random = np.random.default_rng(0)
     shared, separate = (sections()[:3] + random.normal(0, 8, (n, 192, 192)) for n in (1, 3))
-    assert slice_noise_ratio(separate) == pytest.approx(8 / separate[0].std(), rel=0.1)
-    assert slice_noise_ratio(shared) < 0.6 * slice_noise_ratio(separate)
+    assert noise_ratio(separate) == pytest.approx(8 / separate[0].std(), rel=0.1)
+    assert noise_ratio(shared) < 0.6 * noise_ratio(separate)
 
 
 @pytest.mark.parametrize("stack", [np.zeros((3, 64, 64)), np.full((2, 64, 64), np.nan), np.eye(9)[None]])
 def test_blank_or_tiny_slice_has_no_noise_ratio(stack):
-    assert slice_noise_ratio(stack) is None
+    assert noise_ratio(stack) is None
 
 
 def test_noise_is_measured_within_the_tissue_mask():
@@ -96,22 +97,73 @@ def test_lazy_slices_equal_the_written_ones_where_the_noise_changes(tmp_path):
         np.testing.assert_array_equal(shared[z], written[z])
 
 
+def judged(slices, model="vemdiffuse"):
+    """Return the plan of a restoration of thin slices with a denoising step, with all slices measured."""
+    restored = emdiffuse.restore(slices, model, instrument="fib-sem", factor=2, align=False)
+    return restored.volume.around(0, len(restored))[0]
+
+
+def verdicts(plan, slices):
+    return [(plan.denoised_share(z), plan.replaced_share(z), plan.inverts(z)) for z in slices]
+
+
 @pytest.mark.slow
-def test_work_is_bounded_in_a_long_stack(tmp_path):
-    count, boxes = 20_000, []
-    slices = partly_noisy(22, [])[:, :32, :32], partly_noisy(22, list(range(22)))[:, :32, :32]
+def test_verdicts_depend_only_on_the_neighbourhood():
+    """Revision 1 measures only 256 slices, and denoises all if most are noisy."""
+    random = np.random.default_rng(0)
+    clean = partly_noisy(270, [])[:, :32, :32]
+    sigma = np.where(np.arange(270) < 20, random.uniform(0, 10, 270), 20)
+    slices = (clean + sigma[:, None, None] * random.normal(size=clean.shape)).astype(np.float32)
+    short, long = (verdicts(judged(slices[:count]), range(16)) for count in (20, 270))
+    assert short == long
+    assert len(set(short)) >= 3, "some slices are kept, some replaced, and some replaced in part"
 
-    def read(box):
-        boxes.append(box)
-        return np.stack([slices[z >= count // 2][z % 22] for z in range(count)[box[0]]])[:, *box[1:]]
 
-    stored = open_volume(write_volume(tmp_path / "a.ome.zarr", slices[0], (30, 10, 10)))
-    volume = replace(stored, array=LazyVoxels((count, 32, 32), np.dtype(np.uint8), read))
-    plan = with_noise(
-        prepare(volume, model_folder("vemdiffuse"), Restoration(dataset="a", model="m")), volume
-    )
-    assert len(boxes) <= WINDOWS * (MEASURED + SEARCHED)
-    assert np.mean(plan.denoised[: count // 2]) < 0.2 and np.mean(plan.denoised[count // 2 :]) > 0.95
+def test_large_slices_share_the_search_for_tissue(monkeypatch):
+    searched = []
+
+    def search(volume, slices, side, count):
+        searched.extend(slices)
+        return spread_windows(volume, slices, side, count)
+
+    monkeypatch.setattr(trust, "SEARCHED_PIXELS", 64 * 64 // 4)
+    monkeypatch.setattr(trust, "spread_windows", search)
+    plan = judged(partly_noisy(10, [6]))
+    assert sorted(searched) == [0, 4, 8]
+    assert list(filter(plan.replaces, range(10))) == [6]
+
+
+def test_denoised_slices_enter_the_result_gradually():
+    clean = partly_noisy(5, []).astype(np.float32)
+    noise = np.random.default_rng(0).normal(0, clean.std(), clean.shape).astype(np.float32)
+    options = {"instrument": "fib-sem", "factor": 2, "align": False}
+    shares = [judged(clean + level * noise).replaced_share(2) for level in (0, 0.15, 0.22, 0.26, 0.4)]
+    assert 0 == shares[0] == shares[1] < shares[2] < shares[3] < shares[4] == 1
+    scan = clean + 0.26 * noise
+    in_part = emdiffuse.restore(scan, uncertainty=True, **options)
+    in_full = emdiffuse.restore(scan, uncertainty=True, denoise_first=True, **options)
+    np.testing.assert_allclose(in_part[4] - scan[2], shares[3] * (in_full[4] - scan[2]), atol=0.01)
+    assert (in_part.uncertainty[4] >= in_full.uncertainty[4]).all(), "the noise that is left is an error too"
+    assert judged(scan, "vemdiffuse@5").replaced_share(2) in (0, 1)
+
+
+@pytest.mark.parametrize("level", [30, 230])
+@pytest.mark.parametrize("shape", ["vessel", "resin"])
+def test_featureless_regions_do_not_lower_the_noise(shape, level):
+    y, x = np.mgrid[:128, :128]
+    inside = np.hypot(y - 60, x - 70) < 30 if shape == "vessel" else x + 0.3 * y > 80
+    tissue = sections()[:3, :128, :128]
+    noise = np.random.default_rng(0).normal(0, 6, tissue.shape)
+    plain = noise_ratio(tissue + noise)
+    assert 0.9 * plain < noise_ratio(np.where(inside, level, tissue) + noise) < 1.3 * plain
+
+
+def test_noise_along_the_scan_lines_counts_in_full():
+    tissue = sections()[:3]
+    white = np.random.default_rng(0).normal(0, 8, tissue.shape)
+    streaks = gaussian_filter(white, (0, 0, 0.8))
+    streaks *= white.std() / streaks.std()
+    assert noise_ratio(tissue + streaks) == pytest.approx(noise_ratio(tissue + white), rel=0.1)
 
 
 @pytest.mark.parametrize(("noise", "expected"), [(2, False), (30, True)])
@@ -121,4 +173,4 @@ def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog)
     description = read_description(model_folder("vemdiffuse@2")).model_copy(update={"revision": 1})
     warn_if_noisy(volume, description, range(4))
     assert ("denoise it first" in caplog.text) == expected
-    assert denoising(volume, description, plan.sampler, thick=True) == expected
+    assert volume_denoising(volume, description, plan.sampler, thick=True) == expected

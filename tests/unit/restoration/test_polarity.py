@@ -1,0 +1,58 @@
+"""A network that prefers dark membranes is shown bright ones inverted, and the result keeps them bright."""
+
+import numpy as np
+import pytest
+from awkward import sections
+
+import emdiffuse
+from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
+
+
+def darkness(image):
+    return membrane_darkness(image, np.ones(image.shape, bool))
+
+
+def restore(slices, model="vemdiffuse", **options):
+    return emdiffuse.restore(slices.astype(np.float32), model, factor=3, **options)
+
+
+def test_inverting_the_contrast_negates_the_score():
+    assert darkness(sections()[0]) > 0.1
+    assert darkness(255 - sections()[0]) == pytest.approx(-darkness(sections()[0]))
+
+
+def test_noise_edges_and_blank_images_do_not_count_as_bright():
+    noise = np.random.default_rng(0).normal(size=(256, 256))
+    edge = 50.0 * (np.arange(256) > 100) + noise
+    for image in (noise, edge, -edge, np.zeros((64, 64)), np.eye(5)):
+        assert darkness(image) > BRIGHT
+
+
+@pytest.mark.parametrize("options", [{}, {"thickness": 1}, {"uncertainty": True}])
+def test_bright_membranes_give_the_negative_of_dark_ones(options):
+    slices = sections()[:4, :64, :64]
+    dark, bright = restore(slices, **options), restore(255 - slices, **options)
+    assert np.std(255 - np.asarray(bright) - dark) < 0.1
+    if "uncertainty" in options:
+        assert np.std(np.asarray(bright.uncertainty) - dark.uncertainty) < 0.1
+
+
+def test_earlier_versions_see_the_contrast_as_it_is():
+    slices = sections()[:4, :64, :64]
+    dark, bright = (np.asarray(restore(each, "vemdiffuse@5")) for each in (slices, 255 - slices))
+    assert np.std(255 - bright - dark) > 0.5
+
+
+@pytest.mark.slow
+def test_each_part_of_a_stack_is_judged_by_itself_and_lazy_slices_equal_written_ones(tmp_path, caplog):
+    slices = np.concatenate([sections()[:8], 255 - sections()[8:][::-1], 255 - sections()[4:8][::-1]])
+    slices = slices[:, :64, :64]
+    restored = restore(slices, odd_slices="keep")
+    plan = restored.volume.around(0, len(restored))[0]
+    assert not any(map(plan.inverts, range(6))) and all(map(plan.inverts, range(10, 16)))
+    with caplog.at_level("INFO", "emdiffuse"):
+        restored.save(tmp_path / "out.ome.zarr")
+    assert "membranes are bright" in caplog.text
+    written = emdiffuse.open(tmp_path / "out.ome.zarr")
+    for z in (1, 19, 22, 25, 44):
+        np.testing.assert_array_equal(restore(slices, odd_slices="keep")[z], written[z])
