@@ -20,6 +20,7 @@ from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import Link, SourceFile
+from emdiffuse.stores.survey import Survey
 
 Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
 Diagnostics = dict[str, JsonValue]
@@ -73,6 +74,7 @@ class VolumeFacts(Facts):
     * corrected: see `Source`.
     * destriped, evened: whether stripes were removed, and the brightness of the slices equalised.
     * placement: where its voxels lie in the raw data; unknown if an earlier version converted these.
+    * survey: what was measured of the raw data for the stage `decide`.
     """
 
     written_as = "volume"
@@ -96,6 +98,7 @@ class VolumeFacts(Facts):
     display: Display = added_field(Display())
     overlap: tuple[int, int, int, int] | None = added_field(None)
     placement: Placement | None = added_field(None)
+    survey: Survey | None = added_field(None)
 
     @property
     def slices_aligned(self) -> bool:
