@@ -33,7 +33,9 @@ class Entries(Section):
         'restoration with the dataset "*" stands for one per row.',
     )
     models: dict[Name, Model] = Field(
-        default_factory=dict, description="The models, by name. Shipped ones need not be listed."
+        default_factory=dict,
+        description="The models, by name. Shipped ones need not be listed; the `weights` of an entry "
+        "named `vemdiffuse` or `emdiffuse-n` are used wherever the workflow chooses that model.",
     )
     restorations: tuple[Restoration, ...] = Field(
         (), description="Which model restores which dataset, and with which settings."

@@ -19,7 +19,7 @@ from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import SHIPPED, as_typed, model_folder, shipped_model_for
 from emdiffuse.config.slice_positions import mean_spacing
-from emdiffuse.decision.decision import decide, default_denoiser
+from emdiffuse.decision.decision import DENOISER, decide, default_denoiser
 from emdiffuse.decision.in_project import ProjectRequest, is_numbered
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
@@ -208,14 +208,15 @@ class _Completion:
             request = request.but(default_filler=self._entry_of("vemdiffuse"))
         only_denoises = request.model is None and (is_uncertain or not decision.fills_gaps)
         if request.denoiser is None and (only_denoises or decision.denoiser):
-            weights = as_typed(default_denoiser(decision.request))
+            folder = default_denoiser(decision.request)
+            weights = "emdiffuse-n" if folder == DENOISER else as_typed(folder)
             request = request.but(default_denoiser=self._entry_of(weights))
         return request
 
     def _entry_of(self, shipped: str) -> str:
-        """Return the entry for a shipped model. A user's entry of that name may choose its version."""
+        """Return the entry for a shipped model. One of that name replaces it, if it has `weights`."""
         name = shipped
-        while name in self.models and not (self.models[name].weights or "").startswith(shipped):
+        while name in self.models and not self.models[name].weights:
             name = f"shipped-{name}"
         if name not in self.models:
             self._add_shipped(name, shipped)

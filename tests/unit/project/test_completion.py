@@ -81,7 +81,7 @@ def test_whatever_is_listed_is_made_or_named():
     assert [notice.split(": ")[1].split(".")[0] for notice in notices(new)] == ["scans"]
 
 
-def test_entry_with_the_name_of_a_shipped_model_is_the_default_only_if_it_is_that_model():
+def test_entry_with_the_name_of_a_shipped_model_is_the_default_unless_it_is_trained():
     pinned = {"vemdiffuse": {"task": "vemdiffuse-i", "weights": "vemdiffuse@5"}}
     assert project(models=pinned, decide=True).restorations[0].model == "vemdiffuse"
     trained = {"vemdiffuse": OWN["own"]}
