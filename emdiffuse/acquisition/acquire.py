@@ -56,6 +56,7 @@ from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json
+from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
 from emdiffuse.writers.from_source import display_of
@@ -80,6 +81,7 @@ def acquire(
     workers: int | None = None,
     share: Share | None = None,
     aligned_by: str | None = None,
+    survey: Survey | None = None,
 ) -> None:
     """Convert raw files to an OME-Zarr image with intensity statistics and a checksum of every file.
 
@@ -120,6 +122,8 @@ def acquire(
         the store.
     aligned_by : str, optional
         The method by which the caller has aligned the source; it is only recorded.
+    survey : Survey, optional
+        What was measured of the source for the decision; it is only recorded.
 
     Raises
     ------
@@ -174,7 +178,7 @@ def acquire(
         facts, corrections = _convert(slices, array, conversion, name, files, store.journal, threads)
         if share is None:
             provenance = made_by("acquire", name, settings | corrections, raw(facts.sources))
-            facts = facts.model_copy(update={"made": provenance})
+            facts = facts.model_copy(update={"made": provenance, "survey": survey})
             write_image(store.path, name, size, facts, _origin(slices, size, reading))
             require_state(slices.files, state, slices.name)
             store.finish()

@@ -126,6 +126,7 @@ def acquire(
             thickness=dataset.slice_thickness,
             share=share,
             aligned_by=dataset.aligned_by,
+            survey=findings.survey,
         )
         if dataset.aligned_by and share is None:
             shutil.rmtree(work, ignore_errors=True)

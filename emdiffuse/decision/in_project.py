@@ -134,6 +134,8 @@ def _survey_of(volume: Volume, request: ProjectRequest) -> Survey:
     if facts.kind == "images":
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
         return Survey(stack=are_slices and volume.array.shape[0] > 1)
+    if facts.survey is not None:
+        return facts.survey
     spacing, pixel, _ = volume.voxel_size
     measured = survey(open_source(str(volume.path)), spacing / pixel)
     return replace(measured, uneven=bool(facts.positions), missing=bool(facts.missing))
