@@ -11,7 +11,6 @@ from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
-from emdiffuse.acquisition import continuity
 from emdiffuse.acquisition.frames.sources import open_side
 from emdiffuse.acquisition.layouts import (
     SAMPLES,
@@ -30,6 +29,7 @@ from emdiffuse.acquisition.pair_words import names_scans
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import is_slice, parse_source
 from emdiffuse.config.tiles import refuse_tiles_below
+from emdiffuse.readers import continuity
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import natural_key

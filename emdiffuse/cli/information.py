@@ -83,12 +83,14 @@ def provenance(
 ) -> None:
     """Print how a result, store or model was made; for results of `enhance`, also as a methods paragraph."""
     from emdiffuse.stores.provenance import read_link
-    from emdiffuse.writers.stamps import file_history, history_in, split_methods
+    from emdiffuse.writers.stamps import file_history, folder_history, history_in, split_methods
 
     _, methods = split_methods(history_in(path))
     if path.suffix.lower() in SUFFIXES or (path.suffix.lower() in ENDINGS and is_own_file(path)):
         print(split_methods(file_history(path))[0].replace("; ", "\n"))
-    elif not methods or (path / "zarr.json").exists():  # other folders record only the paragraph
+    elif history := folder_history(path):
+        print(split_methods(history)[0].replace("; ", "\n"))
+    else:
         print(read_link(path).describe())
     if methods:
         print(f"\nFor a methods section:\n{methods}")

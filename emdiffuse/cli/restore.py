@@ -17,6 +17,7 @@ from emdiffuse.runtime.system import shell_command
 from emdiffuse.writers import VolumeFormat
 
 if TYPE_CHECKING:
+    from emdiffuse.enhance.forecast import Forecast
     from emdiffuse.enhance.settings import Enhancement
 
 LOOPBACK = "127.0.0.1"
@@ -71,11 +72,11 @@ def enhance(
     ] = None,
     overwrite: Overwrite = False,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only list the steps and their reasons.")
+        bool, typer.Option("--dry-run", help="Write nothing; list the steps, the result and the time.")
     ] = False,
 ) -> None:
     """Denoise or enlarge images, or fill in the missing slices of a volume."""
-    from emdiffuse.enhance.many_files import assign_paths, enhance_several
+    from emdiffuse.enhance.many_files import assign_paths, enhance_several, keeps_names
     from emdiffuse.enhance.one_file import enhance as run
     from emdiffuse.writers.stamps import history_in, split_methods
 
@@ -85,14 +86,29 @@ def enhance(
     paths = [source, *([output] if output else []), *(more or [])]
     if job := assign_paths(paths, out, settings.reading):
         given, result = job
-        run(given, result, settings, uncertainty, overwrite=overwrite, format=format, dry_run=dry_run)
-        if not dry_run and split_methods(history_in(result))[1]:
+        if isinstance(given, str) and keeps_names(given, result, settings, plain=not (uncertainty or format)):
+            _log_time(enhance_several([given], result, settings, overwrite, dry_run))
+            return
+        forecast = run(
+            given, result, settings, uncertainty, overwrite=overwrite, format=format, dry_run=dry_run
+        )
+        if forecast:
+            _log_time([forecast])
+        elif split_methods(history_in(result))[1]:
             command = shell_command(["emdiffuse", "provenance", str(result)])
             logger.info("for a methods section, run: %s", command)
     elif uncertainty or format:
         raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
     elif out:
-        enhance_several(paths, out, settings, overwrite, dry_run)
+        _log_time(enhance_several(paths, out, settings, overwrite, dry_run))
+
+
+def _log_time(forecasts: "list[Forecast]") -> None:
+    """Say how long the work would take that a dry run has planned, if any."""
+    if forecasts:
+        from emdiffuse.project.estimation.forecasts import describe_time  # loads PyTorch
+
+        logger.info("%s", describe_time(forecasts))
 
 
 @app.command(rich_help_panel=TOOLS)

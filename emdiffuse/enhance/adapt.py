@@ -2,7 +2,8 @@
 
 Conventions
 -----------
-* Pairs are registered, and the model of their task is trained by the recipe that `init` proposes.
+* Pairs are registered, and the model of their task is trained by the recipe that `init` proposes. Only as
+  many are taken as the time can use, and none that their owner keeps for testing.
 * Gaps are learned from restored lateral planes (`patches.lateral`), by the recipe of vemdiffuse-a. The
   published networks learn from interpolated planes instead, as does work that an earlier version began.
 * The far end of the volume along y is held out. The starting model is kept unless the trained one is clearly
@@ -17,6 +18,7 @@ Conventions
 from __future__ import annotations
 
 import json
+import random
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -27,6 +29,7 @@ from typing import Any
 from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
 from emdiffuse.acquisition.layouts import PairListing
 from emdiffuse.acquisition.pair_purpose import pairs_in
+from emdiffuse.acquisition.pair_words import kept_for_testing
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Augmentation, Model, anisotropy_factor
 from emdiffuse.config.migrations import migrate, numbered
@@ -42,6 +45,7 @@ from emdiffuse.enhance.adapt_settings import (
     settings_for,
     settings_for_pairs,
     settings_for_planes,
+    usable_pairs,
     without_uncertainty,
 )
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
@@ -57,6 +61,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import require_model_folder
 from emdiffuse.models.specs import FirstNativeSpec, LinearSpec, NativeSpec, PluginSpec
 from emdiffuse.patches.cut import cut_patches
+from emdiffuse.readers.continuity import holds_separate_images
 from emdiffuse.readers.tissue import masked
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
@@ -67,6 +72,7 @@ from emdiffuse.runtime.files.outputs import is_own_file
 from emdiffuse.runtime.files.work_folders import resumed, work_folder
 from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.volume import open_volume
@@ -74,6 +80,7 @@ from emdiffuse.training.launch import TrainingJob, train_locally
 
 STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
+FOR_IMAGES = "to train a denoiser on separate noisy images, make a project with `emdiffuse init --train`"
 
 
 def adapt(
@@ -127,7 +134,14 @@ def _adapt_to_pairs(
         model = model.model_copy(update={"augmentation": Augmentation(transposition=False)})
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
-    with _adapting(out, ResolvedSettings.of(requested, settings), model, settings.device, overwrite) as job:
+    recorded = _interrupted(out)
+    if recorded is None:
+        count = usable_pairs(limits["minutes"], target.size, settings.device)
+    else:
+        count = recorded.get("pairs")  # earlier versions took all
+    selection = {} if count is None else _selection(folder, pairs, count)
+    record = ResolvedSettings.of(requested, settings)
+    with _adapting(out, record, model, settings.device, overwrite, count) as job:
         acquired, registered = (job.store.with_name(name) for name in ("input.ome.zarr", "pairs.zarr"))
         with with_user_paths({acquired: folder, registered: folder}):
             acquire_pairs(
@@ -137,6 +151,7 @@ def _adapt_to_pairs(
                 "pairs",
                 keep_going=bool(pairs.alone),
                 override=settings.override,
+                selection=selection,
                 roles=pairs.roles,
                 reading=settings.reading,
             )
@@ -146,10 +161,26 @@ def _adapt_to_pairs(
             train_locally(job)
 
 
+def _selection(folder: Path, pairs: PairListing, count: int) -> dict[str, list[str]]:
+    """Select at most `count` pairs, the same ones each time, from those that are not kept for testing."""
+    names = [pair.name for pair in pairs.pairs]
+    marks = kept_for_testing(names)
+    if marks:
+        own_test = list(dict.fromkeys(marks.values()))
+        logger.info("%s: %s will not be trained on, as its name asks", folder, first_few(own_test, 3))
+    chosen = [name for name in names if name not in marks]
+    if len(chosen) > count:
+        message = "%s: %d of the %d pairs are taken at random; more `--minutes` would use more"
+        logger.info(message, folder, count, len(chosen))
+        chosen = sorted(random.Random(0).sample(chosen, count))
+    return {} if len(chosen) == len(names) else {"only": chosen}
+
+
 def _adapt_to_volume(
     source: Path | str, out: Path, settings: Enhancement, limits: Limits, overwrite: bool
 ) -> None:
     """Fine-tune a model on a volume alone."""
+    _refuse_separate_images(source, settings)
     requested = _with_default_model(source, settings)
     settings = resumed_adaptation(requested, out)
     record = ResolvedSettings.of(requested, settings)
@@ -163,7 +194,7 @@ def _adapt_to_volume(
     if distils(description) and data.source.shape[0] < FEWEST_SLICES:
         raise DataError(
             f"{source}: a denoiser learns from neighbouring slices, and needs {FEWEST_SLICES} or more; "
-            "for separate images, train a model (`task: emdiffuse-n` in a configuration)"
+            f"{FOR_IMAGES}"
         )
     factor = anisotropy_factor(data.size, str(source)) if description.fills_gaps else None
     if factor and type(description.network) is NativeSpec and not _began_without("restored_planes", out):
@@ -181,11 +212,24 @@ def _adapt_to_volume(
                 train_locally(job)
 
 
+def _refuse_separate_images(source: Path | str, settings: Enhancement) -> None:
+    """Refuse files of different fields, unless the user names a model or calls them a volume."""
+    size = settings.voxel_size
+    has_gaps = settings.instrument or settings.factor or (size and size[0] != size[1])
+    if not (has_gaps or settings.model_named) and holds_separate_images(str(source)):
+        raise DataError(
+            f"{source}: these files show different fields, and are neither pairs nor a volume; {FOR_IMAGES}"
+        )
+
+
 @contextmanager
 def _adapting(
-    out: Path, record: ResolvedSettings, model: Model, device: str, overwrite: bool
+    out: Path, record: ResolvedSettings, model: Model, device: str, overwrite: bool, pairs: int | None = None
 ) -> Iterator[TrainingJob]:
-    """Yield a training job in the work folder, and afterwards move its model into place."""
+    """Yield a training job in the work folder, and afterwards move its model into place.
+
+    `pairs` is the largest number of pairs that are used, which a resumed call must keep.
+    """
     if model.training.uncertainty_share and _began_without("uncertainty", out):
         model = without_uncertainty(model, device)
     with resumed(out, "adapting") as work:
@@ -194,7 +238,9 @@ def _adapting(
             "other_noise": model.augmentation.scan_noise,
             "uncertainty": model.training.uncertainty_share,
         }
-        used = {name: True for name, part in parts.items() if part}
+        used: dict[str, int] = {name: True for name, part in parts.items() if part}
+        if pairs is not None:
+            used["pairs"] = pairs
         write_json(work / STATE, numbered("adaptation", {"settings": record.as_json(), **used}))
         yield TrainingJob(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", device

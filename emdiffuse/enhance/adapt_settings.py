@@ -26,12 +26,27 @@ SIDES = (64, 48, 32, 16)
 PATCHES = 4000
 """Maximum number of patches: more than one core uses in ten minutes."""
 MAX_STEPS = 100_000
+FEWEST_PAIRS = 8
+"""Number of pairs that are taken however short the time is, so that two fields can be held out."""
+SECONDS_PER_PAIR = 4
+"""Training time for each pair that is taken; registering a small one takes about a second."""
+CPU_PIXELS_PER_SECOND = 100_000
+"""A generous bound on the pixels that a CPU trains on in a second."""
 Limits = dict[str, Any]
 
 
 def limits_of(minutes: float, seed: int) -> Limits:
     """Return the keys of a training that only the user's time ends."""
     return {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
+
+
+def usable_pairs(minutes: float, pixels: int, device: str) -> int:
+    """Return how many pairs of so many `pixels` a training of some minutes can use."""
+    seconds = 60 * minutes
+    count = seconds / SECONDS_PER_PAIR
+    if not resolve_device(device).startswith("cuda"):
+        count = min(count, seconds * CPU_PIXELS_PER_SECOND / pixels)
+    return max(ceil(count), FEWEST_PAIRS)
 
 
 def settings_for_pairs(task: str, settings: Enhancement, side: int, limits: Limits) -> Model:

@@ -11,15 +11,18 @@ from pathlib import Path
 
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
+from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import beside, has_output_suffix, is_result, output_name
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.readers import READABLE, open_source
+from emdiffuse.readers.continuity import holds_separate_images
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.files.outputs import is_marked
 from emdiffuse.runtime.files.own_files import is_own, without_own_files
+from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import fail, logger
 from emdiffuse.runtime.system import expand_wildcards
@@ -46,6 +49,35 @@ def assign_paths(
     return (tuple(frames) if len(frames) > 1 else frames[0]), output
 
 
+def keeps_names(source: str, output: Path, settings: Enhancement, plain: bool) -> bool:
+    """Return whether a folder holds separate images that go into the folder `output` under their own names.
+
+    That needs a `plain` call, without the options that a batch lacks. Otherwise they are restored as one
+    stack, with a warning.
+    """
+    reading = settings.reading
+    if _is_stack(settings) or reading.without or (reading.crop and reading.crop.z):
+        return False
+    if not holds_separate_images(source):
+        return False
+    # an earlier stack of slices is replaced or resumed as such
+    begun = is_marked(output) or work_folder(output, "restoring").exists()
+    if plain and Path(source).is_dir() and not output.suffix and not begun:
+        logger.info("%s: these files show different fields, so each is restored under its own name", source)
+        return True
+    logger.warning(
+        "%s: these files show different fields, but their results become one stack without their names; to "
+        "keep the names, give a new folder with --out",
+        source,
+    )
+    return False
+
+
+def _is_stack(settings: Enhancement) -> bool:
+    """Return whether the settings take the files of a folder for slices or frames."""
+    return bool(settings.instrument or settings.reading.frames or read_description(settings.model).fills_gaps)
+
+
 def _ends_with_output(paths: Sequence[str]) -> bool:
     """Return whether the last path after a list of frames is the output, and not one more frame."""
     last = parse_source(paths[-1])
@@ -66,8 +98,11 @@ def _is_single_image(source: str, reading: Reading) -> bool:
 
 def enhance_several(
     sources: Sequence[str], out: Path, settings: Enhancement, overwrite: bool = False, dry_run: bool = False
-) -> None:
-    """Restore files, or the images of folders, into a folder; one that fails does not stop the others."""
+) -> list[Forecast]:
+    """Restore files, or the images of folders, into a folder; one that fails does not stop the others.
+
+    A `dry_run` returns a forecast for each file.
+    """
     files = [file for source in expand_wildcards(sources) for file in _expand_folder(source, settings)]
     outputs: dict[Path, str] = {}
     for file in without_results(files):
@@ -79,10 +114,15 @@ def enhance_several(
         out.mkdir(parents=True, exist_ok=True)
     model = settings.load_model() if settings.model.name and not dry_run else None  # or each gets its own
 
+    forecasts = []
+
     def restore(file: str) -> None:
-        enhance(file, out / output_name(file), settings, model=model, overwrite=overwrite, dry_run=dry_run)
+        output = out / output_name(file)
+        if forecast := enhance(file, output, settings, model=model, overwrite=overwrite, dry_run=dry_run):
+            forecasts.append(forecast)
 
     for_each_file(list(outputs.values()), restore, "restored")
+    return forecasts
 
 
 def for_each_file(files: Sequence[str], process: Callable[[str], None], participle: str) -> None:
@@ -119,8 +159,7 @@ def _expand_folder(source: str, settings: Enhancement) -> list[str]:
     location = parse_source(source)
     folder = Path(location.path)
     is_folder = not location.remote and location.kind == "image" and folder.is_dir()
-    is_stack = settings.instrument or settings.reading.frames
-    if not is_folder or is_stack or read_description(settings.model).fills_gaps:
+    if not is_folder or _is_stack(settings):
         return [source]
     images = [
         path

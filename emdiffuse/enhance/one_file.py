@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.command import command_line
+from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
 from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.results import stamp_store
@@ -32,7 +33,7 @@ from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
 from emdiffuse.runtime.files.work_folders import resumed
-from emdiffuse.runtime.mentions import with_user_paths
+from emdiffuse.runtime.mentions import filtered, with_user_paths
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import duration, logger
 from emdiffuse.stores.array import Array
@@ -62,14 +63,15 @@ def enhance(
     format: VolumeFormat | None = None,
     named: bool = True,
     dry_run: bool = False,
-) -> None:
+) -> Forecast | None:
     """Restore a file, a folder of slices or an array, and write the result.
 
     An interrupted call resumes. The `format` is by default that of the extension; any uncertainty
     map goes to `uncertainty`, by default beside the output. `model` saves loading it again,
     and `computed` is the same restoration on demand, whose tiles are reused. An existing file is replaced
     only with `overwrite`, unless it is an earlier result of the same input and task. `named` is accepted
-    for earlier programs, and has no effect. A `dry_run` only lists the steps.
+    for earlier programs, and has no effect. A `dry_run` writes nothing: it lists the steps, refuses what
+    the run would refuse, describes the result, and returns its forecast.
     """
     start = time.monotonic()
     source = source_text(source) if isinstance(source, str | Path) else source
@@ -90,7 +92,9 @@ def enhance(
     if (displaced := data.is_displaced()) or computed is None:  # `restore` has given the other hints
         log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), displaced)
     if dry_run:
-        return
+        return _rehearse(data, outputs, overwrite)
+    with filtered(lambda record: False):  # planning will give its warnings
+        _require_outputs(Forecast(data).plan, outputs, overwrite)
     with resumed(output, "restoring", _has_results) as work:
         data.work = work
         write_json(work / SETTINGS, ResolvedSettings.of_decision(how, data.decision).as_json())
@@ -101,12 +105,24 @@ def enhance(
             _write(plan, data, outputs, methods_entry(methods), overwrite)
     if outputs["restored"][1] is VolumeFormat.mrc:  # whose header is too small for it
         logger.info("for a methods section: %s", methods)
-    slices, height, width = plan.shape
-    size = f"{height} x {width} pixels" if slices == 1 else f"{slices} x {height} x {width} voxels"
     elapsed = duration(time.monotonic() - start)
-    logger.info("%s, %s, restored in %s", outcomes["restored"], size, elapsed)
+    logger.info("%s, %s, restored in %s", outcomes["restored"], describe_shape(plan), elapsed)
     if "uncertainty" in outcomes:
         logger.info("%s, the uncertainty", outcomes["uncertainty"])
+    return None
+
+
+def _rehearse(data: OpenedInput, outputs: Outputs, overwrite: bool) -> Forecast:
+    """Refuse what the run would refuse, and say what it would write."""
+    for path, _ in outputs.values():
+        require_creatable(path)
+    with with_user_paths({}, quiet=True):
+        forecast = Forecast(data)
+        _require_outputs(forecast.plan, outputs, overwrite)
+        forecast.check_voxels()
+    for quantity, (path, _) in outputs.items():
+        forecast.log_output(quantity, path)
+    return forecast
 
 
 def _beside_isotropic(output: Path) -> Path:
@@ -144,6 +160,12 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
     decision, temporary = data.decision, outputs["restored"][1] is not VolumeFormat.ome_zarr
     settings, mask = decision.restoration(data.name), data.settings.tissue_mask
     plan = make_plan(volume, decision.model, settings, path, None, temporary, mask, decision.denoiser)
+    _require_outputs(plan, outputs, overwrite)
+    return plan
+
+
+def _require_outputs(plan: Plan, outputs: Outputs, overwrite: bool) -> None:
+    """Refuse outputs that a plan does not make, or whose format cannot hold its result."""
     if "uncertainty" in outputs and "uncertainty" not in plan.quantities:
         raise ConfigError(
             "--steps: samples of a single evaluation do not differ; omit it, or set it to 2 or more with "
@@ -151,7 +173,6 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
         )
     for output, kind in outputs.values():
         require_fitting(output, plan.shape, overwrite, kind)
-    return plan
 
 
 def _compute(

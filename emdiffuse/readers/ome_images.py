@@ -65,6 +65,11 @@ def find_images(store: Path) -> list[StoredImage]:
     return sorted(images, key=lambda image: image.name != "restored")
 
 
+def declares_image(store: Path) -> bool:
+    """Return whether the root of a store describes an image, which other programs then open."""
+    return bool(images_of(_attributes(store)))
+
+
 def _attributes(group: Path) -> dict[str, Any]:
     """Return the attributes of a group; those of an array do not count."""
     new, old = group / "zarr.json", group / ".zattrs"  # Zarr 3, and 2

@@ -19,9 +19,10 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers import open_source, open_stack
+from emdiffuse.readers.continuity import are_separate_images
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import open_labels, open_segmentation, placed
-from emdiffuse.readers.ome_images import StoredImage, find_images
+from emdiffuse.readers.ome_images import StoredImage, declares_image, find_images
 from emdiffuse.readers.placing import require_overlap
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import logger, progress
@@ -99,7 +100,14 @@ def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> Outp
         images = []
     if images:
         return _image_of_store(path, images)
-    return image_of_source(open_source(str(source), reading=reading), path, reading)
+    opened = open_source(str(source), reading=reading)
+    if opened.separate and are_separate_images(opened.files):
+        logger.warning(
+            "%s: these files show different fields, but become one stack without their names; to keep the "
+            "names, export each file",
+            source,
+        )
+    return image_of_source(opened, path, reading)
 
 
 def _labels_like(
@@ -144,14 +152,8 @@ def _narrowed(labels: OutputImage, bits: int, source: Path | str) -> OutputImage
 
 
 def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
-    """Return the only image of an OME-Zarr store, not counting the mask of empty regions, with all levels."""
-    images = [image for image in images if image.group != EMPTY_LAYER] or images
-    if len(images) > 1:
-        names = ", ".join(image.name for image in images)
-        raise StoreError(
-            f"{path}: there are several images ({names}); name one, such as {path / images[0].group}"
-        )
-    image = images[0]
+    """Return the main image of an OME-Zarr store, with all levels."""
+    image = _main_image(path, images)
     group = path / image.group
     levels = [_level(group, image, number) for number in range(len(image.levels))]
     if len(levels[0].shape) != 3:
@@ -180,6 +182,23 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
         scales=[(level[0], level[1], level[2]) for level in image.factors[1:]],
         placement=placement,
     )
+
+
+def _main_image(path: Path, images: Sequence[StoredImage]) -> StoredImage:
+    """Return the only image of a store, or the one that its root declares."""
+    first, *others = [image for image in images if image.group != EMPTY_LAYER] or images
+    if not others:
+        return first
+    if first.group not in ("", "restored") or not declares_image(path):
+        names = ", ".join(image.name for image in (first, *others))
+        raise StoreError(
+            f"{path}: there are several images ({names}); name one, such as {path / first.group}"
+        )
+    logger.info(
+        "%s: its main image is exported; to export %s, name it, as in %s",
+        path, " or ".join(image.name for image in others), path / others[0].group,
+    )  # fmt: skip
+    return first
 
 
 def _level(group: Path, image: StoredImage, number: int) -> Voxels:

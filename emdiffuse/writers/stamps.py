@@ -7,6 +7,7 @@ folder can be moved. A second digest follows if the input is one of several imag
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Callable, Iterable
@@ -137,6 +138,26 @@ def history_in(path: Path) -> str:
             return "".join(file.read_text(encoding="utf-8") for file in files if file.is_file())
         if is_own_file(path):
             return file_history(path)
+    return ""
+
+
+def folder_history(path: Path) -> str:
+    """Return the text in which a folder of emdiffuse says how it was made, unless it has a `Link`."""
+    if not (path.is_dir() and is_own(path)):
+        return ""
+    if any(path.glob(SLICES)):
+        return history_in(path)
+    with suppress(OSError, ValueError, LookupError):
+        if (path / "info").is_file():
+            return str(json.loads((path / "info").read_bytes())["description"])
+        if (path / ".zattrs").is_file():
+            ome = json.loads((path / ".zattrs").read_bytes())
+        else:
+            attributes = json.loads((path / "zarr.json").read_bytes())["attributes"]
+            if "made" in attributes.get("emdiffuse", {}):
+                return ""
+            ome = attributes["ome"]
+        return str(ome["multiscales"][0]["metadata"]["description"])
     return ""
 
 

@@ -2,9 +2,10 @@
 
 Conventions
 -----------
-* ImageJ files stay ImageJ files, and OME-TIFF stays OME-TIFF. Other stacks become ImageJ files, which Fiji
-  and Bio-Formats both read; or OME-TIFF if ImageJ lacks their type or size, or the name ends in
-  ``.ome.tif``. A single image of any other format is a plain TIFF.
+* ImageJ files stay ImageJ files, and an OME-TIFF stays an OME-TIFF. Other stacks, also those of one
+  OME-TIFF for each slice, become ImageJ files, which Fiji and Bio-Formats both read; or OME-TIFF if ImageJ
+  lacks their type or size, or the name ends in ``.ome.tif``. A single image of any other format is a plain
+  TIFF.
 * Every file records how it was made: in the tag ImageHistory (TIFF/EP, ISO 12234-2), and where users look:
   the OME description, the ImageJ info, or an otherwise empty description.
 """
@@ -24,7 +25,8 @@ from numpy.typing import NDArray
 from emdiffuse.config.units import UNITS
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.files.outputs import PROGRAM
-from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import TIFF_TAG
 from emdiffuse.writers.output_image import OutputImage, slices_of
@@ -52,6 +54,8 @@ def write_tiff(path: Path, image: OutputImage, destination: Path) -> None:
     shape = (depth, *(sides[::-1] if original.shown.orientation >= 5 else sides))
     big = int(np.prod(shape)) * dtype.itemsize > CLASSIC_TIFF_BYTES
     kind = _kind(destination, image, original, dtype, big)
+    if kind != "imagej" and depth > 1 and image.voxel_size[0] is not None:
+        _explain_spacing(destination, kind, dtype)
     tags = [*original.tags, (IMAGE_HISTORY, 2, None, image.history, True)]
     if image.record:
         tags.append((TIFF_TAG, 2, None, image.record, True))
@@ -98,14 +102,27 @@ def _kind(path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[A
     spacing = image.voxel_size[0]
     stack = image.voxels.shape[0] > 1
     structured = original.kind != "plain" or (stack and (image.volume or image.display.frames or spacing))
-    ome_extension = path.name.lower().endswith((".ome.tif", ".ome.tiff"))
-    if dtype.name in OME_TYPES and (ome_extension or original.kind == "ome"):
+    if dtype.name in OME_TYPES and (_is_named_ome(path) or original.kind == "ome"):
         return "ome"
     if not structured:
         return "plain"
     if dtype.name in IMAGEJ_TYPES and not big:
         return "imagej"
     return "ome" if dtype.name in OME_TYPES else "plain"
+
+
+def _is_named_ome(path: Path) -> bool:
+    return path.name.lower().endswith((".ome.tif", ".ome.tiff"))
+
+
+def _explain_spacing(path: Path, kind: str, dtype: np.dtype[Any]) -> None:
+    """Say that ImageJ's own reader will not find the slice spacing of a file, unless its name tells."""
+    if kind == "plain":
+        logger.warning(
+            "%s: a TIFF of %s cannot state its slice spacing; write .ome.zarr or .h5 to keep it", path, dtype
+        )
+    elif not _is_named_ome(path):
+        announce("%s: this is an OME-TIFF; in Fiji, open it with Bio-Formats to get its slice spacing", path)
 
 
 def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:

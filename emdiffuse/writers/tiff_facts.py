@@ -78,6 +78,9 @@ def facts_of(source: Source, reading: Reading | None = None) -> TiffFacts:
     if first is None or (source.shown is None and not (source.separate and _is_tiff(first))):
         return TiffFacts(stored=source.stored)
     metadata = tiff_facts(first, source.choice)
+    if source.separate and metadata.kind == "ome":
+        # the OME metadata of one slice do not describe the stack, and would hide its spacing from ImageJ
+        metadata = replace(metadata, kind="imagej")
     return replace(metadata, stored=source.stored, shown=source.shown or metadata.shown)
 
 

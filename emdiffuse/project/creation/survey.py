@@ -17,7 +17,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
 
-from emdiffuse.acquisition.continuity import are_unrelated
 from emdiffuse.acquisition.frames.sources import open_side
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
 from emdiffuse.acquisition.layouts import NoPairsError, Pair, PairListing
@@ -30,6 +29,7 @@ from emdiffuse.config.reading import AS_STORED
 from emdiffuse.config.sources import is_slice, parse_source
 from emdiffuse.readers import open_source
 from emdiffuse.readers.canvas import REMEDY, UnequalSectionsError
+from emdiffuse.readers.continuity import are_unrelated
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import without_own_files

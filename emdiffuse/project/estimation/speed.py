@@ -86,7 +86,7 @@ class Trials:
         """Return the speed of a restoration."""
         key = (cost.item.model, cost.item.sampler.canonical(), cost.slices)
         if key not in self._speeds:
-            self._speeds[key] = _restoration_speed(cost, torch.device(resolve_device(self._device)))
+            self._speeds[key] = restoration_speed(cost, self._device)
         return self._speeds[key]
 
     def training(self, cost: TrainingCost) -> Speed:
@@ -103,8 +103,9 @@ class Trials:
 class _Stopwatch:
     """Times repeated work, without its first two parts, which select algorithms and grow the heap."""
 
-    def __init__(self, device: torch.device) -> None:
-        self._clock: Callable[[], float] = time.process_time if device.type == "cpu" else time.perf_counter
+    def __init__(self, device: torch.device, wall: bool = False) -> None:
+        by_cpu_time = device.type == "cpu" and not wall
+        self._clock: Callable[[], float] = time.process_time if by_cpu_time else time.perf_counter
         self._warm_up, self._start, self._units, self.seconds_per_unit = 2, 0.0, 0, 0.0
 
     def count(self, units: int) -> None:
@@ -119,11 +120,11 @@ class _Stopwatch:
 
 
 @contextmanager
-def _like_a_worker() -> Iterator[None]:
-    """Run on one thread, without messages, until a stopwatch ends the work."""
+def _like_a_worker(all_threads: bool = False) -> Iterator[None]:
+    """Run on one thread or on all, without messages, until a stopwatch ends the work."""
     keep_freed_memory()
     threads = torch.get_num_threads()
-    torch.set_num_threads(1)
+    torch.set_num_threads(threads if all_threads else 1)
     try:
         with silenced(), suppress(Stopped):
             yield
@@ -131,8 +132,12 @@ def _like_a_worker() -> Iterator[None]:
         torch.set_num_threads(threads)
 
 
-def _restoration_speed(cost: RestorationCost, target: torch.device) -> Speed:
-    """Time the tiles of a restoration, with all their evaluations and filters."""
+def restoration_speed(cost: RestorationCost, device: str, all_threads: bool = False) -> Speed:
+    """Time the tiles of a restoration, with all their evaluations and filters.
+
+    With `all_threads`, as `enhance` uses them, the result is wall time.
+    """
+    target = torch.device(resolve_device(device))
     scale = cost.description.scale
     values = _sample(cost.extent, cost.grid.y.tile // scale, cost.grid.x.tile // scale)
     if values.min() == values.max():
@@ -142,8 +147,8 @@ def _restoration_speed(cost: RestorationCost, target: torch.device) -> Speed:
     size, provenance = cost.extent.size or (1.0, 1.0, 1.0), made_by("trial", "", {})
     lazy = SourceVolume(source, size, provenance, not cost.description.fills_gaps, cost.extent.thickness)
     item = cost.item.model_copy(update={"tiling": cost.tiling, "real_slices": None})
-    stopwatch = _Stopwatch(target)
-    with tempfile.TemporaryDirectory() as temporary, _like_a_worker():
+    stopwatch = _Stopwatch(target, wall=all_threads)
+    with tempfile.TemporaryDirectory() as temporary, _like_a_worker(all_threads):
         folder = cost.folder or Path(temporary)
         if cost.folder is None:
             save_model(folder, build_network(cost.description.network), cost.description)

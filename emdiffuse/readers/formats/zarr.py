@@ -48,12 +48,26 @@ def _node_images(path: str, attributes: Metadata, array: Metadata | None, min_ra
     if array is not None:
         return [_array_image(path, attributes, array)] if len(array["shape"]) >= min_rank else []
     images = []
-    for image in ome.images_of(attributes):
+    declared = ome.images_of(attributes)
+    # the other images of a result, such as its uncertainty, accompany the restored one
+    is_result = "emdiffuse" in attributes and bool(declared) and declared[0].name == "restored"
+    for image in declared:
         sides = zip(image.paths, image.axes, strict=True)
         levels = [partial(_level, f"{path}/{level}", axes) for level, axes in sides]
         summary = f"{len(levels)} levels"
-        details = {"metadata": attributes, "placement": image.placement}
-        images.append(Image(levels, image.name, summary, "", image.channels, image.labels, **details))
+        images.append(
+            Image(
+                levels,
+                image.name,
+                summary,
+                "",
+                image.channels,
+                image.labels,
+                metadata=attributes,
+                placement=image.placement,
+                auxiliary=is_result and image is not declared[0],
+            )
+        )
     return images
 
 

@@ -32,6 +32,7 @@ from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.files.work_folders import mark
+from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.training.train import train
 
 pytestmark = pytest.mark.slow
@@ -112,6 +113,24 @@ def test_only_work_of_an_earlier_version_sees_no_other_noise(tmp_path, monkeypat
             Enhancement(model_folder("emdiffuse-n")),
         )
     assert (stopped.value.value.augmentation.scan_noise is None) == (began == {})
+
+
+def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(tmp_path, monkeypatch):
+    def stop(store, *more):
+        raise StopIteration([field.name for field in open_pairs(store).fields])
+
+    def taken(out, minutes):
+        with pytest.raises(StopIteration) as stopped:
+            adapt(tmp_path / "raw", tmp_path / out, Enhancement(model_folder("emdiffuse-n")), minutes)
+        return stopped.value.value
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt.register", stop)
+    (tmp_path / "raw").mkdir()
+    write_stacks(tmp_path / "raw/train", range(12))
+    write_stacks(tmp_path / "raw/test", (20, 21))
+    few, many = taken("short", 0.1), taken("long", 10)
+    assert len(few) == 8 and len(many) == 12 and all(name.startswith("train") for name in few + many)
+    assert taken("short", 10) == few  # a resumed call keeps its pairs
 
 
 def test_evaluation_at_zoom_three_refuses_only_the_pages_that_were_trained_on(tmp_path, monkeypatch):
