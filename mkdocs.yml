@@ -38,6 +38,7 @@ nav:
       - Clusters and large projects: tutorials/cluster.md
   - How to:
       - Judge a result: how-to/check.md
+      - Changing a project: how-to/changing-a-project.md
       - Denoise stacks, frames and detectors: how-to/noisy-volumes.md
       - Misaligned, damaged and striped data: how-to/artefacts.md
       - Plug in a network or a loss: how-to/plug-ins.md
@@ -47,6 +48,7 @@ nav:
       - Common problems: how-to/problems.md
   - Explanation:
       - The method: explanation/method.md
+      - The rules of the workflow: explanation/pipeline.md
       - Samples and uncertainty: explanation/uncertainty.md
       - Coming from EMDiffuse: explanation/coming-from-emdiffuse.md
   - Reference:

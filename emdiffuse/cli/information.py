@@ -80,20 +80,23 @@ def provenance(
     path: Annotated[
         Path, typer.Argument(help="A store, a model folder, a restored file, or the JSON file of a result.")
     ],
+    everything: Annotated[
+        bool, typer.Option("--all", help="Also list how the models were trained, however long that is.")
+    ] = False,
 ) -> None:
-    """Print how a result, store or model was made; for results of `enhance`, also as a methods paragraph."""
-    from emdiffuse.stores.provenance import read_link
+    """Print how a result, store or model was made; a restored one begins with a methods paragraph."""
+    from emdiffuse.evaluation.history import chain_of, paragraph_of
     from emdiffuse.writers.stamps import file_history, folder_history, history_in, split_methods
 
     _, methods = split_methods(history_in(path))
-    if path.suffix.lower() in SUFFIXES or (path.suffix.lower() in ENDINGS and is_own_file(path)):
-        print(split_methods(file_history(path))[0].replace("; ", "\n"))
-    elif history := folder_history(path):
-        print(split_methods(history)[0].replace("; ", "\n"))
+    is_file = path.suffix.lower() in SUFFIXES or (path.suffix.lower() in ENDINGS and is_own_file(path))
+    history = file_history(path) if is_file else folder_history(path)
+    if is_file or history:
+        steps = split_methods(history)[0].replace("; ", "\n")
     else:
-        print(read_link(path).describe())
-    if methods:
-        print(f"\nFor a methods section:\n{methods}")
+        steps = chain_of(path, everything)
+        methods = methods or paragraph_of(path)
+    print(f"{methods}\n\n{steps}" if methods else steps)
 
 
 @app.command(rich_help_panel=TOOLS)

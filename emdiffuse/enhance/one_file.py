@@ -101,7 +101,7 @@ def enhance(
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _plan(data, work, outputs, overwrite)
             _compute(plan, how, model, None if earlier or is_screened_in_parts(data.raw) else computed)
-            methods = methods_paragraph(plan)
+            methods = methods_paragraph(plan, data.settings.instrument)
             _write(plan, data, outputs, methods_entry(methods), overwrite)
     if outputs["restored"][1] is VolumeFormat.mrc:  # whose header is too small for it
         logger.info("for a methods section: %s", methods)

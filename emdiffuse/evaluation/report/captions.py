@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from emdiffuse.config import Config, Model, Restoration
+from emdiffuse.config.restorations import DEFAULT_LABEL
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, shows_islet, simulated_parts
 
@@ -28,7 +29,8 @@ def model_name(config: Config, key: str) -> str:
 def restoration_name(config: Config, item: Restoration) -> str:
     """Return the model of a restoration, with the name that tells it from others of the same dataset."""
     model = model_name(config, item.model)
-    return model if item.label == item.model else f"{model}: {item.label}"
+    is_alone = item.label == DEFAULT_LABEL and len(config.restorations_of(item.dataset)) == 1
+    return model if is_alone or item.label == item.model else f"{model}: {item.label}"
 
 
 def _weights_name(model: Model) -> str | None:

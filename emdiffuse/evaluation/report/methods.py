@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.model_versions import version_used
-from emdiffuse.config import Config, Model
-from emdiffuse.config.shipped import SHIPPED, model_folder
-from emdiffuse.evaluation.procedure import cited, introduction, procedure, shipped_model
-from emdiffuse.evaluation.report.captions import unversioned
+from emdiffuse.config import Config, Model, Restoration
+from emdiffuse.evaluation.procedure import CITATION, NAMED, Procedure, checksums, listed, model_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains_of
-from emdiffuse.models.description import WEIGHTS_FILE, weights_hash
+from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.models.importing import same_weights
 from emdiffuse.version import __version__
-
-NAMED = 5
-"""Maximum number of datasets that are named in one sentence."""
 
 REFERENCES = {
     "emdiffuse": ("Lu et al. 2024, Nature Communications", "10.1038/s41467-024-49125-z", "EMDiffuse"),
@@ -52,53 +47,47 @@ REFERENCES = {
 """Citations (text, doi, subject) by the metric, method, sampler or key that is based on them."""
 
 
-def methods(restorations: list[dict[str, Any]]) -> str:
-    """Return one paragraph on all restorations; datasets that were restored alike share a sentence."""
-    versions = " and ".join(sorted({item["facts"].version or __version__ for item in restorations}))
-    sentences = [introduction(versions)]
-    groups: dict[str, list[dict[str, Any]]] = {}
-    for item in restorations:
-        groups.setdefault(item["methods"], []).append(item)
-    for description, items in groups.items():
-        sentences.append(f"{_subject([item['name'] for item in items])} {description}")
+def methods(restorations: list[dict[str, Any]], origins: Sequence[str] = ()) -> str:
+    """Return one paragraph on all restorations; datasets that were restored alike share a sentence.
+
+    `origins` are the sentences on where the models came from.
+    """
+    procedures: list[Procedure] = [item["procedure"] for item in restorations]
+    versions = " and ".join(sorted({procedure.facts.version or __version__ for procedure in procedures}))
+    sentences = [f"Images were restored with emdiffuse {versions}, {CITATION}."]
+
+    groups: dict[tuple[str, ...], list[dict[str, Any]]] = {}
+    for item, procedure in zip(restorations, procedures, strict=True):
+        groups.setdefault((procedure.summary(), *procedure.details()), []).append(item)
+    for items in groups.values():
+        procedure = items[0]["procedure"]
+        names = list(dict.fromkeys(item["name"] for item in items))
+        sentences += [f"{procedure.summary(names)}.", *procedure.details()]
         if len(items) <= NAMED:
             sentences += filter(None, (_validation(item["result"]) for item in items))
-    return " ".join(sentences)
+
+    models = [model for procedure in procedures for model in procedure.models]
+    return " ".join([*sentences, *origins, *checksums(models)])
 
 
-def _subject(names: list[str]) -> str:
-    if len(names) == 1:
-        return f"The dataset {names[0]} was"
-    if len(names) > NAMED:
-        return f"A total of {len(names)} datasets were"
-    return f"The datasets {', '.join(names[:-1])} and {names[-1]} were"
+def procedure_shown(config: Config, item: Restoration, view: View) -> Procedure:
+    """Return how the result in a view was made."""
+    result = view.volumes["restored"]
+    model = model_of(result.path, view.facts)
+    instrument = config.datasets[config.origin(item.dataset)].instrument
+    return Procedure(view.facts, view.volumes["input"].facts, view.grid, result.voxel_size, model, instrument)
 
 
-def describe(model: Model, view: View, trained: Mapping[str, str] = {}) -> str:
-    """Describe how a dataset was restored, in words that continue "The dataset was".
-
-    `trained` has the words for each model that the project has trained; see `trained_model`.
-    """
-    facts, key = view.facts, str(view.facts.model)
-    if key in trained:
-        words = trained[key]
-    elif unversioned(model.weights) in SHIPPED:
-        words = shipped_model(str(model.weights), facts)
-    else:
-        words = cited(f"the model {Path(model.weights or key).name}", facts.weights)
-    return procedure(words, facts, view.volumes["input"].facts, view.grid, trained)
-
-
-def trained_model(model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
-    """Cite the model in a folder, or the one that it started from if its training has changed nothing."""
-    start, data = model.training.init_from, " and ".join(model.datasets)
-    weights = weights_hash(folder) if (folder / WEIGHTS_FILE).exists() else None
-    if not start or metrics.get("outlook", {}).get("kept_step") != 0:
-        return cited(f"a model {f'fine-tuned from {start}' if start else 'trained'} on {data}", weights)
-    version = weights and version_used(start, partial(same_weights, folder))
-    name = f"pretrained model {version}" if version else f"model {start}"
-    weights = weights_hash(model_folder(version)) if version else weights
-    return cited(f"the {name} (fine-tuning on {data} did not improve it)", weights)
+def origin_of(name: str, model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
+    """Say how the model in a folder was trained, or that its training has changed nothing."""
+    start, data = model.training.init_from, listed(model.datasets)
+    if not start:
+        return f"The model {name} was trained on {data}."
+    if metrics.get("outlook", {}).get("kept_step") != 0:
+        return f"The model {name} was fine-tuned from {start} on {data}."
+    if (folder / WEIGHTS_FILE).exists():
+        start = version_used(start, partial(same_weights, folder)) or start
+    return f"The model {name} equals {start}, which fine-tuning on {data} did not improve."
 
 
 def _validation(result: dict[str, Any]) -> str | None:

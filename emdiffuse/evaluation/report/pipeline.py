@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 from emdiffuse.config import Config, layout
 from emdiffuse.config.stages import STAGES
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.evaluation.procedure import listed
 from emdiffuse.evaluation.report.captions import model_name, raw_source
 from emdiffuse.evaluation.report.settings import datasets_of, models_of
 from emdiffuse.runtime.errors import StoreError
@@ -48,10 +49,10 @@ def pipeline(config: Config, results: Path, times: list[dict[str, Any]]) -> list
 
 
 def _listing(names: list[str]) -> str:
-    *others, last = names = list(dict.fromkeys(names))
+    names = list(dict.fromkeys(names))
     if len(names) > NAMED:
-        others, last = names[: NAMED - 1], f"{len(names) - NAMED + 1} more"
-    return f"{', '.join(others)} and {last}" if others else last
+        names = [*names[: NAMED - 1], f"{len(names) - NAMED + 1} more"]
+    return listed(names)
 
 
 def _preparation(config: Config, results: Path) -> Work:

@@ -15,13 +15,15 @@ from numpy.typing import NDArray
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.core.slice_grid import ImageStack
+from emdiffuse.decision.record import read_decision
+from emdiffuse.evaluation.history import cited_weights, shortened
 from emdiffuse.evaluation.methods import is_beside
 from emdiffuse.evaluation.provenance import needs_excerpt
 from emdiffuse.evaluation.report import pictures
 from emdiffuse.evaluation.report.captions import model_name, unversioned
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_excerpt, open_excerpt
 from emdiffuse.evaluation.report.files import read_evaluation, read_result
-from emdiffuse.evaluation.report.methods import describe
+from emdiffuse.evaluation.report.methods import procedure_shown
 from emdiffuse.evaluation.report.overview import overview_row
 from emdiffuse.evaluation.report.pictures import View, open_view, picture_bytes
 from emdiffuse.evaluation.report.reliability import trust_section
@@ -35,7 +37,6 @@ from emdiffuse.imaging import figures
 from emdiffuse.restoration.planning.planner import CUBIC, has_wide_gaps
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
-from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import open_volume
 
 WITHOUT_TRUTH = "There is no ground truth to compare with: the report shows images, but no metrics."
@@ -53,26 +54,22 @@ PERIOD = 8
 
 
 def gather(
-    config: Config, results: Path, budget: int, tested: dict[str, dict[str, Gain]], trained: dict[str, str]
+    config: Config, results: Path, budget: int, tested: dict[str, dict[str, Gain]]
 ) -> list[dict[str, Any]]:
     """Return the content for each restoration, with images of at most `budget` bytes in all.
 
-    `tested` holds the `gains_on_test_data` of the trained models, and `trained` the words that cite them.
+    `tested` holds the `gains_on_test_data` of the trained models.
     """
     items = config.restorations
     entries = [_row(config, item, results, tested) | {"number": n} for n, item in enumerate(items, 1)]
     detailed = sorted(range(len(items)), key=lambda index: not entries[index]["warns"])[:DETAILED]
     budget -= CARDS * pictures.CARD_BYTES
 
-    def described(index: int, view: View) -> None:
-        methods = describe(config.models[items[index].model], view, trained)
-        entries[index] |= {"facts": view.facts, "methods": methods}
-
     if len(items) > DETAILED:
         step = math.ceil(len(items) * THUMBNAIL_BYTES / (budget // 2))
         for index, entry in enumerate(entries):
             view = _thumbnail_view(config, items[index], results, entry["result"], index in detailed)
-            described(index, view)
+            entries[index]["procedure"] = procedure_shown(config, items[index], view)
             if index % step == 0:
                 entry["thumbnails"] = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
@@ -85,7 +82,7 @@ def gather(
         share = budget // (len(detailed) - done)
         side = pictures.affordable_side(share)
         view = _detailed_view(config, items[index], results, entries[index]["result"], side)
-        described(index, view)
+        entries[index]["procedure"] = procedure_shown(config, items[index], view)
         entries[index] |= _details(config, items[index], results, entries[index], view, share)
         budget -= entries[index]["bytes"]
     return entries
@@ -157,16 +154,18 @@ def _details(
     task = config.models[item.model].task
     viewer_data = viewer(view, task, white if "truth" in view.volumes else None, budget - used)
     used += sum(picture_bytes(sheet["image"]) for sheet in viewer_data["sheets"].values())
+    weights = cited_weights(facts, row["procedure"].model)
     unit = "image" if view.images else "slice"
     return section | {
         "view": view,
         "images": view.images,
         "path": layout.restored(layout.RESULTS, item.dataset, item.label).as_posix(),
+        "steps": _decided_steps(item, results),
         "card": pictures.card(view, section.get("evaluation")),
         "sentences": _sentences(config, item, view) + sentence(facts, view.images),
         "estimator": result.get("estimator") or facts.estimator,
         "reliability": trust_section(result, facts.reliability, unit, facts.calibration),
-        "provenance": facts.made and _shortened(facts.made).describe(),
+        "provenance": shortened(facts.made, weights).describe() if facts.made else "",
         "panels": rows,
         "percentiles": figures.PERCENTILES,
         "white": white,
@@ -175,14 +174,10 @@ def _details(
     }
 
 
-def _shortened(link: Link) -> Link:
-    """Return a provenance for display: without unused settings, and with only the checksum of a model."""
-    settings = {key: value for key, value in link.settings.items() if value not in (None, "", [], {})}
-    if link.stage == "model":
-        return link.model_copy(update={"settings": {"weights": settings.get("weights")}, "inputs": ()})
-    name = link.name.rpartition(" by ")[0] if link.stage in ("restore", "intervals") else link.name
-    inputs = tuple(map(_shortened, link.inputs))
-    return link.model_copy(update={"name": name, "settings": settings, "inputs": inputs})
+def _decided_steps(item: Restoration, results: Path) -> tuple[str, ...]:
+    """Return the steps that the workflow has decided on, in words."""
+    path = layout.decision(results, item.dataset, item.label)
+    return read_decision(path).steps if item.decide and path.exists() else ()
 
 
 def _sentences(config: Config, item: Restoration, view: View) -> list[str]:

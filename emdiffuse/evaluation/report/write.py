@@ -24,7 +24,7 @@ from emdiffuse.evaluation.provenance import has_stores, report_hash
 from emdiffuse.evaluation.report.captions import caveats
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_metadata
 from emdiffuse.evaluation.report.files import read_json
-from emdiffuse.evaluation.report.methods import methods, references, trained_model
+from emdiffuse.evaluation.report.methods import methods, origin_of, references
 from emdiffuse.evaluation.report.overview import summary
 from emdiffuse.evaluation.report.pipeline import pipeline, stage_times
 from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
@@ -66,10 +66,8 @@ def write_report(
     embedded = sum(len(entry["image"] or "") for entry in aligned)
     embedded += sum(len(entry["batch"] or "") for entry in trained)
     budget = max(IMAGE_BUDGET - embedded, MIN_RESTORATION_BUDGET) * 3 // 4
-    cited = {
-        name: trained_model(config.models[name], experiments / name / "best", runs[name]) for name in runs
-    }
-    restorations = gather(config, results, budget, tested, cited)
+    origins = [origin_of(name, config.models[name], experiments / name / "best", runs[name]) for name in runs]
+    restorations = gather(config, results, budget, tested)
     evaluations = [item["result"] for item in restorations if "best" in item["result"]]
     checks = [item["result"] for item in restorations if "kind" in item["result"]]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
@@ -104,7 +102,7 @@ def write_report(
         training_runs=trained,
         pipeline=pipeline(config, results, times),
         parameters=parameters(config, [config.restorations[item["number"] - 1] for item in detailed]),
-        methods=methods(restorations),
+        methods=methods(restorations, origins),
         versions=numbers["versions"],
         references=references(config, evaluations),
     )
@@ -117,7 +115,7 @@ def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path
     """Keep the excerpts that a report of the finished restorations would, without writing it."""
     shown = tuple(item for item in finished if has_stores(config, item, results))
     config = config.model_copy(update={"restorations": shown})
-    gather(config, results, IMAGE_BUDGET * 3 // 4, tested={}, trained={})
+    gather(config, results, IMAGE_BUDGET * 3 // 4, tested={})
 
 
 @cache

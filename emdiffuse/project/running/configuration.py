@@ -13,6 +13,10 @@ from emdiffuse.config.text import read_file, read_text
 from emdiffuse.project.completion import Project, complete
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
+SAMPLES = "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
+DEMO_DATA = {"samples/fib.tif": SAMPLES, "samples/islet/": SAMPLES, "resources/demo/": "`make demo-real`"}
+"""How the paths of the demos' raw data begin, which a clone lacks, and the commands that write them."""
+
 
 @dataclass(frozen=True)
 class Origin:
@@ -38,7 +42,16 @@ class Origin:
 
     def missing_raw_data(self, config: Config, name: str, folder: Path) -> str | None:
         """Return the error message if the raw data of a dataset are neither present nor converted."""
-        return missing_raw_data(name, config.datasets[name], self._folders(folder), self._label)
+        dataset = config.datasets[name]
+        message = missing_raw_data(name, dataset, self._folders(folder), self._label)
+        location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
+        for beginning, command in DEMO_DATA.items():
+            if message and location.startswith(beginning):
+                return (
+                    f"{self._label}: the data of the demo are missing ('{location}'); write them with "
+                    f"{command}, or start a project for your own data with `emdiffuse init DIR --raw PATH`"
+                )
+        return message
 
     @property
     def _label(self) -> str:

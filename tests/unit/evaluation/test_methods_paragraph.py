@@ -1,45 +1,75 @@
-"""The paragraph for a methods section names the model's version and the alignment."""
+"""The paragraph for a methods section names the data, the steps in their order, and the models' versions."""
 
+from dataclasses import replace
 from fractions import Fraction
-from types import SimpleNamespace
 
 import pytest
 
 from emdiffuse.config import Model, Restoration
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import model_folder, versions
-from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.evaluation.report.methods import describe, trained_model
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.evaluation.history import cited_weights, shortened
+from emdiffuse.evaluation.procedure import CitedModel, Procedure, cite
+from emdiffuse.evaluation.report.methods import origin_of
 from emdiffuse.models.description import model_link, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.restoration.planning.provenance import restoration_link
 from emdiffuse.stores.facts import Denoising, RestoredFacts, VolumeFacts
 from emdiffuse.stores.provenance import made_by
 
+DENOISING = Denoising(model="emdiffuse-n@7", weights="a" * 64, slices=10, replaced=10)
+BLOCK_FACE = Procedure(
+    facts=RestoredFacts(version="0.2.0", task="vemdiffuse-i", denoising=DENOISING),
+    source=VolumeFacts(slices_moved={"largest": 4.23, "slices": 9}),
+    grid=SliceGrid(10, Fraction(7), thickness=Fraction(1)),
+    voxel_size=(10, 10, 10),
+    model=CitedModel("vemdiffuse@5", "b" * 64),
+    instrument=Instrument.sbf_sem,
+)
+
+
+def test_paragraph_gives_the_steps_in_their_order_and_the_checksums_last():
+    paragraph = BLOCK_FACE.paragraph()
+    assert paragraph.startswith(
+        "The SBF-SEM stack (10 x 10 x 70 nm) was aligned, denoised (emdiffuse-n@7) and reconstructed to "
+        "isotropic 10 nm voxels by a neural network (vemdiffuse@5), using emdiffuse 0.2.0, "
+    )
+    assert "moved 9 slices by up to 4.2 pixels" in paragraph
+    assert paragraph.endswith("aaaaaaaaaaaa (emdiffuse-n@7) and bbbbbbbbbbbb (vemdiffuse@5).")
+    assert paragraph.isascii() and ";" not in paragraph
+
+
+def test_paragraph_states_no_size_that_is_unknown_and_no_weights_that_were_not_used():
+    linear = Procedure(RestoredFacts(), VolumeFacts(), BLOCK_FACE.grid, (1, 1, 1), CitedModel("linear", "c"))
+    assert linear.summary() == "The stack was upsampled 7-fold along z by linear interpolation"
+    assert "checksum" not in linear.paragraph()
+
+
+def test_enlarged_images_have_both_pixel_sizes():
+    facts = RestoredFacts(kind="images", task="emdiffuse-r", zoom=3)
+    images = replace(BLOCK_FACE, facts=facts, source=VolumeFacts(), grid=ImageStack(4), voxel_size=(1, 2, 2))
+    assert images.summary(["cells"]).startswith(
+        "The images of cells (6 nm pixels) were enlarged to 2 nm pixels"
+    )
+
 
 @pytest.mark.parametrize("version", versions("vemdiffuse"))
-def test_methods_name_the_imported_version_and_the_alignment(version, tmp_path):
-    import_model(model_folder(version), "vemdiffuse-i", tmp_path / "best")
+def test_imported_model_is_cited_as_its_shipped_version_also_in_the_provenance(version, tmp_path):
+    import_model(model_folder(version), "vemdiffuse-i", tmp_path)
+    cited = cite(tmp_path, "m", weights_hash(tmp_path))
+    assert cited == CitedModel(version, weights_hash(model_folder(version)))
+    assert cite(tmp_path, "m", "0" * 64) == CitedModel("m", "0" * 64), "the folder holds another model now"
+
     item = Restoration(dataset="a", model="m")
-    made = restoration_link(item, made_by("register", "a", {}), model_link(tmp_path / "best"))
-    moved = VolumeFacts(slices_moved={"largest": 4.23, "slices": 24})
-    view = SimpleNamespace(
-        facts=RestoredFacts(made=made, weights="0" * 64),
-        volumes={"input": SimpleNamespace(facts=moved)},
-        grid=SliceGrid(24, Fraction(5)),
-    )
-    text = describe(Model(task="vemdiffuse-i", weights="vemdiffuse"), view)
-    assert f"pretrained model {version}" in text and "moved 24 of them by up to 4.2 pixels" in text
-    assert weights_hash(model_folder(version))[:12] in text, "the shipped file is cited, and not a copy"
+    made = restoration_link(item, made_by("register", "a", {}), model_link(tmp_path))
+    chain = shortened(made, cited_weights(RestoredFacts(made=made), cited)).describe().splitlines()
+    assert len(chain) == 3 and f"weights {cited.weights[:12]}" in chain[-1]
 
 
-@pytest.mark.parametrize("kept_step", [0, 40])
-def test_methods_credit_a_training_only_if_it_changed_the_weights(kept_step, tmp_path):
+def test_methods_credit_a_training_only_if_it_changed_the_weights(tmp_path):
     import_model(model_folder("emdiffuse-n"), "emdiffuse-n", tmp_path)
     model = Model(task="emdiffuse-n", datasets=["pairs"], training={"init_from": "emdiffuse-n"})
-    words = trained_model(model, tmp_path, {"outlook": {"kept_step": kept_step}})
-    assert ("fine-tuned" in words) == bool(kept_step)
-    assert weights_hash(tmp_path if kept_step else model_folder("emdiffuse-n"))[:12] in words
-    facts = RestoredFacts(denoising=Denoising(model="mine", weights="0", slices=8, replaced=8))
-    volumes = {"input": SimpleNamespace(facts=VolumeFacts())}
-    view = SimpleNamespace(facts=facts, volumes=volumes, grid=SliceGrid(8, Fraction(4)))
-    assert words in describe(Model(task="vemdiffuse-i", weights="vemdiffuse"), view, {"mine": words})
+    assert "was fine-tuned" in origin_of("mine", model, tmp_path, {"outlook": {"kept_step": 40}})
+    unchanged = origin_of("mine", model, tmp_path, {"outlook": {"kept_step": 0}})
+    assert unchanged.startswith(f"The model mine equals {versions('emdiffuse-n')[0]}, ")

@@ -577,7 +577,13 @@ def test_provenance_omits_the_history_of_a_model_and_its_key(tmp_path):
     model = made_by("model", "vemdiffuse", {"weights": "abc"}, made_by("train", "ancestor", {}))
     source = made_by("acquire", "thin", {"crop": None, "bin": 2}, made_by("raw", "b.tif", {}))
     link = made_by("restore", "thin by restorer", {}, source, model)
-    write(tmp_path / "results/restored/thin/net/restored.ome.zarr", volume, model="net", made=link)
+    write(
+        tmp_path / "results/restored/thin/net/restored.ome.zarr",
+        volume,
+        model="net",
+        made=link,
+        weights="abc",
+    )
     chain = re.search(r'<pre class="chain">(.*?)</pre>', report(tmp_path), re.DOTALL)[1].splitlines()
     assert chain[0] == f"{link.hash[:12]}  restore thin"
     assert [line.split(maxsplit=1)[1] for line in chain[1:]] == [

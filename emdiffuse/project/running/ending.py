@@ -1,0 +1,40 @@
+"""The last lines of a run: where its results are, and the commands that show them."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from emdiffuse.project.running.jobs import Job
+
+LISTED = 10
+"""Maximum number of paths of one kind."""
+
+
+def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
+    """List the finished results among the jobs of a run, those that it has `submitted` first."""
+    finished = [job for job in jobs if job.state == "done" and Path(job.outputs[0]).exists()]
+    finished.sort(key=lambda job: (job not in submitted, job.name))
+    models = [Path(job.outputs[0]).parent for job in finished if job.rule == "train"]
+    volumes = [Path(job.outputs[0]).parent for job in finished if job.rule == "pyramid"]
+    reports = [Path(job.outputs[0]).with_suffix(".html") for job in finished if job.rule == "report"]
+
+    lines = [*_listing("Trained models:", models), *_listing("Restored data:", volumes)]
+    lines += _listing("The report, to open in a browser:", reports)
+    if volumes:
+        path = shlex.quote(str(volumes[0]))
+        lines.append("To look at a result, and to get a paragraph for your methods section, run:")
+        lines += [f"  emdiffuse view {path}", f"  emdiffuse provenance {path}"]
+    for line in lines:
+        print(line, file=sys.stderr)
+
+
+def _listing(heading: str, paths: list[Path]) -> list[str]:
+    if not paths:
+        return []
+    lines = [heading, *(f"  {path}" for path in paths[:LISTED])]
+    if len(paths) > LISTED:
+        lines.append(f"  and {len(paths) - LISTED} more")
+    return lines
