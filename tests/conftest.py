@@ -10,6 +10,7 @@ from pathlib import Path
 
 gc.set_threshold(100_000)  # scanning the objects of all libraries for garbage takes a second each time
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as the command line does, before torch is loaded
+os.environ["SLURM_CONF"] = os.devnull  # only the fixture `cluster` lets a test reach a real one
 # a shell that starts the tests in the background ignores SIGINT, and so would all commands under test
 signal.signal(signal.SIGINT, signal.default_int_handler)
 

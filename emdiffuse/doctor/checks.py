@@ -14,6 +14,7 @@ import shutil
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +22,10 @@ from pathlib import Path
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import EXTRAS, install_advice, require_torchvision
+from emdiffuse.runtime.slurm.requests import Request, completed, either, find_obstacle
+from emdiffuse.runtime.slurm.site import GPU, Access, Site, ask_site
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
+from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
 OLDEST, NEWEST = (3, 11), (3, 13)
@@ -227,36 +231,71 @@ def _slurm() -> Iterator[Check]:
     if shutil.which("sinfo") is None:
         yield Check("SLURM", "none: the workflow runs on this machine (profiles/local)")
         return
-    partitions = machine.partitions()
-    if not partitions:
+    site = ask_site()
+    if not site.partitions:
         advice = "sinfo does not respond; ask your administrator, or see `systemctl status slurmctld`"
         yield Check("SLURM", "installed, but it lists no partition", advice)
         return
-    descriptions = [
-        f"{entry.name} ({'GPUs, ' if entry.gpus else ''}{_limit(entry.minutes)})" for entry in partitions
-    ]
-    yield Check("SLURM", f"partitions {', '.join(descriptions)}")
-    details = machine.command_output("scontrol", "--oneliner", "show", "partition") or ""
-    cancelling = re.findall(
-        r"^PartitionName=(\S+) .* GraceTime=0 .*PreemptMode=CANCEL", details, re.MULTILINE
-    )
+    yield _chosen_partitions(site)
+    yield from _partitions(site)
+    cancelling = [name for name, partition in site.partitions.items() if partition.cancels_preempted]
     if cancelling:
         finding = f"{', '.join(cancelling)}: preempted jobs are cancelled"
-        yield Check("preemption", finding, "use it only for training: Snakemake waits for such jobs forever")
-    settings = machine.command_output("scontrol", "show", "config") or ""
-    storage = re.search(r"AccountingStorageType\s*=\s*(\S+)", settings)
-    age = re.search(r"MinJobAge\s*=\s*(\d+)", settings)
-    short = age is not None and int(age[1]) < LONGEST_POLL
-    if storage and "slurmdbd" in storage[1]:
+        yield Check("preemption", finding, "use it only for training: other jobs are not submitted again")
+    yield _accounting(site)
+
+
+def _chosen_partitions(site: Site) -> Check:
+    """Say where jobs go if the profile names no partition."""
+    plain = completed(site, Request())
+    if obstacle := find_obstacle(site, plain):
+        advice = (
+            f"set the {obstacle.key} to {obstacle.values}" if obstacle.values else "ask your administrator"
+        )
+        return Check("SLURM", obstacle.reason, advice)
+    finding = f"by default, jobs run in {plain.partition or 'a partition that the site chooses'}"
+    if with_gpu := completed(site, Request(gpus=1)).partition:
+        finding += f", and those with a GPU in {with_gpu}"
+    return Check("SLURM", finding)
+
+
+def _partitions(site: Site) -> Iterator[Check]:
+    """Say what each partition allows, for every account and QOS."""
+    for name, partition in site.partitions.items():
+        holders: dict[str, list[Access]] = defaultdict(list)
+        for access in site.accesses(name):
+            holders[_allowance(access)].append(access)
+        if not (holders or partition.is_special):
+            yield Check("partition", f"{name}: not open to you")
+        for allowance, accesses in holders.items():
+            conditions = []
+            if accounts := sorted({access.account for access in accesses} - {""}):
+                conditions.append(f"account {either(accounts)}")
+            if qualities := sorted({access.qos for access in accesses} - {""}):
+                conditions.append(f"QOS {either(qualities)}")
+            condition = f" ({'; '.join(conditions)})" if conditions else ""
+            yield Check("partition", f"{name}: {allowance}{condition}")
+
+
+def _allowance(access: Access) -> str:
+    parts = ["no time limit" if access.minutes is None else f"up to {access.minutes / 60:.3g} h"]
+    if gpus := access.most(GPU):
+        parts.append(f"{plural(gpus, 'GPU')} per node")
+    if queued := access.total("queued"):
+        parts.append(f"{plural(queued, 'job')} in the queue")
+    return ", ".join(parts)
+
+
+def _accounting(site: Site) -> Check:
+    age = re.match(r"\d+", site.settings.get("MinJobAge", ""))
+    forgets_soon = age is not None and 0 < int(age[0]) < LONGEST_POLL
+    if site.has_accounting:
+        finding = "yes: sacct lists finished jobs"
         advice = "set `slurm-status-command: sacct` in the profile: squeue forgets finished jobs too soon"
-        yield Check("accounting", "yes: sacct lists finished jobs", advice if short else "")
     else:
-        advice = "raise MinJobAge in slurm.conf to 300: squeue must still list finished jobs" if short else ""
-        yield Check("accounting", "none: jobs are tracked with squeue, as set in the profile", advice)
-
-
-def _limit(minutes: int | None) -> str:
-    return "no time limit" if minutes is None else f"up to {minutes / 60:g} h"
+        finding = "none: jobs are tracked with squeue, as set in the profile"
+        advice = "raise MinJobAge in slurm.conf to 300: squeue must still list finished jobs"
+    return Check("accounting", finding, advice if forgets_soon else "")
 
 
 def _browser() -> Check:

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from types import FrameType
 
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.machine import requeue_if_preempted
+from emdiffuse.runtime.slurm.jobs import requeue_if_preempted
 
 REPEAT_SECONDS = 0.5
 """Interval at which a SIGTERM is repeated until the process exits."""

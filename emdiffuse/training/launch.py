@@ -33,8 +33,8 @@ from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import Interrupted, caught
-from emdiffuse.runtime.machine import is_preempted
 from emdiffuse.runtime.progress import logger, setup
+from emdiffuse.runtime.slurm.jobs import is_preempted
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 from emdiffuse.stores.facts import PatchFacts, parse_facts, require_made
 from emdiffuse.stores.provenance import read_link

@@ -1,21 +1,13 @@
-"""The request of a training job, its state according to SLURM's commands, and its log.
-
-Conventions
------------
-* ``scontrol show job`` lists a job until some minutes after its end (MinJobAge in slurm.conf).
-* Accounting (sacct) is never used: many clusters have none, and it would wait forever.
-"""
+"""The request of a training job, the meaning of its end, and its log."""
 
 from __future__ import annotations
 
 import os
 import re
 import shlex
-import subprocess
 import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
@@ -23,6 +15,8 @@ from typing import Any
 
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.slurm import commands
+from emdiffuse.runtime.slurm.jobs import JobState, query_job, remedy_for
 
 FAILED = {
     "BOOT_FAIL": "its node did not start",
@@ -39,8 +33,6 @@ FAILED = {
 """States of an ended job, and what they mean if it left no result."""
 CONNECTION = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
 """Environment variables by which SLURM's commands find the controller."""
-HELD = ("launch_failed_requeued_held", "JobHoldMaxRequeue")
-"""Reasons why a pending job never starts by itself."""
 IGNORED_RESOURCES = ("tasks", "tasks_per_node", "tasks_per_gpu", "mpi")
 """Resources of Snakemake's plugin for SLURM that do not apply to a training, which has one task per GPU."""
 IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_report")
@@ -67,6 +59,17 @@ def gpu_count(resources: Mapping[str, Any]) -> int:
     return int(count) if (count := str(resources.get("gpu", 0))).isdecimal() else 1
 
 
+def gpu_model(resources: Mapping[str, Any]) -> str:
+    """Return the type of GPU that the resources of a rule ask for, if any."""
+    in_gres = commands.parse_gpus(str(resources.get("gres", "")))
+    return str(resources.get("gpu_model") or next(iter(in_gres), ""))
+
+
+def cluster_of(resources: Mapping[str, Any]) -> str:
+    """Return the cluster that the resources of a rule name, if any."""
+    return str(resources.get("cluster") or resources.get("clusters") or resources.get("slurm_cluster") or "")
+
+
 def training_request(
     resources: Mapping[str, Any], settings: Mapping[str, Any], threads: int
 ) -> dict[str, Any]:
@@ -76,7 +79,7 @@ def training_request(
     texts = {
         "partition": get("slurm_partition"),
         "account": accounts[0] if accounts and not settings.get("no_account") else None,
-        "cluster": get("cluster") or get("clusters") or get("slurm_cluster"),
+        "cluster": cluster_of(resources),
         "qos": settings.get("qos") or get("qos"),
         "reservation": settings.get("reservation"),
         "constraint": get("constraint"),
@@ -146,59 +149,16 @@ def _require_account(account: str) -> None:
     validate_account(account, logger)
 
 
-@dataclass(frozen=True)
-class JobState:
-    """State of a job as reported by SLURM."""
-
-    name: str
-    state: str
-    reason: str
-    nodes: str
-    exit_code: str
-    restarts: int
-    preempted: bool = False
-
-
-def parse_job(text: str) -> JobState:
-    """Parse a line of ``scontrol --oneliner show job``."""
-    fields = dict(re.findall(r"(?:^|\s)(JobName|JobState|Reason|NodeList|ExitCode|Restarts)=(\S*)", text))
-    return JobState(
-        fields["JobName"],
-        fields["JobState"],
-        fields.get("Reason", ""),
-        fields.get("NodeList", "").replace("(null)", ""),
-        fields.get("ExitCode", ""),
-        int(fields.get("Restarts", 0)),
-        re.search(r" PreemptTime=\d", text) is not None,
-    )
-
-
-def query_job(job: str) -> JobState | None:
-    """Return the state of a job from SLURM, or None if unknown."""
-    try:
-        result = subprocess.run(
-            ["scontrol", "--oneliner", "show", "job", job], capture_output=True, text=True, timeout=60
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise LaunchError(f"SLURM does not respond about job {job}: {error}") from None
-    if result.returncode and "Invalid job id" in result.stderr:
-        return None
-    if result.returncode or "JobState=" not in result.stdout:
-        raise LaunchError(f"SLURM does not respond about job {job}: {result.stderr.strip()}")
-    return parse_job(result.stdout)
-
-
 def nodes_down(nodes: str) -> list[str]:
     """Return the nodes of a job that SLURM has lost."""
-    command = ["sinfo", "--noheader", "--Node", f"--nodes={nodes}", "--format=%N %T"]
-    result = subprocess.run(command, capture_output=True, text=True)
-    states = dict(line.split()[:2] for line in result.stdout.splitlines())
+    listed = commands.output("sinfo", "--noheader", "--Node", f"--nodes={nodes}", "--format=%N %T") or ""
+    states = dict(line.split()[:2] for line in listed.splitlines())
     # an asterisk marks a node that does not respond; it is "down" only after its jobs are cleared
     return sorted(node for node, state in states.items() if state.startswith("down") or state[-1] == "*")
 
 
 def failure(state: JobState | None) -> str | None:
-    """Return why a job without a result has ended, or None if it has not."""
+    """Return why a job without a result has ended or can never start, or else None."""
     if state is None:
         return "SLURM no longer lists it, and it left no result"
     if state.state in FAILED:
@@ -208,8 +168,8 @@ def failure(state: JobState | None) -> str | None:
         if state.state == "FAILED" and number:
             return f"it was killed by signal {number}" + (", perhaps out of memory" if number == 9 else "")
         return FAILED[state.state].format(code=code)
-    if state.state == "PENDING" and state.reason in HELD:
-        return f"SLURM holds it ({state.reason})"
+    if state.state == "PENDING" and (remedy := remedy_for(state.reason, state.partition)):
+        return f"it can never start ({state.reason}); {remedy} for the rule `train`, and start again"
     return None
 
 
@@ -221,7 +181,7 @@ def require_plain_folder(folder: Path) -> None:
 
 def cancel(job: str) -> None:
     """Cancel a job, which first saves its state, and wait for its end."""
-    subprocess.run(["scancel", job], capture_output=True)
+    commands.run("scancel", job, seconds=60)
     end = time.monotonic() + 60
     while time.monotonic() < end:
         state = query_job(job)

@@ -4,7 +4,8 @@ Conventions
 -----------
 * A job is submitted by submitit (one task per GPU, or per node without GPUs) under the name
   ``emdiffuse-train-{model}``. Its files are in ``run/slurm/``, and ``run/job.json`` names it, so that a
-  second start follows it instead of submitting another.
+  second start follows it instead of submitting another. A job that still waits is replaced if its request
+  has changed.
 * The state is read from ``scontrol`` and from the job's result, because submitit relies on accounting
   (sacct), and without it never notices a dead job.
 * SIGINT and SIGTERM cancel the job. SIGKILL and a lost connection do not: start again to follow it.
@@ -17,6 +18,7 @@ import os
 import signal
 import time
 from dataclasses import replace
+from typing import Any
 
 from pydantic import Field
 
@@ -26,16 +28,21 @@ from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.interruption import Interrupted, Stop, caught
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, JobState, query_job
 from emdiffuse.training import slurm
 from emdiffuse.training.checkpoints import training_lock
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.slurm import JobState, Log
+from emdiffuse.training.slurm import Log
 
 POLL_SECONDS = 10.0
 """Longest time between two queries to SLURM."""
 GRACE_SECONDS = 15.0
 """Time that a result may take to appear on a shared file system after its job has ended."""
-ALWAYS_SET = ("JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE", "SIGNAL", "NO_REQUEUE")
+FULL_QUEUE_SECONDS = 30
+"""Time between two attempts to submit to a full queue."""
+ALWAYS_SET = (
+    "JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE", "SIGNAL", "NO_REQUEUE", "EXPORT",
+)  # fmt: skip
 """Options of sbatch that every training job sets, by the names of their environment variables."""
 SAME_NAME = ("partition", "account", "qos", "constraint", "reservation", "exclude", "gres")
 """Resources that sbatch knows by the same name."""
@@ -43,6 +50,10 @@ SAME_NAME = ("partition", "account", "qos", "constraint", "reservation", "exclud
 
 class Preempted(LaunchError):
     """Raised if a job is preempted and SLURM does not requeue it."""
+
+
+class QueueIsFull(LaunchError):
+    """Raised if SLURM accepts no job until others have ended."""
 
 
 class Resources(Section):
@@ -87,7 +98,7 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     with caught(signal.SIGINT, signal.SIGTERM) as stop:
         attempts = 2  # resubmit once if the job ended while Snakemake removed its outputs
         while attempts:
-            job, fresh = _attach_or_submit(work, resources)
+            job, fresh = _wait_for_room(work, resources, stop)
             log = Log(JobPaths(work.run / "slurm", job, 0).stdout, fresh)
             try:
                 _follow(job, work, log, stop)
@@ -102,23 +113,64 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     raise LaunchError(f"job {job} ({work.job_name}) completed but left no {work.experiment / 'best'}")
 
 
+def _wait_for_room(work: TrainingJob, resources: Resources, stop: Stop) -> tuple[str, bool]:
+    """Return the job to follow, and whether it is new, as soon as the queue accepts it."""
+    has_waited = False
+    while not stop.number:
+        try:
+            return _attach_or_submit(work, resources)
+        except QueueIsFull as full:
+            if not has_waited:
+                logger.warning("%s", full)
+            has_waited = True
+        for _ in range(FULL_QUEUE_SECONDS):
+            if not stop.number:
+                time.sleep(1)
+    signal_name = signal.Signals(stop.number).name
+    raise Interrupted(stop.number, f"received {signal_name}: {work.job_name} was not submitted")
+
+
 def _attach_or_submit(work: TrainingJob, resources: Resources) -> tuple[str, bool]:
     """Return the job to follow, and whether it is new, under a lock."""
     work.run.mkdir(parents=True, exist_ok=True)
     record_file = work.run / "job.json"
     with training_lock(work.run / "launch.lock"):
         record = json.loads(record_file.read_text(encoding="utf-8")) if record_file.exists() else None
-        state = slurm.query_job(record["job"]) if record else None
+        state = query_job(record["job"]) if record else None
         if record and state and state.name == work.job_name and state.state not in slurm.FAILED:
-            if record["identity"] == work.identity:
-                logger.info("job %s (%s) is already training; following it", record["job"], work.job_name)
+            if _may_follow(record, state, work, resources):
                 return record["job"], False
-            logger.info("job %s is training with other settings or data; cancelling it", record["job"])
             slurm.cancel(record["job"])
         job = _submit(work, resources)
-        write_json(record_file, {"job": job, "name": work.job_name, "identity": work.identity})
+        record = {"job": job, "name": work.job_name, "identity": work.identity}
+        write_json(record_file, record | {"request": resources.model_dump(mode="json")})
         logger.info("submitted job %s (%s); its files are in %s", job, work.job_name, work.run / "slurm")
         return job, True
+
+
+def _may_follow(record: dict[str, Any], state: JobState, work: TrainingJob, resources: Resources) -> bool:
+    """Return whether the job of an earlier start is the one that is wanted now, and say why."""
+    job = record["job"]
+    if record["identity"] != work.identity:
+        logger.info("job %s is training with other settings or data; cancelling it", job)
+        return False
+    if "request" in record:
+        is_changed = record["request"] != resources.model_dump(mode="json")
+    else:  # earlier versions did not record it
+        is_moved = resources.partition not in (None, state.partition)
+        is_changed = is_moved or state.time_limit != 60 * resources.minutes
+    if state.state != "PENDING":
+        logger.info("job %s (%s) is already training; following it", job, work.job_name)
+        if is_changed:
+            logger.warning(
+                "it keeps its earlier resources; to change them, run `scancel %s` and start again", job
+            )
+        return True
+    if is_changed:
+        logger.info("job %s is waiting with other resources; replacing it", job)
+        return False
+    logger.info("job %s (%s) is already in the queue; following it", job, work.job_name)
+    return True
 
 
 def _submit(work: TrainingJob, resources: Resources) -> str:
@@ -132,6 +184,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     optional: dict[str, object] = {
         **{name: getattr(resources, name) for name in SAME_NAME},
         "clusters": resources.cluster,
+        "export": "ALL",  # whatever the site's default is, as for the other jobs
         "gpus_per_node": gpus if resources.gpus and not named else None,
         "cpus_per_task": cpus or None,
         "mem_per_cpu": f"{per_cpu}M" if per_cpu else None,
@@ -155,6 +208,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             srun_args=[
                 *([f"--cpus-per-task={cpus}"] if cpus else []),
                 "--open-mode=append",
+                "--export=ALL",
                 "--kill-on-bad-exit=1",
             ],
             setup=[f"export OMP_NUM_THREADS={cpus or 1} OMP_WAIT_POLICY=PASSIVE"],
@@ -162,6 +216,10 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
         try:
             return str(executor.submit(work).job_id)
         except FailedJobError as error:
+            if limit := FULL_QUEUE.search(str(error)):
+                raise QueueIsFull(
+                    f"{work.job_name}: the queue is full ({limit[0]}); waiting for room"
+                ) from None
             reason = " ".join(str(error).replace("sbatch: error:", "").split())
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
 
@@ -187,7 +245,7 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
         if now - last_poll > min(1 + (now - begin) / 20, POLL_SECONDS):
             last_poll = now
             try:
-                state = slurm.query_job(job)
+                state = query_job(job)
             except LaunchError as error:
                 logger.warning("%s", error)
                 continue
@@ -207,7 +265,8 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
             if reason and now - failed_at > GRACE_SECONDS:
                 _end_if_lost(job, label, running)  # its tasks may have been reported dead before the node was
                 slurm.cancel(job)
-                raise LaunchError(f"{label}: {reason}; its log is {log.path}")
+                where = f"; its log is {log.path}" if log.path.exists() else ""
+                raise LaunchError(f"{label}: {reason}{where}")
             last = state or last
         time.sleep(0.5)
     outcome, value = pickle_load(result)

@@ -1,5 +1,6 @@
 # A SLURM cluster: `snakemake --profile profiles/slurm`.
-# Edit the lines marked EDIT: partitions, account, GPU type. The rest suits any cluster.
+# The lines marked EDIT depend on your site. A partition, account or QOS that is not set is chosen from those that you
+# may use, which `emdiffuse doctor` lists.
 executor: slurm
 jobs: 100
 
@@ -23,15 +24,16 @@ set-scatter:
 # resources:
 #   group_minutes: 60
 
-# The memory and time of a job follow from its work, and grow with each retry. No job requests more time than its
-# partition allows; one that has saved work by then is requeued, and continues.
+# The memory and time of a job follow from its work, and grow with each retry. No job requests more time than your
+# site allows; one that has saved work by then is requeued, and continues.
 default-resources:
-  slurm_partition: cpu  # EDIT: your partition without GPUs
-  # slurm_account: lab  # EDIT: your account, if the cluster requires one
+  # slurm_partition: cpu  # EDIT: your partition without GPUs
+  # slurm_account: lab  # EDIT: the account to charge, if not your default one
+  # qos: long  # EDIT: the quality of service, if not your default one
   nodes: 1
   mem_mb: 2000
   runtime: 60  # minutes
-  # time_limit: 240  # EDIT: the most minutes that a job may request, if your account has a limit
+  # time_limit: 240  # EDIT: the most minutes that a job may request, to stay below your site's limit
 
 set-threads:
   train: 2  # EDIT: cores per GPU
@@ -42,15 +44,15 @@ set-resources:
     # Submitted and followed by emdiffuse, not by Snakemake, as emdiffuse-train-{model}. Before its time ends, the job
     # saves its state and requeues itself, at most `requeues` times.
     launcher: submitit
-    slurm_partition: gpu  # EDIT: your partition with GPUs
+    # slurm_partition: gpu  # EDIT: your partition with GPUs
     nodes: 1  # EDIT: nodes, and GPUs per node, that share a training batch
-    gpu: 1
+    # gpu: 1
     # gpu_model: a100  # EDIT: GPU type, if it matters
     # slurm_extra: "'--mail-type=END --reservation=em'"  # more sbatch options, each as --name=value
     requeues: 20
   restore:
-    slurm_partition: gpu  # EDIT: as above
-    gpu: 1
+    # slurm_partition: gpu  # EDIT: as above
+    nodes: 1
     # batch: 8  # tiles per network evaluation; by default chosen from the GPU's memory
     # compile: reduce-overhead  # torch.compile with CUDA graphs; or default, or max-autotune. Takes minutes per job
 

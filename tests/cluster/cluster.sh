@@ -1,20 +1,31 @@
 #!/usr/bin/env bash
 # A real SLURM cluster on this machine's loopback, for the tests: one controller and several node daemons, n1, n2, ...,
-# each with one GPU that is only a name (/dev/null), without accounting. Needs root and Debian's slurm-wlm and munge.
+# each with one GPU that is only a name (/dev/null). Needs root and Debian's slurm-wlm, slurmdbd, munge and mariadb-server.
+#
+# As at a university, accounts and limits are enforced. The users root, nobody and the caller of sudo may charge lab7;
+# nobody may have three jobs in the queue. The partitions share all nodes:
+#   cpu      the default
+#   gpu      its QOS allows four hours
+#   idle     its jobs give way to all others
+#   owner    only for another account
+#   few      a user may have one job in the queue
+#   brief    a job may use one minute of one core; longer ones are accepted, and never start
+# A second cluster with one node has no accounting; SLURM_CONF=$STATE/plain/slurm.conf selects it.
 #
 #   cluster.sh start [--nodes N] [--cpus C]   start it, or whatever of it is down; returns when every node is up
 #   cluster.sh stop                           end its jobs and daemons and remove all it wrote
 #   cluster.sh status                         one line; exit code 0: every node is up, 1: some are not, 3: it does not run
 #   cluster.sh node NAME start|stop           bring one node back, or lose it: its daemon and its jobs are killed
 #
-# All state is in $STATE, but for /etc/slurm/{slurm,gres}.conf: Snakemake's SLURM executor strips SLURM_CONF from
+# All state is in $STATE, but for /etc/slurm/{slurm,gres,slurmdbd}.conf: Snakemake's SLURM executor strips SLURM_CONF from
 # its jobs, so the configuration has to be where SLURM looks by default. A configuration that this script
 # did not write is never touched. The daemons are distinguished from others on the machine by the log in $STATE that they hold
 # open, so no pid file is ever trusted, and a machine that died with the cluster up needs no cleaning.
 set -euo pipefail
 
 readonly STATE=/tmp/emdiffuse-slurm
-readonly CONF=/etc/slurm/slurm.conf GRES=/etc/slurm/gres.conf
+readonly CONF=/etc/slurm/slurm.conf GRES=/etc/slurm/gres.conf DBD=/etc/slurm/slurmdbd.conf
+readonly PLAIN=$STATE/plain/slurm.conf
 readonly MARK="# Written by emdiffuse's tests/cluster/cluster.sh, which also removes it."
 readonly START_SECONDS=60
 
@@ -29,7 +40,7 @@ die() {
 
 # --- What runs -------------------------------------------------------------------------------------------------------
 
-# Pids of this cluster's daemons called $1, of node $2 if given: those that hold a log of it open.
+# Pids of this cluster's daemons called $1, or only the one with the log $2: those that hold a log of it open.
 daemons() {
   local name=$1 log="$STATE/${2:-*}.log*" proc comm
   for proc in /proc/[0-9]*; do
@@ -100,7 +111,13 @@ SwitchType=switch/none
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 JobAcctGatherType=jobacct_gather/none
-AccountingStorageType=accounting_storage/none
+AccountingStorageType=accounting_storage/slurmdbd
+AccountingStorageHost=127.0.0.1
+AccountingStoragePort=16819
+AccountingStoragePass=$STATE/munge.socket
+AccountingStorageEnforce=associations,limits,qos
+AccountingStorageTRES=gres/gpu
+PrivateData=usage,users
 # A lost node is noticed after some 20 seconds and is used again as soon as it is back.
 SlurmdTimeout=15
 ReturnToService=2
@@ -121,7 +138,10 @@ SlurmdParameters=config_overrides
 NodeName=n[1-$count] NodeHostname=localhost NodeAddr=127.0.0.1 Port=[16821-$((16820 + count))] CPUs=$cpus RealMemory=10000 Gres=gpu:1
 # LLN: jobs go to the node with the least to do; otherwise two small ones would share the first.
 PartitionName=cpu Nodes=ALL Default=YES LLN=YES MaxTime=INFINITE DefaultTime=60 State=UP PriorityTier=2 PreemptMode=OFF
-PartitionName=gpu Nodes=ALL LLN=YES MaxTime=INFINITE DefaultTime=60 State=UP PriorityTier=2 PreemptMode=OFF
+PartitionName=owner Nodes=ALL AllowAccounts=owner PriorityTier=2 PreemptMode=OFF
+PartitionName=gpu Nodes=ALL QOS=gpu LLN=YES MaxTime=INFINITE DefaultTime=60 State=UP PriorityTier=2 PreemptMode=OFF
+PartitionName=few Nodes=ALL QOS=few DefaultTime=60 PriorityTier=2 PreemptMode=OFF
+PartitionName=brief Nodes=ALL QOS=brief DefaultTime=1 PriorityTier=2 PreemptMode=OFF
 # Its jobs give way to those of the others: they get a signal, and end some seconds later, to run again.
 PreemptType=preempt/partition_prio
 PreemptMode=REQUEUE
@@ -131,6 +151,26 @@ END
 $MARK
 NodeName=n[1-$count] Name=gpu File=/dev/null
 END
+  install -m 600 /dev/stdin "$DBD" <<END
+$MARK
+AuthInfo=socket=$STATE/munge.socket
+DbdAddr=127.0.0.1
+DbdHost=localhost
+DbdPort=16819
+SlurmUser=root
+LogFile=$STATE/slurmdbd.log
+PidFile=$STATE/slurmdbd.pid
+StorageType=accounting_storage/mysql
+StorageHost=localhost
+StorageUser=root
+END
+  mkdir -p "$STATE/plain/controller"
+  {
+    sed -E '/^(Accounting|PrivateData|Gres|NodeName|Partition|Preempt)/d
+      s/^ClusterName=.*/ClusterName=plain/; s/16817/16818/; s#/controller#/plain/controller#; s#/slurmctld#/plain#' "$CONF"
+    echo "NodeName=p1 NodeHostname=localhost NodeAddr=127.0.0.1 Port=16820 CPUs=$cpus RealMemory=10000"
+    echo "PartitionName=batch Nodes=ALL Default=YES MaxTime=30 State=UP"
+  } >"$PLAIN"
 }
 
 # Starts a daemon, which goes into the background by itself, without the lock's descriptor. Its log is $STATE/$1.log.
@@ -139,6 +179,50 @@ launch() {
   shift
   "$@" </dev/null >>"$STATE/$name.log" 2>&1 9>&- ||
     die "$name did not start." "$STATE/$name.log"
+}
+
+# Repeats a command until it succeeds. $1 is the daemon that it waits for.
+await() {
+  local name=$1 before=$SECONDS
+  shift
+  until "$@" >/dev/null 2>&1 9>&-; do
+    ((SECONDS - before < START_SECONDS)) || die "$name does not answer after $START_SECONDS seconds." "$STATE/$name.log"
+    sleep 0.2
+  done
+}
+
+start_database() {
+  local options=(--no-defaults --user=root --datadir="$STATE/database" --innodb-log-file-size=8M)
+  export MYSQL_UNIX_PORT=$STATE/mariadb.socket
+  if [[ -z $(daemons mariadbd) ]]; then
+    [[ -d $STATE/database ]] || launch mariadbd mariadb-install-db "${options[@]}" --skip-test-db
+    launch mariadbd setsid --fork mariadbd "${options[@]}" --skip-networking --pid-file="$STATE/mariadbd.pid" \
+      --innodb-flush-log-at-trx-commit=0
+    await mariadbd mariadb-admin --no-defaults ping
+  fi
+  if [[ -z $(daemons slurmdbd) ]]; then launch slurmdbd slurmdbd; fi
+  await slurmdbd sacctmgr show cluster
+}
+
+add_accounts() {
+  [[ -z $(sacctmgr --noheader show qos brief) ]] || return 0
+  local add=(launch sacctmgr sacctmgr --immediate add)
+  "${add[@]}" cluster emdiffuse
+  "${add[@]}" account lab7,owner
+  "${add[@]}" user nobody account=lab7 MaxSubmitJobs=3
+  "${add[@]}" user root account=lab7
+  [[ ${SUDO_USER:-root} == root ]] || "${add[@]}" user "$SUDO_USER" account=lab7
+  "${add[@]}" qos gpu MaxWall=4:00:00
+  "${add[@]}" qos few MaxSubmitJobsPerUser=1
+  "${add[@]}" qos brief MaxTRESMinsPerJob=cpu=1
+}
+
+plain_is_up() { [[ -n $(SLURM_CONF=$PLAIN sinfo --noheader --responding --states=idle,mixed,allocated --Node) ]]; }
+
+start_plain_cluster() {
+  mkdir -p "$STATE/p1"
+  if [[ -z $(daemons slurmctld plain) ]]; then launch plain slurmctld -c -f "$PLAIN"; fi
+  if [[ -z $(daemons slurmd p1) ]]; then launch p1 slurmd -N p1 -f "$PLAIN"; fi
 }
 
 start_node() {
@@ -151,7 +235,7 @@ wait_for_nodes() {
   local name before=$SECONDS
   for name in "$@"; do
     until nodes_up | grep -qx "$name"; do
-      [[ -n $(daemons slurmctld) ]] || die "the controller ended while it started." "$STATE/slurmctld.log"
+      [[ -n $(daemons slurmctld slurmctld) ]] || die "the controller ended while it started." "$STATE/slurmctld.log"
       [[ -n $(daemons slurmd "$name") ]] || die "the slurmd of $name ended while it started." "$STATE/$name.log"
       ((SECONDS - before < START_SECONDS)) ||
         die "node $name is not up after $START_SECONDS seconds." "$STATE/$name.log"
@@ -191,10 +275,14 @@ start() {
     launch munged munged --socket="$STATE/munge.socket" --key-file="$STATE/munge.key" \
       --pid-file="$STATE/munged.pid" --log-file="$STATE/munged.log" --seed-file="$STATE/munged.seed" --num-threads=2
   fi
-  if [[ -z $(daemons slurmctld) ]]; then launch slurmctld slurmctld -c; fi
+  start_plain_cluster
+  start_database
+  add_accounts
+  if [[ -z $(daemons slurmctld slurmctld) ]]; then launch slurmctld slurmctld -c; fi
   for name in $(nodes); do start_node "$name"; done
   # shellcheck disable=SC2046 # names, to be split
   wait_for_nodes $(nodes)
+  await plain plain_is_up
   echo "SLURM cluster up in $((SECONDS - before)) s: $(status)"
 }
 
@@ -206,6 +294,7 @@ stop() {
   if [[ -n $(daemons slurmctld) ]]; then
     for state in PENDING SUSPENDED RUNNING; do
       timeout 10 scancel --state="$state" 2>/dev/null || true
+      [[ ! -f $PLAIN ]] || SLURM_CONF=$PLAIN timeout 10 scancel --state="$state" 2>/dev/null || true
     done
     for _ in {1..70}; do # KillWait, and a little
       [[ -n $(daemons slurmstepd) ]] || break
@@ -217,9 +306,10 @@ stop() {
   {
     end $(daemons slurmctld) $(daemons slurmd)
     end $(descendants $steps) $steps
-    end $(daemons munged)
+    end $(daemons slurmdbd)
+    end $(daemons mariadbd) $(daemons munged)
   }
-  for file in "$CONF" "$GRES"; do
+  for file in "$CONF" "$GRES" "$DBD"; do
     if is_ours "$file"; then rm -f "$file"; fi
   done
   rm -rf "$STATE"
@@ -273,11 +363,11 @@ main() {
     return
   fi
 
-  for name in munged slurmctld slurmd sinfo sbatch; do
-    command -v "$name" >/dev/null || die "$name is missing: apt-get install slurm-wlm munge."
+  for name in munged slurmctld slurmd slurmdbd mariadbd sinfo sbatch; do
+    command -v "$name" >/dev/null || die "$name is missing: apt-get install slurm-wlm slurmdbd munge mariadb-server."
   done
   [[ $EUID == 0 ]] || die "only root can run a cluster."
-  for name in "$CONF" "$GRES"; do
+  for name in "$CONF" "$GRES" "$DBD"; do
     if [[ -e $name ]] && ! is_ours "$name"; then
       die "$name is not of this script; a machine with a SLURM configuration of its own is left alone."
     fi

@@ -1,6 +1,7 @@
 """The tests of this folder run on a real SLURM cluster, started on this machine by cluster.sh."""
 
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,10 +14,12 @@ def pytest_collection_modifyitems(items):
             item.add_marker(pytest.mark.slurm)
 
 
-@pytest.fixture(scope="session")
-def cluster() -> Path:
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Path]:
     """The running cluster, as the path of the script that controls it."""
     require("SLURM")
     if cluster_status() != 0:  # a run that was cut short has left a lost node behind
         subprocess.run([CLUSTER, "start"], check=True)
-    return CLUSTER
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("SLURM_CONF")
+        yield CLUSTER

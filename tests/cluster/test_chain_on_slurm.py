@@ -1,11 +1,13 @@
-"""The whole pipeline on a real cluster: groups of short jobs, workers on both nodes, the local volume."""
+"""The whole pipeline on a real cluster, as an ordinary user and with the shipped profile unedited."""
 
+import json
 import re
 import shutil
 import subprocess
 
 import pytest
 from jobs import run, submit, wait_until
+from ordinary_user import ordinary_user
 from small_project import Project
 
 OFTEN = ("--slurm-init-seconds-before-status-checks", "4")
@@ -17,10 +19,42 @@ def content(folder):
     return {p.relative_to(folder): p.read_bytes() for p in sorted(folder.rglob("*")) if p.is_file()}
 
 
+class UsersProject(Project):
+    """The small project in the home of an ordinary user, who runs the installed workflow."""
+
+    def __init__(self, user, specimen):
+        super().__init__(user.home / "project", specimen)
+        self.user = user
+        user.give(user.home)
+
+    def command(self, *options, profile="local"):
+        self.write()
+        (package,) = self.user.installation.glob("lib/*/site-packages/emdiffuse")
+        files = ["--snakefile", str(package / "workflow/Snakefile"), "--configfile", "my.yaml"]
+        return [
+            *self.user.prefix,
+            "snakemake",
+            *files,
+            "--profile",
+            str(package / "profiles" / profile),
+            *options,
+        ]
+
+    def environment(self):
+        return self.user.environment | {"SBATCH_EXPORT": "NONE"}  # as some sites set it
+
+
 @pytest.fixture(scope="module")
-def on_slurm(cluster, tmp_path_factory, specimen):
+def user(cluster):
+    with ordinary_user() as user:
+        yield user
+
+
+@pytest.fixture(scope="module")
+def on_slurm(cluster, user, specimen):
     """A finished run of the small project with the slurm profile, which lost a node while it restored."""
-    project = Project(tmp_path_factory.mktemp("slurm") / "project", specimen)
+    project = UsersProject(user, specimen)
+    project.config["models"]["gap v1.2"]["training"]["minutes"] = 600  # more than the QOS allows
     project.config["restorations"][0]["sampler"]["steps"] = 8  # long enough to lose a node meanwhile
     log = project.folder.parent / "snakemake.log"
     with log.open("w") as file:
@@ -90,6 +124,15 @@ def test_training_runs_as_a_monitored_job(on_slurm):
     log = (on_slurm.folder / "logs/train/gap v1.2.log").read_text()
     assert re.search(r"job \d+ \(emdiffuse-train-gap_v1\.2\) is running on n\d", log)
     assert "step 20 " in log
+
+
+def test_training_goes_to_the_users_gpus_within_the_limit_of_their_qos(on_slurm):
+    job = json.loads((on_slurm.folder / "experiments/gap v1.2/run/job.json").read_text())["job"]
+    columns = "--format=User,Partition,Timelimit"
+    listed = run("sacct", "--noheader", "--parsable2", "--allocations", f"--jobs={job}", columns)
+    user, partition, time_limit = listed.split("|")
+    assert (user, partition, time_limit) == (on_slurm.user.account.pw_name, "gpu", "04:00:00")
+    assert user != "root"
 
 
 def test_workers_run_on_both_nodes(on_slurm):

@@ -11,6 +11,7 @@ import tifffile
 import torch
 import yaml
 from helpers import ROOT
+from slurm_answers import answer
 
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, M2
@@ -55,11 +56,11 @@ def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     monkeypatch.setattr(doctor.shutil, "which", lambda name: "/bin/sinfo" if name == "sinfo" else None)
     answers = {
-        "sinfo": "cpu*|2:00:00|(null)\n",
-        "scontrol": "PartitionName=spare Nodes=n1 GraceTime=0 LLN=NO PreemptMode=CANCEL State=UP\n"
-        "AccountingStorageType = (null)\nMinJobAge = 10 sec\n",
+        "sinfo": "spare*|2:00:00|(null)\n",
+        "show partition": "PartitionName=spare Nodes=n1 GraceTime=0 LLN=NO PreemptMode=CANCEL State=UP\n",
+        "show config": "AccountingStorageType = (null)\nMinJobAge = 10 sec\n",
     }
-    monkeypatch.setattr(machine, "command_output", lambda command, *rest: answers.get(command))
+    answer(monkeypatch, answers)
     monkeypatch.setattr(doctor, "SLOW_BYTES", 1e15)
 
     def foreign(purpose):
@@ -71,7 +72,7 @@ def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
     advice = {check.subject: check.advice for check in checks if check.advice}
     assert not any(check.fatal for check in checks) and "the tests run with" in advice["Python"]
     assert "has no CUDA support" in advice["GPU"] and "MinJobAge" in advice["accounting"]
-    assert "forever" in advice["preemption"] and "needs another" in advice["torchvision"]
+    assert "only for training" in advice["preemption"] and "needs another" in advice["torchvision"]
     assert "faster disk" in advice["disk"] and "ssh -L" in advice["browser"]
     assert any("pip install '.[napari]'" in check.advice for check in checks)
     text = doctor.text(checks)

@@ -10,6 +10,7 @@ import pytest
 import tifffile
 import yaml
 from helpers import write_volume
+from slurm_answers import answer
 
 from emdiffuse.config import Dataset, validate
 from emdiffuse.config.settings import parse
@@ -18,18 +19,17 @@ from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.models.description import read_description
 from emdiffuse.project.completion import complete
+from emdiffuse.project.creation.cluster import Cluster
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.creation.survey import survey, with_unique_names
-from emdiffuse.project.creation.write import Cluster, slurm_profile
-from emdiffuse.runtime import machine
+from emdiffuse.project.creation.write import slurm_profile
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
 
 @pytest.fixture(autouse=True)
 def no_cluster(monkeypatch):
     """Hide a cluster running beside the tests; a test that needs one fakes it."""
-    monkeypatch.setattr(machine, "partitions", list)
 
 
 @pytest.fixture(scope="module")
@@ -269,20 +269,10 @@ def test_duplicate_dataset_names_are_made_unique(raw):
 SINFO = "short*|1:00:00|(null)\nlong|7-00:00:00|(null)\nfast|infinite|gpu:a100:4(S:0-1)\nfast|infinite|gpu:h100:8\nold|30:00|gpu:2\n"
 
 
-def test_partitions_are_read_from_slurm():
-    result = {item.name: item for item in machine.parse_partitions(SINFO)}
-    assert [name for name, item in result.items() if item.default] == ["short"]
-    assert {name: item.gpus for name, item in result.items() if item.gpus} == {
-        "fast": ("a100", "h100"),
-        "old": ("",),
-    }
-    assert [item.minutes for item in result.values()] == [60, 10080, None, 30]
-
-
 @pytest.mark.parametrize("gpu", [True, False])
 def test_cluster_profile_requests_the_given_partitions(gpu, raw, tmp_path, monkeypatch):
     lines = SINFO if gpu else "short*|1:00:00|(null)\n"
-    monkeypatch.setattr(machine, "partitions", lambda: machine.parse_partitions(lines))
+    answer(monkeypatch, {"sinfo": lines})
     written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), cluster=Cluster(account="lab7"))
     profile = yaml.safe_load((tmp_path / "run/profiles/slurm/profile.yaml").read_text())
     assert profile["default-resources"]["slurm_partition"] == "short"

@@ -19,7 +19,7 @@ DATA = "EMDIFFUSE_DATA"
 REMEDIES = {
     "Xvfb": "apt-get install xvfb",
     "Chromium": "apt-get install chromium",
-    "SLURM": "apt-get install slurm-wlm munge && make slurm-start",
+    "SLURM": "apt-get install slurm-wlm slurmdbd munge mariadb-server && make slurm-start",
     "debootstrap": "apt-get install debootstrap",
     "micromamba": "install micromamba as its manual describes",
     "a CUDA build of PyTorch": "make env TORCH=cu130",

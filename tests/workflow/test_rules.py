@@ -77,7 +77,9 @@ def test_small_project_takes_five_submissions_and_gpus_must_share_the_batch(tmp_
     assert done.returncode and "3 processes" in done.stderr and "batch of 4" in done.stderr
 
 
-@pytest.mark.parametrize(("training", "minutes"), [({}, 1440), ({"minutes": 7.5, "extra_steps": 9}, 35)])
+@pytest.mark.parametrize(
+    ("training", "minutes"), [({}, 30), ({"steps": 20000}, 1440), ({"minutes": 7.5, "extra_steps": 9}, 35)]
+)
 def test_training_requests_the_time_that_it_may_take(tmp_path, specimen, commands, training, minutes):
     project = Project(tmp_path / "run", specimen, commands)
     for model in project.config["models"].values():

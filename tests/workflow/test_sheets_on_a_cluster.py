@@ -18,7 +18,6 @@ from emdiffuse.cli.app import text_or_file
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.running.progress import stages_of
-from emdiffuse.runtime import machine
 
 SBATCH = """
 for word; do case $word in --wrap=*) job=${word#--wrap=};; esac; done
@@ -41,7 +40,6 @@ STAND_INS = {
 @pytest.fixture
 def sheet(tmp_path, specimen, commands, monkeypatch):
     """A function that makes a run of some rows, and returns one that starts Snakemake in it."""
-    monkeypatch.setattr(machine, "partitions", list)
     monkeypatch.chdir(tmp_path)
 
     def make(rows, action="state=FAILED"):
@@ -197,7 +195,7 @@ def test_refusal_gives_its_reason_and_cites_no_earlier_log(sheet, minutes):
     ("resource", "message"),
     [
         ("slurm_account=lba", "lba appears to be invalid"),
-        ("gres=gpu::", "Invalid GRES format"),
+        ("gres=scratch::", "Invalid GRES format"),
         ("slurm_extra='--qos=long'", "quality of service"),
         ("time_limit=soon", "`time_limit`: 'soon' is not a time"),
         ("batch=8GB", "`batch`: '8GB' is not valid"),
@@ -210,6 +208,50 @@ def test_invalid_request_is_refused_before_any_submission(sheet, resource, messa
     assert message in output.splitlines()[-1] and not Path("submissions").exists(), output
 
 
+def requests_by_rule(output):
+    return dict(re.findall(r"rule (\w+):(?:\n +\S.*)*?\n +resources: (.*)", output))
+
+
+@pytest.mark.parametrize("has_gpus", [True, False])
+def test_unedited_profile_finds_the_partitions_of_a_site(sheet, has_gpus):
+    snakemake = sheet(1)
+    assert "\n  slurm_partition" not in Path("profiles/slurm/profile.yaml").read_text(encoding="utf-8")
+    lines = "main*|1:00:00|(null)\naccel|12:00|gpu:4" if has_gpus else "main*|1:00:00|(null)"
+    Path("bin/sinfo").write_text(f"#!/bin/sh\necho '{lines}'\n", "utf-8")
+    requests = requests_by_rule(snakemake("--dry-run"))
+    assert "slurm_partition=main" in requests["acquire"]
+    assert f"slurm_partition={'accel' if has_gpus else 'main'}" in requests["restore"]
+    assert f"gpu={int(has_gpus)}" in requests["restore"]
+
+
+def test_profile_that_cannot_work_is_refused_with_its_lines(sheet):
+    snakemake, path = sheet(1), Path("profiles/slurm/profile.yaml")
+    Path("bin/sinfo").write_text("#!/bin/sh\necho 'main*|15:00|(null)\naccel|15:00|gpu:4'\n", "utf-8")
+    text = path.read_text(encoding="utf-8").replace("# slurm_partition:", "slurm_partition:")
+    path.write_text(text, encoding="utf-8")
+    lines = [number for number, line in enumerate(text.splitlines(), 1) if "slurm_partition:" in line]
+    error = snakemake().splitlines()[-1]
+    assert f"no partition cpu: set `slurm_partition` to main or accel ({path}, line {lines[0]})" in error
+    assert (
+        f"no partition gpu: set `slurm_partition` to accel ({path}, lines {lines[1]} and {lines[2]})" in error
+    )
+    assert not Path("submissions").exists()
+
+
+def test_memory_per_core_does_not_lower_the_planned_memory(sheet):
+    sheet(2)("--retries", "0", "--default-resources", "mem_mb_per_cpu=1000", "--until", "register")
+    assert re.findall(r" --mem\S* \d+", " ".join(submissions())) == [" --mem-per-cpu 4000"]
+
+
+def test_jobs_on_another_cluster_are_looked_for_there(sheet):
+    snakemake = sheet(1)
+    Path("bin/squeue").write_text('#!/bin/sh\n[ "$SLURM_CLUSTERS" = annex ] && cat queue\n', "utf-8")
+    output = snakemake("--retries", "0", "--default-resources", "clusters=annex", "--until", "acquire")
+    assert "--clusters annex" in submissions()[0] and "1 failed" in output
+    output = snakemake("--set-resources", "restore:clusters=annex")
+    assert "`slurm-status-command` to sacct" in output.splitlines()[-1]
+
+
 def test_time_limit_may_have_a_unit(sheet):
     output = sheet(1)("--dry-run", "--default-resources", "time_limit=0.1h")
     assert max(map(int, re.findall(r"runtime=(\d+)", output.partition("rule all")[0]))) == 6
@@ -219,7 +261,8 @@ def test_time_limit_may_have_a_unit(sheet):
 def test_profile_of_a_site_gets_gpus_and_keeps_its_account(sheet, gres):
     snakemake = sheet(1)
     Path("bin/sinfo").write_text(f"#!/bin/sh\necho 'cpu*|15:00|{gres}'; echo 'fast|15:00|gpu:4'\n", "utf-8")
-    Path("site.yaml").write_text("executor: slurm\njobs: 9\ndefault-resources: {slurm_account: lab}", "utf-8")
+    defaults = "{slurm_account: lab, slurm_partition: cpu}"
+    Path("site.yaml").write_text("executor: slurm\njobs: 9\ndefault-resources: " + defaults, "utf-8")
     output = snakemake("--dry-run", profile="site.yaml")
     assert output.count("gpu=1") == (gres == "gpu:1")
     assert ("restore:slurm_partition=fast" in output) == (gres != "gpu:1")

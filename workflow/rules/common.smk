@@ -74,12 +74,12 @@ wildcard_constraints:
 def memory(name):
     """Return the memory of a job. That of workers comes from the tiles and the network of their plan."""
 
-    def fixed(wildcards, attempt):
+    def fixed(wildcards, input, attempt):
         return SCHEDULING.megabytes(name, attempt)
 
     def planned(wildcards, input, attempt):
         if not Path(input.plan).exists():  # it is made in the same group of short jobs
-            return fixed(wildcards, attempt)
+            return fixed(wildcards, input, attempt)
         plan = json.loads(Path(input.plan).read_bytes())
         return SCHEDULING.megabytes(name, attempt, plan["memory_mb"][name])
 
@@ -91,7 +91,7 @@ def gpus(rule):
 
 
 def requests(name):
-    """Return the resources that all rules have: time, memory, and the account of a site's profile."""
+    """Return the resources that all rules have: time, memory, and what depends on the site."""
 
     def runtime(wildcards, input, attempt):
         skipped = 0
@@ -99,7 +99,8 @@ def requests(name):
             skipped = json.loads(Path(input.plan).read_bytes()).get("skipped", 0)
         return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, skipped)
 
-    return {"runtime": runtime, "mem_mb": memory(name), **RUN.invocation.site_resources}
+    of_site = SCHEDULING.site_resources(name, memory(name))
+    return {"runtime": runtime, "mem_mb": memory(name), **of_site}
 
 
 def short_jobs(rule):

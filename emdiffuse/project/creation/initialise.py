@@ -22,12 +22,12 @@ from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.decision.steps import Denoise
 from emdiffuse.project.completion import Project, complete
+from emdiffuse.project.creation.cluster import Cluster, complete_cluster
 from emdiffuse.project.creation.entries import as_training_data, entry_for, lines_of, surveyed_decision
 from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for, with_recipe
 from emdiffuse.project.creation.survey import Kind, RawData, first_scans, survey, with_unique_names
 from emdiffuse.project.creation.write import (
     MAX_INLINE_DATASETS,
-    Cluster,
     config_text,
     local_profile,
     sheet_text,
@@ -101,7 +101,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         "config.yaml": config_text(proposal, entries, options.denoiser, sheet),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
         "profiles/local/profile.yaml": local_profile(machine.cores(), gpus, len(datasets)),
-        "profiles/slurm/profile.yaml": slurm_profile(_complete_cluster(options.cluster, ask)),
+        "profiles/slurm/profile.yaml": slurm_profile(complete_cluster(options.cluster, ask)),
     }
     if sheet:
         files["datasets.tsv"] = sheet_text(proposal.restored)
@@ -263,40 +263,6 @@ def _ask_size(data: RawData, ask: Ask) -> Size:
             return parse_voxel_size(ask(question, ""), "voxel size")
         except ConfigError as error:
             logger.warning("%s", error)
-
-
-def _complete_cluster(cluster: Cluster, ask: Ask | None) -> Cluster:
-    """Complete the settings of the cluster from SLURM, and by asking."""
-    partitions = machine.partitions()
-    if not partitions:
-        return cluster
-    with_gpu = [entry.name for entry in partitions if entry.gpus]
-    default = next((entry.name for entry in partitions if entry.default), partitions[0].name)
-    partition = cluster.partition or default
-    gpu_partition = cluster.gpu_partition or (with_gpu[0] if with_gpu else None)
-    if ask is not None and cluster.partition is None:
-        names = [entry.name for entry in partitions]
-        partition = _ask_partition(ask, "without", names, default)
-        if with_gpu and cluster.gpu_partition is None:
-            gpu_partition = _ask_partition(ask, "with", with_gpu, with_gpu[0])
-    by_name = {entry.name: entry for entry in partitions}
-    plain, accelerated = by_name.get(partition), by_name.get(gpu_partition or "")
-    return Cluster(
-        partition,
-        gpu_partition,
-        cluster.account,
-        gpu=gpu_partition is not None,
-        minutes=plain.minutes if plain else None,
-        gpu_minutes=accelerated.minutes if accelerated else None,
-        cores_per_gpu=accelerated.cores_per_gpu if accelerated else None,
-    )
-
-
-def _ask_partition(ask: Ask, gpu: str, names: Sequence[str], default: str) -> str:
-    question = f"Partition for jobs {gpu} a GPU ({', '.join(names)})?"
-    while (answer := ask(question, default).strip()) not in names:
-        logger.warning("there is no partition %s", answer)
-    return answer
 
 
 def _gpu_count() -> int:

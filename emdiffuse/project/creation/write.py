@@ -18,6 +18,7 @@ import yaml
 from emdiffuse.config.sheet import EVERY
 from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.project.creation.cluster import Cluster
 from emdiffuse.project.creation.entries import GIVEN_DENOISER, Entry
 from emdiffuse.project.creation.proposal import THINNING, GivenModel, ModelToTrain, Proposal, held_out
 from emdiffuse.project.creation.survey import RawData
@@ -34,22 +35,6 @@ FORMULA = ("=", "+", "-", "@")
 """First characters by which spreadsheets recognise a formula."""
 SNAKEMAKE_NAMES = ("attempt", "branch", "collect", "evaluate", "exists", "lookup", "threads", "wildcards")
 """Ordinary words that Snakemake defines when it evaluates a resource."""
-
-
-@dataclass(frozen=True)
-class Cluster:
-    """SLURM partitions, their time limits and the account, None where unknown.
-
-    `gpu` is whether the cluster has GPUs, and `cores_per_gpu` how many cores its nodes have for each.
-    """
-
-    partition: str | None = None
-    gpu_partition: str | None = None
-    account: str | None = None
-    gpu: bool = True
-    minutes: int | None = None
-    gpu_minutes: int | None = None
-    cores_per_gpu: int | None = None
 
 
 def _render(template: str, **values: object) -> str:

@@ -34,6 +34,8 @@ START_SECONDS, CHECK_SECONDS = 5, 600
 """Time that any command takes, and the longest that a check spends in the network."""
 CLUSTER_WORKER_SECONDS, LOCAL_WORKER_SECONDS = 600, 30
 """Least work that is worth a worker of its own, on a cluster and on one machine."""
+SLOWEST_STEP_MINUTES = 0.5
+"""The time that a training job requests for each step; one that needs more requeues itself."""
 MAX_HELPERS = 100
 """Most workers that convert or align a dataset, unless `set-scatter` asks for more."""
 MARGIN, MIN_MINUTES, MAX_MINUTES = 3, 10, 1440
@@ -142,7 +144,7 @@ def requested_minutes(seconds: float) -> int:
 
 def training_minutes(training: Training) -> int:
     """Return the time limit of a training job: that of its rounds, with a margin to load and to compare."""
-    rounds = (training.minutes or MAX_MINUTES) * len(training.rounds)
+    rounds = sum(training.minutes or steps * SLOWEST_STEP_MINUTES for steps in training.rounds)
     return min(ceil(rounds) + 2 * MIN_MINUTES, MAX_MINUTES)
 
 

@@ -35,11 +35,12 @@ from emdiffuse.project.running.raw_inputs import RawFiles, RawInput
 from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.scheduling import Scheduling
 from emdiffuse.project.running.snapshot import as_argument
-from emdiffuse.runtime import machine
+from emdiffuse.project.running.waiting import queue_watch
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.slurm.jobs import own_state, query_job, requeue
 from emdiffuse.runtime.status import SUPERSEDED, earlier_log, is_superseded
 from emdiffuse.runtime.wording import plural
-from emdiffuse.training.slurm import query_job, require_plain_folder
+from emdiffuse.training.slurm import require_plain_folder
 
 LISTED_REASONS = 20
 TOUCH = (
@@ -130,6 +131,7 @@ class MainProcess(Listener):
     def __init__(self, run: Run, scheduling: Scheduling) -> None:
         super().__init__(run)
         self.scheduling, self._has_begun = scheduling, False
+        self._queue = queue_watch(run.invocation)
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._admitted: set[int] = set()  # the numbers of the jobs of all rules that are known to run
         self._submitted: set[Job] = set()
@@ -211,6 +213,7 @@ class MainProcess(Listener):
     def close(self) -> None:
         """After failures, write a report of the restorations that are finished, and list what failed."""
         super().close()
+        self._queue.end()
         if self._has_begun:  # with nothing to do, there was no `run_info`
             self.run.require_producers()
         if not self._jobs:
@@ -270,6 +273,8 @@ class MainProcess(Listener):
         back_up_records(self.run.folder)
         self.scheduling.workload, self.scheduling.gpus  # noqa: B018 (they are part of the snapshot)
         self.invocation.snapshot.save()
+        if self.invocation.uses_slurm:
+            self._queue.add(self.run, self.scheduling.destinations)
 
     def _ending(self, record: Any) -> tuple[str, str]:
         """Return the state in which a group has ended, and why sbatch refused it, if it did.
@@ -362,12 +367,11 @@ def watch(job: str, has_saved_work: Callable[[], bool]) -> None:
     pause: float = FIRST_QUERY_SECONDS
     while pause > 1:  # the job may have been suspended or extended meanwhile
         time.sleep(pause)
-        answer = machine.query_slurm("scontrol", "--oneliner", "show", "job", job) or ""
-        fields = dict(re.findall(r" (RunTime|TimeLimit|Restarts)=(\S+)", answer))
-        limit, used = (machine.slurm_seconds(fields.get(key, "")) for key in ("TimeLimit", "RunTime"))
-        if limit is None or used is None or int(fields.get("Restarts", 0)) >= MAX_REQUEUES:
+        state = own_state(job)
+        if state.time_limit is None or state.run_time is None or state.restarts >= MAX_REQUEUES:
             return
-        pause = limit - used - min(MARGIN_SECONDS, MARGIN_SHARE * limit)
+        margin = min(MARGIN_SECONDS, MARGIN_SHARE * state.time_limit)
+        pause = state.time_limit - state.run_time - margin
     if has_saved_work():
         logger.warning(f"SLURM job {job} is close to its time limit, and continues after it is requeued")
-        machine.query_slurm("scontrol", "requeue", job)
+        requeue(job)

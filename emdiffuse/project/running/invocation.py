@@ -124,7 +124,8 @@ class Invocation:
         """Whether jobs are submitted to a scheduler, or would be if this were not a dry run."""
         if self.is_dry_run:
             return self.may_submit and (
-                "mem_mb" in self._defaults or self._command_line.get("executor") not in LOCAL_EXECUTORS
+                "mem_mb" in self.default_resources
+                or self._command_line.get("executor") not in LOCAL_EXECUTORS
             )
         return self._executor_has("non_local_exec")
 
@@ -133,6 +134,24 @@ class Invocation:
         """Whether jobs are really submitted, by the plugin for SLURM."""
         plugin = self._workflow.executor_plugin
         return bool(plugin and plugin.name == "slurm")
+
+    @property
+    def is_for_slurm(self) -> bool:
+        """Whether the plugin for SLURM submits the jobs, or would if this were not a dry run."""
+        return self.uses_slurm or (self.submits and self._command_line.get("executor") == "slurm")
+
+    @cached_property
+    def profile_files(self) -> list[Path]:
+        """The files of the profiles, first the one that overrides the others."""
+        options = self._command_line
+        names = [
+            options.get("workflow_profile") or "profiles/default",
+            *reversed(options.get("profile") or ()),
+        ]
+        files = []
+        for path in map(Path, names):
+            files += [path] if path.is_file() else sorted(path.glob("*.yaml"))
+        return files
 
     @cached_property
     def slurm_settings(self) -> dict[str, Any]:
@@ -154,7 +173,9 @@ class Invocation:
         for profile in self._command_line.get("profile") or ():
             options = _options("--profile", str(profile), "--workflow-profile", "none")
             values |= _as_text(options.get("default_resources") or {})
-        return {key: values[key] for key in SITE_RESOURCES if key in values and key not in self._defaults}
+        return {
+            key: values[key] for key in SITE_RESOURCES if key in values and key not in self.default_resources
+        }
 
     @cached_property
     def limits(self) -> dict[str, str]:
@@ -169,7 +190,7 @@ class Invocation:
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
-        return self.site_resources | self._defaults | self.set_resources.get(rule, {})
+        return self.site_resources | self.default_resources | self.set_resources.get(rule, {})
 
     @property
     def has_own_groups(self) -> bool:
@@ -210,7 +231,8 @@ class Invocation:
         return _options(*sys.argv[1:]) if self.may_submit else {}
 
     @cached_property
-    def _defaults(self) -> dict[str, str]:
+    def default_resources(self) -> dict[str, str]:
+        """The values of ``--default-resources``."""
         return _as_text(self._workflow.resource_settings.default_resources or {})
 
     def _executor_has(self, setting: str) -> bool:

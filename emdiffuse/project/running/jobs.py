@@ -24,6 +24,8 @@ from emdiffuse.runtime.status import Status, earlier_log, status_file
 
 State = Literal["waiting", "submitted", "done", "failed"]
 REFUSED = "was refused by SLURM"
+NEVER_STARTS = "can never start"
+NOT_REQUEUED = "was preempted, and SLURM does not run it again"
 SLURM_STATES = {
     "TIMEOUT": "reached its time limit without saving any work; raise `runtime` of this rule in the profile",
     "OUT_OF_MEMORY": "ran out of memory; raise `mem_mb` of this rule in the profile",
@@ -58,8 +60,19 @@ class Job:
 
     @property
     def was_refused(self) -> bool:
-        """Whether the job failed because SLURM did not accept it."""
-        return REFUSED in self.reason
+        """Whether the job failed because SLURM did not accept it, or would not run it."""
+        return REFUSED in self.reason or self.is_stuck
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether the job was given up because waiting for it would never end."""
+        return NEVER_STARTS in self.reason or NOT_REQUEUED in self.reason
+
+    def runs_in(self, comment: str) -> bool:
+        """Return whether the job is, or is part of, the SLURM job with this comment."""
+        if not self.comment:
+            return False
+        return comment.startswith(self.comment) if self.group else comment == self.comment
 
     def has_started(self) -> bool:
         """Return whether the job has written to its log since it was submitted."""
@@ -99,6 +112,8 @@ class Job:
 
     def cause_of_failure(self, message: str, refusal: str = "") -> str:
         """Return one sentence on why the job failed: from its status, its executor, or sbatch's `refusal`."""
+        if self.is_stuck:  # its executor only knows that it was cancelled
+            return self.reason
         if error := self.status().error or next(self._full_disks(), ""):
             return error
         job = f"{self.name}: the job `{self.rule}`"

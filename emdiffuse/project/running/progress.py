@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Literal, NamedTuple, get_args
+from typing import Literal, get_args
 
 from tqdm import tqdm
 
@@ -26,9 +26,9 @@ from emdiffuse.project.running.jobs import Job, JobRecord, is_newer
 from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.restoration.output.written import completion
 from emdiffuse.restoration.planning.plan import Plan, read_plan
-from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import duration
+from emdiffuse.runtime.slurm.jobs import Queued, queued_jobs
 from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
 from emdiffuse.training.curve import latest_validation
 
@@ -42,15 +42,6 @@ MAX_LINES = 30
 ACQUIRING = ("acquire", "keep_every", "degrade")
 Key = tuple[str, str]
 """What a stage works on, and its rule."""
-
-
-class Queued(NamedTuple):
-    """A job in SLURM's queue."""
-
-    number: str
-    state: str
-    reason: str
-    comment: str
 
 
 @dataclass(frozen=True)
@@ -209,22 +200,15 @@ def _in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:
             record = layout.model(folder, job.name).with_name("run") / "job.json"
             number = str(json.loads(record.read_bytes())["job"])
     for queued in queue:
-        comment = queued.comment[: len(job.comment)] if job.group else queued.comment
-        if queued.number == number or (job.comment and comment == job.comment):
+        if queued.number == number or job.runs_in(queued.comment):
             return queued
     return None
 
 
 def _queue(folder: Path) -> list[Queued]:
     """Return the user's SLURM jobs that were submitted from a run's folder, or from one around it."""
-    text = machine.command_output("squeue", "--me", "--noheader", "--format=%i|%T|%r|%Z|%k") or ""
-    rows = (line.strip().split("|", 4) for line in text.splitlines() if line.count("|") >= 4)
     here = folder.resolve()
-    return [
-        Queued(number, state, why, comment)
-        for number, state, why, work, comment in rows
-        if here.is_relative_to(Path(work).resolve())
-    ]
+    return [queued for queued in queued_jobs() if here.is_relative_to(Path(queued.folder).resolve())]
 
 
 def disk_use(folder: Path, results: Path) -> dict[str, int]:

@@ -18,17 +18,16 @@ from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.project.estimation import workload
 from emdiffuse.project.rules import PARTS, RULES
+from emdiffuse.project.running.destinations import GPU_RULES, Destinations
 from emdiffuse.project.running.groups import SHORT_SECONDS, ShortJob, form_groups
 from emdiffuse.project.running.invocation import minutes_of
 from emdiffuse.project.running.jobs import Job
 from emdiffuse.project.running.run import Run
-from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training import slurm
 
 GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
-GPU_RULES = ("train", "restore")
 DRIVER_MB = 2000
 """Memory that CUDA's driver and libraries add to a process with a GPU."""
 CHOICES = {
@@ -53,6 +52,7 @@ class Scheduling:
     def __init__(self, run: Run) -> None:
         self.run, self.invocation, self.limits = run, run.invocation, dict[str, int]()
         self._members: dict[Hashable, Member | None] = {}
+        self.destinations = Destinations(run)
 
     @cached_property
     def workload(self) -> workload.Workload:
@@ -73,7 +73,7 @@ class Scheduling:
         """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`."""
 
         def count(rule: str) -> int:
-            return int(not (slurm.names_gpus(self._resources(rule)) or self._lacks_gpus(rule)))
+            return int(not (slurm.names_gpus(self._resources(rule)) or self.destinations.lacks_gpus(rule)))
 
         return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
 
@@ -83,14 +83,32 @@ class Scheduling:
         return any(given.get("launcher") == "submitit" for given in self.invocation.set_resources.values())
 
     def megabytes(self, rule: str, attempt: int, planned: int = 0) -> int:
-        """Return the memory that a job requests. It grows with each attempt, as far as a node has more."""
+        """Return the memory that a job requests. It grows with each attempt, as far as the site allows."""
         needed = planned or RULES[rule].megabytes
         if rule == "train":
             gpus = slurm.gpu_count({"gpu": self.gpus[rule]} | self._resources(rule))
             return gpus * (needed + DRIVER_MB) or needed
         driver = DRIVER_MB if rule == "restore" and self.workload.gpu else 0
-        largest = max((partition.megabytes for partition in self._partitions_of(rule)), default=0)
+        largest = self.destinations.most_megabytes(rule)
         return max(needed + driver, min(needed * attempt + driver, largest or sys.maxsize))
+
+    def site_resources(self, rule: str, memory: Callable[..., int]) -> dict[str, Any]:
+        """Return the resources of a rule that depend on the site; `memory` gives the planned memory."""
+
+        def per_core(wildcards: Any, input: Any, attempt: int, threads: int) -> int:
+            given = self._resources(rule)
+            set_for_rule = self.invocation.set_resources.get(self.run.name_of(rule), {}).get("mem_mb", "")
+            needed = int(set_for_rule) if set_for_rule.isdecimal() else memory(wildcards, input, attempt)
+            cores = threads
+            if rule == "train" and self.submits_training:
+                cores *= max(slurm.gpu_count({"gpu": self.gpus[rule]} | given), 1)
+            return max(int(default_per_core), math.ceil(needed / cores))
+
+        resources: dict[str, Any] = self.invocation.site_resources | self.destinations.open_resources(rule)
+        default_per_core = self.invocation.default_resources.get("mem_mb_per_cpu", "")
+        if self.invocation.may_submit and default_per_core.isdecimal():  # the plugin then ignores `mem_mb`
+            resources["mem_mb_per_cpu"] = per_core
+        return resources
 
     def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
         """Return what a submitted training requests, given the resources of its rule."""
@@ -111,9 +129,9 @@ class Scheduling:
         return min(minutes * attempt, self.time_limit(rule) or minutes * attempt)
 
     def time_limit(self, rule: str) -> int | None:
-        """Return the longest time that the jobs of a rule may request, by the profile and the partitions."""
+        """Return the longest time that the jobs of a rule may request, by the profile and the site."""
         given = (self.invocation.limits | self._resources(rule)).get("time_limit", "0")
-        limits = [minutes_of(given), *(partition.minutes for partition in self._partitions_of(rule))]
+        limits = [minutes_of(given), self.destinations.most_minutes(rule)]
         return min(filter(None, limits), default=None)
 
     def require_valid_resources(self) -> None:
@@ -131,23 +149,30 @@ class Scheduling:
                     raise ConfigError(f"resource `{name}`: '{given[name]}' is not valid; give {description}")
 
     def check_requests(self, jobs: Mapping[int, Job]) -> Iterator[str]:
-        """Refuse requests that would fail after the wait in the queue, and yield warnings about others."""
+        """Refuse requests that would fail or wait forever, and yield warnings about others."""
         examples = {job.rule: number for number, job in jobs.items() if job.state != "done"}
+        if self.invocation.is_for_slurm:
+            submitted = [rule for rule in examples if not self._is_local(rule)]
+            yield from self.destinations.check(
+                {rule: self._planned_resources(examples[rule]) for rule in submitted}
+            )
         for rule, number in examples.items():
             if self.invocation.uses_slurm:
                 slurm.require_accepted_by_plugin(self.run.planned[number].resources())
             minutes, limit = self._set_runtime(rule), self.time_limit(rule)
             if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
                 yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
-            others = [name for name, partition in self._partitions.items() if partition.gpus]
-            if rule in GPU_RULES and others and self._lacks_gpus(rule) and "gpu" not in self._resources(rule):
-                yield (
-                    f"The rule {rule} runs without a GPU, as its partition has none; to use one, add "
-                    f"`--set-resources {self.run.name_of(rule)}:slurm_partition={others[0]}`"
-                )
+            yield from self.destinations.remarks(rule)
         for number, job in jobs.items():
             if job.rule == "train" and job.state != "done":
                 yield from self._check_training(job.name, self.run.planned[number].resources())
+
+    def _planned_resources(self, number: int) -> dict[str, Any]:
+        """Return the resources with which a job is submitted."""
+        resources = dict(self.run.planned[number].resources().items())
+        if resources.get("launcher") == "submitit":
+            resources["runtime"] = self.training_request(resources, 1)["minutes"]
+        return resources
 
     def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
         per_node, nodes = max(slurm.gpu_count(resources), 1), 1
@@ -241,40 +266,18 @@ class Scheduling:
 
     def _kind(self, rule: str) -> tuple[object, ...]:
         """Return the resources that the jobs of a group share: all but memory, disk and time."""
-        resources = sorted(self._resources(rule).items())
+        resources = sorted((self._resources(rule) | self.destinations.chosen(rule)).items())
         shared = (item for item in resources if not item[0].startswith(("mem", "disk", "runtime")))
         return rule in GPU_RULES, *shared
 
     def _resources(self, rule: str) -> dict[str, str]:
-        """Return the resources that the profile gives to a rule. Its own `gpu` overrides a default."""
-        name = self.run.name_of(rule)
-        given = self.invocation.resources(name)
-        if rule in GPU_RULES and "gpu" not in self.invocation.set_resources.get(name, {}):
-            given.pop("gpu", None)
-        return given
+        return self.destinations.given(rule)
 
     def _set_runtime(self, rule: str) -> str:
         return self.invocation.set_resources.get(self.run.name_of(rule), {}).get("runtime", "")
 
     def _frozen(self, key: str, compute: Callable[[], Any]) -> Any:
         return self.invocation.snapshot.frozen(f"{key} of {self.run.folder}", compute)
-
-    def _lacks_gpus(self, rule: str) -> bool:
-        partitions = self._partitions_of(rule)
-        return bool(partitions) and not any(partition.gpus for partition in partitions)
-
-    def _partitions_of(self, rule: str) -> list[machine.Partition]:
-        """Return the partitions of a rule's jobs, as far as they are known."""
-        if names := self._resources(rule).get("slurm_partition"):
-            return [self._partitions[name] for name in names.split(",") if name in self._partitions]
-        if self._partitions and self.invocation.slurm_settings.get("partition_config"):  # the plugin chooses
-            return []
-        return [partition for partition in self._partitions.values() if partition.default]
-
-    @cached_property
-    def _partitions(self) -> dict[str, machine.Partition]:
-        asks = self.invocation.is_main and self.invocation.submits
-        return {partition.name: partition for partition in machine.partitions()} if asks else {}
 
     @cached_property
     def _local_rules(self) -> list[str]:

@@ -50,7 +50,6 @@ def save_volume(path, values):
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch, specimen):
-    monkeypatch.setattr(machine, "partitions", list)
     monkeypatch.setattr(machine, "gpus", list)
     monkeypatch.chdir(tmp_path)
     save_volume("a.tif", specimen[:8:2, :40, :40])

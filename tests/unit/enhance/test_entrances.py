@@ -16,7 +16,6 @@ from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import weights_hash
 from emdiffuse.project.completion import complete
-from emdiffuse.runtime import machine
 from emdiffuse.stores.provenance import read_link
 
 pytestmark = pytest.mark.slow
@@ -89,7 +88,6 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     run("export", tmp_path / "raw.tif", path := tmp_path / name)
     monkeypatch.setattr("emdiffuse.acquisition.repair.MAX_SLICES", 4)  # as for a large volume
     monkeypatch.setattr("emdiffuse.acquisition.on_demand.PART", 4)
-    monkeypatch.setattr(machine, "partitions", list)
     requests = []
     monkeypatch.setattr("emdiffuse.viewing.view", lambda *arguments: requests.append(arguments[-1]))
 

@@ -21,7 +21,6 @@ from emdiffuse.runtime.errors import DataError
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(machine, "partitions", list)
     monkeypatch.setattr(machine, "gpus", list)
     monkeypatch.chdir(tmp_path)
 

@@ -14,7 +14,6 @@ from emdiffuse.runtime import machine
 def project(tmp_path, specimen, monkeypatch):
     """Return a function that writes a project for the GPUs that the driver lists and PyTorch can use."""
     tifffile.imwrite(tmp_path / "block.tif", np.asarray(specimen[:18:3]))
-    monkeypatch.setattr(machine, "partitions", list)
 
     def write(listed, usable):
         monkeypatch.setattr(machine, "gpus", lambda: ["Quadro P4000"] * listed)

@@ -7,7 +7,7 @@ import pytest
 
 from emdiffuse.project.running import events
 from emdiffuse.project.running.jobs import Job
-from emdiffuse.runtime import machine
+from emdiffuse.runtime.slurm import commands
 
 
 @pytest.mark.parametrize(
@@ -32,13 +32,13 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
             f"JobId=7 Restarts={restarts} RunTime={minutes // 60}:{minutes % 60}:{seconds} TimeLimit={limit}"
         )
 
-    monkeypatch.setattr(machine, "query_slurm", slurm)
+    monkeypatch.setattr(commands, "insist", slurm)
     monkeypatch.setattr(time, "sleep", pauses.append)
     (tmp_path / file).parent.mkdir(parents=True)
     (tmp_path / file).touch()
     job = Job("acquire", {"dataset": "a"}, [], "")
     events.watch("7", lambda: events.has_new_files(job.work_folders(tmp_path), since=0))
-    assert requeues == ([machine.slurm_seconds(limit) - 60] if requeued else [])
+    assert requeues == ([commands.parse_seconds(limit) - 60] if requeued else [])
 
 
 def test_steps_of_a_job_leave_the_watching_to_its_first_process(monkeypatch):

@@ -6,21 +6,21 @@ import pytest
 import tifffile
 import yaml
 from helpers import ROOT
+from slurm_answers import answer
 from snakemake.profiles import ProfileConfigFileParser
 from snakemake.resources import Resources
 
 from emdiffuse.config import read_config
+from emdiffuse.project.creation.cluster import Cluster
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
-from emdiffuse.project.creation.write import Cluster, local_profile, slurm_profile
-from emdiffuse.runtime import machine
+from emdiffuse.project.creation.write import local_profile, slurm_profile
 
 DENOISER = GivenModel("emdiffuse-n", "emdiffuse-n")
 
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(machine, "partitions", list)
     monkeypatch.chdir(tmp_path)
 
 
@@ -79,12 +79,7 @@ gpu|1-00:00:00|gpu:2|48+
 
 @pytest.mark.parametrize(("cores", "threads"), [(16, 4), (128, 8), (2, 1)])
 def test_gpu_jobs_get_their_share_of_the_cores(cores, threads, specimen, tmp_path, monkeypatch):
-    partitions = machine.parse_partitions(SINFO.format(cores=cores))
-    assert [(one.name, one.gpus, one.minutes) for one in partitions] == [
-        ("cpu", (), 240),
-        ("gpu", ("", "a100"), 1440),
-    ]
-    monkeypatch.setattr(machine, "partitions", lambda: partitions)
+    answer(monkeypatch, {"sinfo": SINFO.format(cores=cores)})
     tifffile.imwrite("scan.tif", specimen[0, :64, :64])
     initialise(tmp_path, InitOptions(("scan.tif",), ((4, 4, 4),), model=DENOISER))
     profile = yaml.safe_load((tmp_path / "profiles/slurm/profile.yaml").read_text())

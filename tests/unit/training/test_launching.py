@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -23,12 +24,12 @@ from emdiffuse.config.settings import parse
 from emdiffuse.registration.stacks.alignment_check import NotAligned
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.interruption import Interrupted
-from emdiffuse.runtime.machine import is_preempted, requeue_if_preempted
 from emdiffuse.runtime.progress import setup
+from emdiffuse.runtime.slurm.jobs import JobState, is_preempted, parse_job, requeue_if_preempted
 from emdiffuse.training import launch, submission
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.parallel import Ranks
-from emdiffuse.training.slurm import JobState, Log, failure, parse_job, sbatch_options
+from emdiffuse.training.slurm import Log, failure, sbatch_options
 from emdiffuse.training.submission import Resources
 
 SETTINGS = {
@@ -149,6 +150,7 @@ def test_slurm_job_state_is_parsed():
         (job("NODE_FAIL", "NodeDown", "1:0"), "node.*lost"),
         (job("TIMEOUT", "TimeLimit", "0:15"), "`runtime`"),
         (job("PENDING", "launch_failed_requeued_held"), "launch_failed_requeued_held"),
+        (job("PENDING", "QOSMaxWallDurationPerJobLimit"), "never start.*`time_limit`"),
     ],
 )
 def test_job_outcome_is_described(state, said):
@@ -262,6 +264,38 @@ def test_preempted_job_is_resubmitted(store, stand_in, tmp_path, monkeypatch):
     assert "--requeue" in script and "wckey" not in script
     sbatch = submission._submit(work, Resources(extra="--wckey=lab"))
     assert sbatch == "7" and "--wckey=lab" in (tmp_path / "submitted").read_text()
+
+
+@pytest.mark.parametrize(
+    ("state", "partition", "is_replaced"),
+    [("PENDING", "gpu", False), ("PENDING", "other", True), ("RUNNING", "other", False)],
+)
+@pytest.mark.parametrize("has_request", [True, False], ids=["recorded", "of an earlier version"])
+def test_waiting_job_is_replaced_if_its_request_has_changed(
+    store, stand_in, tmp_path, monkeypatch, state, partition, is_replaced, has_request
+):
+    stand_in(state, " Partition=gpu TimeLimit=01:00:00")
+    cancelled = []
+    monkeypatch.setattr(submission.slurm, "cancel", cancelled.append)
+    work = TrainingJob(store, Model.model_validate(SETTINGS), "m", tmp_path / "m")
+    submission._attach_or_submit(work, Resources(partition="gpu"))
+    if not has_request:
+        record = json.loads((work.run / "job.json").read_text())
+        del record["request"]
+        (work.run / "job.json").write_text(json.dumps(record))
+    assert submission._attach_or_submit(work, Resources(partition=partition)) == ("7", is_replaced)
+    assert cancelled == (["7"] if is_replaced else [])
+
+
+def test_training_waits_while_the_queue_is_full(store, stand_in, tmp_path, monkeypatch):
+    stand_in()
+    refusal = "echo 'sbatch: error: AssocMaxSubmitJobLimit' >&2; exit 1"
+    script = f"[ -e {tmp_path}/room ] || {{ {refusal}; }}\necho Submitted batch job 7"
+    (tmp_path / "sbatch").write_text(f"#!/bin/sh\n{script}\n")
+    monkeypatch.setattr(submission, "time", SimpleNamespace(sleep=lambda _: (tmp_path / "room").touch()))
+    work = TrainingJob(store, Model.model_validate(SETTINGS), "m", tmp_path / "m")
+    assert submission._wait_for_room(work, Resources(), SimpleNamespace(number=0)) == ("7", True)
+    assert (tmp_path / "room").exists()
 
 
 def test_preemption_grace_time_is_distinguished_from_other_signals(stand_in):

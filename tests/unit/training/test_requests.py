@@ -10,6 +10,7 @@ import snakemake_executor_plugin_slurm as plugin
 import snakemake_executor_plugin_slurm_jobstep as jobstep
 
 from emdiffuse.config import Model
+from emdiffuse.runtime.slurm.jobs import parse_job
 from emdiffuse.training import slurm, submission
 from emdiffuse.training.launch import TrainingJob
 
@@ -61,6 +62,13 @@ def test_every_setting_of_the_plugin_is_passed_on_or_named(submit, field):
     assert f"--{field.name}" in options or options != submit({}, {}) or slurm.not_passed_on({}, settings)
 
 
+def test_job_gets_the_environment_whatever_the_site_exports(submit, tmp_path, monkeypatch):
+    monkeypatch.setenv("SBATCH_EXPORT", "NONE")
+    with (tmp_path / "sbatch").open("a") as script:
+        script.write('[ -z "$SBATCH_EXPORT" ]\n')
+    assert "--export=ALL" in submit({}, {})
+
+
 def test_gpus_in_gres_get_one_task_each(submit):
     options = submit({"gres": "gpu:a100:2", "gpu": 0}, {})
     assert {"--gres=gpu:a100:2", "--ntasks-per-node=2"} <= set(options) and "--gpus" not in str(options)
@@ -77,4 +85,4 @@ def test_extra_option_may_have_its_value_in_the_next_word():
 
 def test_job_that_failed_in_its_grace_time_counts_as_preempted():
     line = "JobName=a JobState=FAILED PreemptEligibleTime=2026-01-01T00:00:00 PreemptTime={}"
-    assert [slurm.parse_job(line.format(at)).preempted for at in ("None", "2026-01-01")] == [False, True]
+    assert [parse_job(line.format(at)).preempted for at in ("None", "2026-01-01")] == [False, True]

@@ -1,0 +1,123 @@
+"""Run SLURM's commands, and read the notations of their output.
+
+Only text output is used, as the schema of ``--json`` changes with every version and many sites lack it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import time
+
+PATIENCE = 10.0
+"""Seconds after which a command counts as silent."""
+DISPLAY_VARIABLES = ("SINFO_", "SQUEUE_", "SCANCEL_", "SLURM_TIME_FORMAT")
+"""The beginnings of environment variables with which users filter or format the output."""
+MEGABYTES = {"K": 2**-10, "M": 1, "G": 2**10, "T": 2**20, "P": 2**30}
+
+
+def run(
+    *command: str, cluster: str = "", seconds: float = PATIENCE
+) -> subprocess.CompletedProcess[str] | None:
+    """Run a command for this or another `cluster`; return None if it is missing or silent."""
+    environment = {key: value for key, value in os.environ.items() if not key.startswith(DISPLAY_VARIABLES)}
+    if cluster:
+        environment["SLURM_CLUSTERS"] = cluster
+    try:
+        return subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            env=environment,
+            timeout=seconds,
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+
+
+def output(*command: str, cluster: str = "", seconds: float = PATIENCE) -> str | None:
+    """Return the output of a command, or None if it is missing, fails or is silent."""
+    process = run(*command, cluster=cluster, seconds=seconds)
+    if process is None or process.returncode:
+        return None
+    return process.stdout
+
+
+def insist(*command: str) -> str | None:
+    """Return the output of one of three attempts, since a busy controller briefly refuses requests."""
+    for pause in (1, 1, 0):
+        answer = output(*command)
+        if answer is not None:
+            return answer
+        time.sleep(pause)
+    return None
+
+
+def parse_record(line: str) -> dict[str, str]:
+    """Parse a line of ``scontrol --oneliner``. Free text, which may look like a field, comes last in it."""
+    record: dict[str, str] = {}
+    for key, value in re.findall(r"(?:^|\s)(\w+)=(\S*)", line):
+        record.setdefault(key, value)
+    return record
+
+
+def parse_settings(text: str) -> dict[str, str]:
+    """Parse the output of ``scontrol show config``."""
+    return {key: value.strip() for key, value in re.findall(r"(?m)^(\w+) *= *(.*)", text)}
+
+
+def parse_table(text: str, columns: tuple[str, ...]) -> list[dict[str, str]]:
+    """Parse lines of fields between bars, and skip others, such as those that name a cluster."""
+    rows = [line.strip().split("|", len(columns) - 1) for line in text.splitlines()]
+    return [dict(zip(columns, row, strict=True)) for row in rows if len(row) == len(columns)]
+
+
+def parse_names(text: str) -> tuple[str, ...]:
+    """Parse a list with commas. SLURM has several words for a list that restricts nothing."""
+    if text in ("", "ALL", "N/A", "(null)", "none"):
+        return ()
+    return tuple(text.split(","))
+
+
+def parse_seconds(text: str) -> int | None:
+    """Parse a time, [days-]hours:minutes:seconds with leading parts omitted; None if it is unlimited."""
+    days, dash, clock = text.rpartition("-")
+    parts = clock.split(":")
+    if not all(part.isdecimal() for part in (*parts, days or "0")):
+        return None
+    numbers = [int(part) for part in parts]
+    hours, minutes, seconds = (*numbers, 0, 0)[:3] if dash else (0, 0, *numbers)[-3:]
+    return ((int(days or 0) * 24 + hours) * 60 + minutes) * 60 + seconds
+
+
+def parse_minutes(text: str) -> int | None:
+    """Parse a time limit; None if there is none."""
+    seconds = parse_seconds(text)
+    return None if seconds is None else seconds // 60
+
+
+def parse_amounts(text: str) -> dict[str, int]:
+    """Parse trackable resources, such as ``cpu=4,mem=62.50G,gres/gpu:a100=1``. Memory is in megabytes."""
+    amounts = {}
+    for name, number, unit in re.findall(r"([^,=\s]+)=(\d+(?:\.\d+)?)([KMGTP]?)", text):
+        factor = MEGABYTES[unit] if unit else 1
+        if unit and name != "mem":  # a count, in which K stands for 1024
+            factor *= 2**20
+        amounts[name] = int(float(number) * factor)
+    return amounts
+
+
+def parse_gpus(resources: str) -> dict[str, int]:
+    """Return the number of GPUs by type in generic resources such as ``gpu:a100:4(S:0,1),gpumem:80G``."""
+    counts: dict[str, int] = {}
+    for resource in re.sub(r"\(.*?\)", "", resources).split(","):
+        name, *parts = (part for part in resource.split(":") if part != "no_consume")
+        if name != "gpu":
+            continue
+        has_count = bool(parts) and parts[-1].isdecimal()
+        count = int(parts.pop()) if has_count else 1
+        model = parts[0] if parts else ""
+        counts[model] = counts.get(model, 0) + count
+    return counts

@@ -1,0 +1,137 @@
+"""The states of jobs, and what their reasons for waiting mean.
+
+Conventions
+-----------
+* SLURM lists a job until some minutes after its end (MinJobAge in slurm.conf).
+* Accounting (sacct) is never used: many clusters have none, and it would wait forever.
+* The reasons are those of https://slurm.schedmd.com/job_reason_codes.html.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from emdiffuse.runtime.errors import LaunchError
+from emdiffuse.runtime.slurm import commands
+
+LASTING_REASONS = {
+    r"(QOS|Assoc)Max(WallDuration|\w+Minutes)PerJob|PartitionTimeLimit": "lower `time_limit` or `runtime`",
+    r"(QOS|Assoc)MaxGRESPer(Job|Node)|QOSMinGRES": "change `gpu` or `slurm_partition`",
+    r"(QOS|Assoc)MaxCpuPer(Job|Node)|QOSMinCpu": "change `set-threads`",
+    r"(QOS|Assoc)MaxMem(ory)?Per(Job|Node)|QOSMinMemory|MaxMemPerLimit": "change `mem_mb`",
+    r"(QOS|Assoc)MaxNodePerJob|QOSMinNode": "change `nodes`",
+    r"(QOS|Assoc)Max\w+Per(Job|Node)|QOSMin": "change `set-threads`, `mem_mb` or `gpu`",
+    r"AccountNotAllowed|InvalidAccount|Job's.account.not": "change `slurm_partition` or `slurm_account`",
+    r"QOSNotAllowed|InvalidQOS|Job's.QOS.not": "change `slurm_partition` or `qos`",
+    r"PartitionConfig|BadConstraints": "change `slurm_partition`, `constraint` or the size of the job",
+    r"ReservationDeleted": "remove `slurm-reservation`",
+    r"DependencyNeverSatisfied": "remove the dependency from `slurm_extra`",
+    r"launch.failed.requeued.held|JobHoldMaxRequeue": "list faulty nodes in `slurm-exclude-failed-nodes`",
+}
+"""The beginnings of reasons that waiting does not end, with the remedy in a profile."""
+FULL_QUEUE = re.compile(r"\w*(?:Max|Grp)SubmitJob\w*")
+"""The reasons with which sbatch refuses a job while too many are in the queue."""
+OWN_JOBS = re.compile(r"QOSMax\w+PerUser|AssocMax(Submit)?Job")
+"""The reasons that only the end of the user's own jobs removes."""
+
+
+@dataclass(frozen=True)
+class JobState:
+    """The state of a job as reported by scontrol. Its times are in seconds."""
+
+    name: str
+    state: str
+    reason: str
+    nodes: str
+    exit_code: str
+    restarts: int
+    preempted: bool = False
+    partition: str = ""
+    time_limit: int | None = None
+    run_time: int | None = None
+
+
+class Queued(NamedTuple):
+    """A job as listed by squeue, with the `folder` from which it was submitted."""
+
+    number: str
+    state: str
+    partition: str
+    reason: str
+    folder: str
+    comment: str
+
+
+def parse_job(text: str) -> JobState:
+    """Parse a line of ``scontrol --oneliner show job``."""
+    record = commands.parse_record(text)
+    return JobState(
+        name=record.get("JobName", ""),
+        state=record.get("JobState", ""),
+        reason=record.get("Reason", ""),
+        nodes=record.get("NodeList", "").replace("(null)", ""),
+        exit_code=record.get("ExitCode", ""),
+        restarts=int(record.get("Restarts", 0)),
+        preempted=record.get("PreemptTime", "")[:1].isdecimal(),
+        partition=record.get("Partition", ""),
+        time_limit=commands.parse_seconds(record.get("TimeLimit", "")),
+        run_time=commands.parse_seconds(record.get("RunTime", "")),
+    )
+
+
+def query_job(job: str) -> JobState | None:
+    """Return the state of a job, or None if SLURM does not know it."""
+    process = commands.run("scontrol", "--oneliner", "show", "job", job, seconds=60)
+    if process is None:
+        raise LaunchError(f"SLURM does not respond about job {job}")
+    if process.returncode and "Invalid job id" in process.stderr:
+        return None
+    if process.returncode or "JobState=" not in process.stdout:
+        raise LaunchError(f"SLURM does not respond about job {job}: {process.stderr.strip()}")
+    return parse_job(process.stdout)
+
+
+def own_state(job: str) -> JobState:
+    """Return the state of the enclosing job; it is empty if SLURM does not respond."""
+    return parse_job(commands.insist("scontrol", "--oneliner", "show", "job", job) or "")
+
+
+def queued_jobs(cluster: str = "", states: str = "") -> list[Queued]:
+    """Return the user's unfinished jobs, or those in some `states`."""
+    options = [f"--states={states}"] if states else []
+    text = commands.output(
+        "squeue", "--me", "--noheader", "--format=%i|%T|%P|%r|%Z|%k", *options, cluster=cluster
+    )
+    return [Queued(**row) for row in commands.parse_table(text or "", Queued._fields)]
+
+
+def remedy_for(reason: str, partition: str) -> str | None:
+    """Return what to change if a pending job can never start, or None if it may."""
+    if "," in partition:  # the reason may concern only one of them
+        return None
+    return next((remedy for pattern, remedy in LASTING_REASONS.items() if re.match(pattern, reason)), None)
+
+
+def is_preempted(job: str) -> bool:
+    """Return whether a job has been preempted and is in its grace period."""
+    state = own_state(job)
+    # SLURM reports SIGNALING until all nodes have confirmed the signal.
+    return state.preempted and state.state in ("RUNNING", "SIGNALING")
+
+
+def requeue(job: str) -> None:
+    """Put a running job back into the queue."""
+    commands.insist("scontrol", "requeue", job)
+
+
+def requeue_if_preempted() -> None:
+    """Requeue the enclosing job if it is in its grace period.
+
+    SLURM would treat a job that exits by itself as failed, and not run it again.
+    """
+    job = os.environ.get("SLURM_JOB_ID")
+    if job and is_preempted(job):
+        requeue(job)

@@ -1,0 +1,201 @@
+"""Choose where a job goes if the user has not said so, and find what would keep it from ever starting."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from math import ceil, inf
+from typing import Literal, NamedTuple
+
+from emdiffuse.runtime.slurm.site import GPU, Access, Site
+from emdiffuse.runtime.wording import plural
+
+Key = Literal["partition", "account", "qos", "gpu_model", "gpus", "nodes", "cores", "megabytes", "minutes"]
+
+
+@dataclass(frozen=True)
+class Request:
+    """What a job requests. Sizes are per node, and what is empty or 0 is left to SLURM."""
+
+    partition: str = ""
+    account: str = ""
+    qos: str = ""
+    gpu_model: str = ""
+    gpus: int = 0
+    nodes: int = 1
+    cores: int = 0
+    megabytes: int = 0
+    minutes: int = 0
+
+
+class Obstacle(NamedTuple):
+    """The `reason` why a job cannot start, the `key` to change, and the `values` that would work, if any."""
+
+    key: Key
+    reason: str
+    values: str
+
+
+def with_login_defaults(request: Request) -> Request:
+    """Add the account and the QOS that sbatch takes from the environment."""
+    account = request.account or os.environ.get("SBATCH_ACCOUNT", "")
+    qos = request.qos or os.environ.get("SBATCH_QOS", "")
+    return replace(request, account=account, qos=qos)
+
+
+def suitable_partitions(site: Site, request: Request) -> list[str]:
+    """Return the partitions that suit a job with or without GPUs, the most natural choice first."""
+    usual_name = "gpu" if request.gpus else "cpu"
+
+    def rank(access: Access) -> tuple[object, ...]:
+        partition = access.partition
+        is_usual = partition.name == usual_name
+        # Where all nodes have GPUs, the one that is named after them is still meant for them.
+        preferred = (is_usual, partition.is_default) if request.gpus else (partition.is_default, is_usual)
+        wastes_gpus = not request.gpus and bool(partition.gpu_models)
+        unpreferred = [not is_preferred for is_preferred in preferred]
+        return access.is_doubtful, unpreferred, wastes_gpus, partition.preempts, -(access.minutes or inf)
+
+    accesses = _suitable(site, replace(request, partition=""))
+    ordinary = [access for access in accesses if not access.partition.is_special]
+    with_model = [access for access in ordinary if request.gpu_model in access.partition.gpu_models]
+    if request.gpu_model and with_model:
+        ordinary = with_model
+    return list(dict.fromkeys(access.partition.name for access in sorted(ordinary, key=rank)))
+
+
+def completed(site: Site, request: Request) -> Request:
+    """Fill in the account and the partition, and the QOS if the default does not work but one other does."""
+    if not request.account:
+        accounts = site.accounts
+        request = replace(request, account=accounts[0] if len(accounts) == 1 else site.default_account)
+    is_routed = site.rewrites_jobs and not site.default_partition
+    if not (request.partition or is_routed):
+        request = replace(request, partition=next(iter(suitable_partitions(site, request)), ""))
+    if request.partition and not request.qos:
+        accesses = _suitable(site, request)
+        if len(accesses) == 1 and not accesses[0].has_default_qos:
+            request = replace(request, qos=accesses[0].qos)
+    return request
+
+
+def granted(site: Site, request: Request) -> list[Access]:
+    """Return the access that SLURM would give a request, in each of its partitions that admits it."""
+    account = request.account or site.default_account
+    if site.associations and not account:
+        return []
+    found = []
+    for name in _partition_names(site, request):
+        accesses = site.accesses(name, account, request.qos)
+        found += [access for access in accesses if request.qos or access.has_default_qos]
+    return found
+
+
+def find_obstacle(site: Site, request: Request) -> Obstacle | None:
+    """Return why a job could never start, if the site shows a reason."""
+    if not site.partitions:
+        return None
+    names = _partition_names(site, request)
+    unknown = [name for name in names if name not in site.partitions]
+    if unknown:
+        return _other_partition(site, request, f"this cluster has no partition {unknown[0]}")
+    if not names and site.rewrites_jobs:
+        return None
+    accesses = granted(site, request)
+    if not accesses:
+        return _refusal(site, request)
+    obstacles = [next(_excesses(site, request, access), None) for access in accesses]
+    return obstacles[0] if all(obstacles) else None
+
+
+def _partition_names(site: Site, request: Request) -> list[str]:
+    names = request.partition or site.default_partition
+    return names.split(",") if names else []
+
+
+def _suitable(site: Site, request: Request) -> list[Access]:
+    accesses = site.accesses(request.partition, request.account or site.default_account, request.qos)
+    return [access for access in accesses if access.suits(bool(request.gpus))]
+
+
+def _refusal(site: Site, request: Request) -> Obstacle:
+    """Return why a request is not admitted. Its partition is kept if another QOS or account opens it."""
+    account = request.account or site.default_account
+    if site.associations and account.lower() not in site.accounts:
+        reason = f"you cannot charge the account {account}" if account else "you have no default account"
+        return Obstacle("account", reason, either(site.accounts))
+    names = _partition_names(site, request)
+    if not names:
+        return _other_partition(site, request, "this cluster has no default partition")
+    partition = names[0]
+    if same_account := site.accesses(partition, account):
+        qos = f"the QOS {request.qos}" if request.qos else "your default QOS"
+        reason = f"you cannot use {qos} in the partition {partition}"
+        return Obstacle("qos", reason, _names(access.qos for access in same_account))
+    if not site.partitions[partition].accepts_jobs:
+        return _other_partition(site, request, f"the partition {partition} accepts no jobs")
+    if any_account := site.accesses(partition):
+        reason = f"the partition {partition} is not open to the account {account}"
+        return Obstacle("account", reason, _names(access.account for access in any_account))
+    return _other_partition(site, request, f"the partition {partition} is not open to you")
+
+
+def _excesses(site: Site, request: Request, access: Access) -> Iterator[Obstacle]:
+    """Yield the ways in which a request does not fit into the limits of an access."""
+    where = f"the partition {access.partition.name}"
+    if not access.suits(bool(request.gpus)):
+        reason = f"{where} offers you no GPU" if request.gpus else f"{where} is only for jobs with a GPU"
+        others = _suitable(site, replace(request, partition=access.partition.name, qos=""))
+        if others:
+            yield Obstacle("qos", f"{reason} with the QOS {access.qos}", _names(one.qos for one in others))
+        elif request.gpus and not suitable_partitions(site, request):
+            yield Obstacle("gpus", reason, "0")
+        else:
+            yield _other_partition(site, request, reason)
+    gpu = GPU
+    if request.gpus and request.gpu_model:
+        gpu = f"{GPU}:{request.gpu_model}"
+        models = [model for model in access.partition.gpu_models if model and access.most(f"{GPU}:{model}")]
+        if request.gpu_model not in models:
+            yield Obstacle(
+                "gpu_model", f"{where} offers you no GPU of the type {request.gpu_model}", either(models)
+            )
+    if access.most_nodes is not None and request.nodes > access.most_nodes:
+        reason = f"{where} allows you {plural(access.most_nodes, 'node')}"
+        yield Obstacle("nodes", reason, f"at most {access.most_nodes}")
+    if access.minutes and request.minutes > access.minutes:
+        reason = f"{where} allows you {plural(access.minutes, 'minute')}"
+        yield Obstacle("minutes", reason, f"at most {access.minutes}")
+    sizes: list[tuple[Key, str, int, str]] = [
+        ("gpus", GPU, request.gpus, "GPU"),
+        ("gpus", gpu, request.gpus, "GPU"),
+        ("cores", "cpu", request.cores, "core"),
+        ("megabytes", "mem", request.megabytes, "megabyte"),
+    ]
+    for key, resource, amount, unit in sizes:
+        most = access.most(resource, request.nodes)
+        least = ceil(access.least(resource) / request.nodes)
+        if most is not None and amount > most:
+            yield Obstacle(key, f"{where} allows you {plural(most, unit)} per node", f"at most {most}")
+        if 0 < amount < least:
+            yield Obstacle(key, f"{where} requires {plural(least, unit)} per node", f"at least {least}")
+
+
+def _other_partition(site: Site, request: Request, reason: str) -> Obstacle:
+    names = suitable_partitions(site, request)
+    if not names and request.gpus:
+        names = suitable_partitions(site, replace(request, gpus=0))
+        reason += ", and you may use none with GPUs"
+    return Obstacle("partition", reason, either(names))
+
+
+def either(names: Sequence[str]) -> str:
+    """Return alternatives, such as "a, b or c"."""
+    if len(names) < 2:
+        return "".join(names)
+    return f"{', '.join(names[:-1])} or {names[-1]}"
+
+
+def _names(names: Iterable[str]) -> str:
+    return either(sorted(set(names)))

@@ -1,0 +1,115 @@
+"""Runs that meet the rules of a site: a full queue, jobs that never start, and no accounting."""
+
+import subprocess
+import sys
+
+import pytest
+import tifffile
+import yaml
+from helpers import ROOT
+from jobs import finished, run, state, submit, wait_until
+
+from emdiffuse.runtime.slurm.site import ask_site
+
+WITHOUT_ACCOUNTING = "/tmp/emdiffuse-slurm/plain/slurm.conf"
+ALONE = ("--resources", "group_minutes=0")
+
+
+@pytest.fixture
+def start(cluster, commands, specimen, tmp_path):
+    """A function that starts Snakemake to convert two datasets, with the log in ``log.txt``."""
+    tifffile.imwrite(tmp_path / "raw.tif", specimen[0, :64, :64])
+    dataset = {"source": "raw.tif", "voxel_size": {"z": 4, "y": 4, "x": 4}, "images": True}
+    config = {
+        "datasets": {"a": dataset, "b": dict(dataset, invert=True)},
+        "models": {"m": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}},
+        "restorations": [{"dataset": name, "model": "m"} for name in "ab"],
+    }
+    (tmp_path / "config.yaml").write_text(yaml.safe_dump(config))
+    started = []
+
+    def snakemake(*options, program=("snakemake",), **variables):
+        command = [*program, "--snakefile", ROOT / "workflow/Snakefile", "--configfile", "config.yaml"]
+        command += ["--profile", ROOT / "profiles/slurm", "--until", "acquire"]
+        command += ["--slurm-init-seconds-before-status-checks", "2", "--seconds-between-status-checks", "2"]
+        environment = {name: value for name, value in commands.items() if name != "SLURM_CONF"} | variables
+        with (tmp_path / "log.txt").open("w") as log:
+            process = subprocess.Popen(
+                [*command, *options], cwd=tmp_path, env=environment, stderr=log, stdout=log
+            )
+        started.append(process)
+        return process
+
+    yield snakemake
+    for process in started:
+        process.kill()
+
+
+@pytest.fixture
+def log(tmp_path):
+    return (tmp_path / "log.txt").read_text
+
+
+def converted(folder):
+    return len(list(folder.glob("results/acquired/*/zarr.json")))
+
+
+def test_limits_of_the_real_cluster_are_read(cluster):
+    site = ask_site()
+    assert not site.accesses("owner")
+    (gpu,) = site.accesses("gpu", "lab7")
+    assert (gpu.minutes, gpu.most("gres/gpu"), gpu.most("cpu"), gpu.most_nodes) == (240, 1, 2, 2)
+    assert site.accesses("few", "lab7")[0].total("queued") == 1
+
+
+def test_full_queue_means_waiting(start, log, tmp_path):
+    other = submit("true", tmp_path, "--partition=few", "--hold")
+    try:
+        workflow = start(*ALONE, "--retries", "0", "--default-resources", "slurm_partition=few")
+        wait_until(lambda: workflow.poll() is not None or "queue is full" in log(), 180, "the run waits")
+    finally:
+        run("scancel", other)
+    assert workflow.wait(400) == 0 and converted(tmp_path) == 2, log()
+
+
+def test_job_that_can_never_start_ends_the_run_with_advice(start, log):
+    workflow = start("--default-resources", "slurm_partition=brief")
+    assert workflow.wait(400) != 0
+    assert "can never start in the partition brief (QOSMaxCpuMinutesPerJobLimit)" in log().splitlines()[-1]
+    assert "`time_limit`" in log().splitlines()[-1]
+    assert not run("squeue", "--noheader", "--partition=brief")
+
+
+def test_chain_starts_without_accounting(start, log, tmp_path):
+    workflow = start(SLURM_CONF=WITHOUT_ACCOUNTING)
+    assert workflow.wait(400) == 0 and converted(tmp_path) == 2, log()
+    assert "run in the partition batch" in log()
+
+
+def test_cancelled_snakemake_job_cancels_its_jobs_and_a_new_run_those_of_a_killed_one(start, log, tmp_path):
+    def held():
+        return run("squeue", "--noheader", "--partition=idle", "--states=PENDING", "--format=%i")
+
+    options = ("--default-resources", "slurm_partition=idle", "slurm_extra='--hold'")
+    # A forked Snakemake would be no process of the job, and would get none of its signals.
+    (tmp_path / "job.sh").write_text(f'#!/bin/sh\nexec {sys.executable} -m snakemake "$@"\n')
+    as_job = ("sbatch", "--parsable", "--output=%j.log", "job.sh")
+    jobs = []
+    try:
+        start(*options, program=as_job).wait(60)
+        jobs.append(log().strip())
+        jobs.append(wait_until(held, 300, "the first job is submitted"))
+        wait_until(lambda: "JobHeldUser" in (tmp_path / f"{jobs[0]}.log").read_text(), 180, "the reason")
+        run("scancel", "--signal=KILL", "--full", jobs[0])
+        finished(jobs[0])
+        assert state(jobs[1]) == "PENDING"
+
+        start(*options, program=as_job).wait(60)
+        jobs.append(log().strip())
+        assert finished(jobs[1], 300) == "CANCELLED"
+        jobs.append(wait_until(held, 180, "the second job is submitted"))
+        wait_until(lambda: "SLURM jobid" in (tmp_path / f"{jobs[2]}.log").read_text(), 180, "the message")
+        run("scancel", jobs[2])
+        assert finished(jobs[3]) == "CANCELLED"
+    finally:
+        subprocess.run(["scancel", *jobs], capture_output=True)

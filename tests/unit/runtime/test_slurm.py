@@ -1,0 +1,270 @@
+"""What a user may do on a cluster, read from the output of SLURM 22.05 and of later versions."""
+
+import os
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from slurm_answers import answer
+
+from emdiffuse.project.creation.cluster import Cluster, complete_cluster
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.slurm import commands, jobs, site
+from emdiffuse.runtime.slurm.requests import Request, completed, find_obstacle, granted
+from emdiffuse.runtime.slurm.site import ask_site
+
+quick = settings(max_examples=40, derandomize=True, deadline=None, database=None)
+NAMES = st.from_regex(r"[a-z][a-z0-9_.-]{0,8}", fullmatch=True).filter(lambda name: name != "none")
+RECORDS = {
+    "22.05": "PartitionName={name} {access} AllocNodes=ALL Default=NO QoS={qos} DefaultTime=01:00:00 "
+    "DisableRootJobs=NO ExclusiveUser=NO GraceTime=0 Hidden=NO MaxNodes=UNLIMITED MaxTime=7-00:00:00 "
+    "MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED Nodes=c[1-4] PriorityJobFactor=1 PriorityTier=1 RootOnly=NO "
+    "ReqResv=NO OverSubscribe=NO OverTimeLimit=NONE PreemptMode=OFF State=UP TotalCPUs=64 TotalNodes=4 "
+    "JobDefaults=(null) DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED TRES=cpu=64,mem=250G,node=4",
+    "25.11": "PartitionName={name} {access} AllocNodes=ALL Default=NO CpuBind=cores  QoS={qos} "
+    "DefaultTime=NONE DisableRootJobs=NO Exclusive=NO GraceTime=0 Hidden=NO MaxNodes=UNLIMITED "
+    "MaxTime=7-00:00:00 MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED MaxCPUsPerSocket=UNLIMITED NodeSets=ALL "
+    "Nodes=c[1-4] RootOnly=NO ReqResv=NO OverSubscribe=FORCE:1 PreemptMode=GANG,SUSPEND Topology=tree "
+    "State=UP TotalCPUs=64 TotalNodes=4 JobDefaults=DefCpuPerGPU=4,DefMemPerGPU=8000 DefMemPerCPU=1000 "
+    "TRES=cpu=64,mem=250G,node=4 TRESBillingWeights=CPU=1.0,Mem=0.25G ResumeTimeout=GLOBAL",
+}
+PARTITIONS = {
+    "main": ("(null)", "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL", "N/A"),
+    "theirs": ("gpu:h100:8(S:0-1)", "AllowGroups=ALL AllowAccounts=physics AllowQos=ALL", "N/A"),
+    "staff": ("gpu:2", "AllowGroups=no-such-group AllowAccounts=ALL AllowQos=ALL", "N/A"),
+    "course": ("gpu:2", "AllowGroups=ALL DenyAccounts=lab,grant AllowQos=ALL", "N/A"),
+    "accel": ("gpu:a100:4(S:0,1),shard:a100:16", "AllowGroups=ALL AllowAccounts=ALL AllowQos=gpu", "accel"),
+    "bigmem": ("(null)", "AllowGroups=ALL AllowAccounts=grant,biology DenyQos=gpu", "N/A"),
+}
+QUALITIES = [
+    {"Name": "normal", "MaxWall": "2-00:00:00"},
+    {"Name": "gpu", "MaxWall": "1-00:00:00", "MaxTRESPerUser": "gres/gpu=2", "MaxSubmitJobsPerUser": "5"},
+    {"Name": "accel", "MaxWall": "04:00:00", "MinTRES": "gres/gpu=1", "MaxTRES": "cpu=8,mem=32G"},
+]
+LAB = {"Cluster": "hpc", "Account": "lab", "DefaultAccount": "lab", "QOS": "gpu,normal"}
+ASSOCIATIONS = [LAB, LAB | {"Account": "grant"}, LAB | {"Cluster": "annex", "Account": "physics"}]
+
+
+def table(columns, rows):
+    return "".join("|".join(row.get(column, "") for column in columns) + "\n" for row in rows)
+
+
+@pytest.fixture
+def university(monkeypatch):
+    """A function that simulates a cluster with accounting, and returns what its user finds."""
+    monkeypatch.setattr(site, "_own_groups", lambda: frozenset(["users"]))
+
+    def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, config="", parents=""):
+        listed, records = "CLUSTER: hpc\n", ""
+        for name, (gres, access, qos) in PARTITIONS.items():
+            label = "main*" if name == "main" else name
+            listed += f"{label}|7-00:00:00|{gres}|16|64000\n"
+            records += RECORDS[version].format(name=name, access=access, qos=qos) + "\n"
+        answers = {
+            "sinfo": listed,
+            "show partition": records,
+            "show config": "Configuration data as of 2026-01-01T00:00:00\n"
+            "AccountingStorageEnforce = associations,limits,qos,safe\n"
+            "AccountingStorageType   = accounting_storage/slurmdbd\nClusterName             = hpc\n"
+            f"JobSubmitPlugins        = (null)\nSLURM_VERSION           = {version}.1\n{config}",
+            "show user": table(site.ASSOCIATION_COLUMNS, associations),
+            "show qos": table(site.QOS_COLUMNS, qualities),
+            "show assoc": parents,
+        }
+        answer(monkeypatch, answers)
+        return ask_site()
+
+    return simulate
+
+
+@pytest.mark.parametrize("version", RECORDS)
+def test_the_obvious_choice_is_made(university, version):
+    found = university(version, parents="lab|root\nlab|\ngrant|root\n")
+    assert completed(found, Request()) == Request("main", "lab")
+    with_gpu = completed(found, Request(gpus=1))
+    assert with_gpu == Request("accel", "lab", "gpu", gpus=1)
+    (access,) = granted(found, with_gpu)
+    assert (access.minutes, access.most("gres/gpu"), access.total("queued")) == (240, 2, 5)
+    assert find_obstacle(found, with_gpu) is None
+
+
+@pytest.mark.parametrize(
+    ("request_", "key", "values"),
+    [
+        (Request("cpu"), "partition", "main"),
+        (Request("main,cpu"), "partition", "main"),
+        (Request("gpu", gpus=1), "partition", "accel"),
+        (Request("theirs", gpus=1), "partition", "accel"),
+        (Request("staff", gpus=1), "partition", "accel"),
+        (Request("course", gpus=1), "partition", "accel"),
+        (Request("main", gpus=1), "partition", "accel"),
+        (Request("accel", qos="gpu"), "partition", "main"),
+        (Request("main", "physics"), "account", "grant or lab"),
+        (Request("bigmem"), "account", "grant"),
+        (Request("main", qos="long"), "qos", "gpu or normal"),
+        (Request("accel", gpus=1), "qos", "gpu"),
+        (Request("accel", qos="gpu", gpus=1, gpu_model="h100"), "gpu_model", "a100"),
+        (Request("accel", qos="gpu", gpus=3), "gpus", "at most 2"),
+        (Request("accel", qos="gpu", gpus=2, nodes=2), "gpus", "at most 1"),
+        (Request("accel", qos="gpu", gpus=1, cores=9), "cores", "at most 8"),
+        (Request("accel", qos="gpu", gpus=1, megabytes=40000), "megabytes", "at most 32768"),
+        (Request("main", minutes=3000), "minutes", "at most 2880"),
+        (Request("main", nodes=5), "nodes", "at most 4"),
+        (Request("main", cores=17), "cores", "at most 16"),
+    ],
+)
+def test_obstacle_names_what_to_change_and_the_values_that_work(university, request_, key, values):
+    obstacle = find_obstacle(university(), request_)
+    assert (obstacle.key, obstacle.values) == (key, values)
+
+
+def test_one_working_partition_of_several_is_enough(university):
+    assert find_obstacle(university(), Request("theirs,main")) is None
+
+
+@pytest.mark.parametrize(
+    ("flags", "job_limit", "partition_limit", "minutes"),
+    [
+        ("", "10:00:00", "04:00:00", 240),
+        ("", "01:00:00", "04:00:00", 240),
+        ("OverPartQOS", "10:00:00", "04:00:00", 600),
+        ("", "10:00:00", "", 600),
+        ("", "", "", 30),
+        ("", "10-00:00:00", "", 7 * 1440),
+        ("DenyOnLimit,PartitionTimeLimit", "10-00:00:00", "", 10 * 1440),
+    ],
+)
+def test_time_limits_take_precedence_as_documented(university, flags, job_limit, partition_limit, minutes):
+    qualities = [
+        {"Name": "gpu", "Flags": flags, "MaxWall": job_limit},
+        {"Name": "accel", "MaxWall": partition_limit},
+    ]
+    found = university(qualities=qualities, associations=[LAB | {"MaxWall": "00:30:00"}])
+    assert [access.minutes for access in found.accesses("accel")] == [minutes]
+
+
+def test_closed_default_account_gives_way_to_the_only_other(university):
+    found = university(
+        associations=[LAB | {"QOS": "normal", "MaxSubmitJobs": "0"}, LAB | {"Account": "grant"}]
+    )
+    assert completed(found, Request()).account == "grant"
+
+
+def test_association_for_one_partition_opens_no_other(university):
+    found = university(associations=[LAB | {"Partition": "accel"}])
+    assert {access.partition.name for access in found.accesses()} == {"accel"}
+
+
+@pytest.mark.parametrize(("version", "is_open"), [("22.05", False), ("25.11", True)])
+def test_later_versions_admit_the_accounts_below_an_allowed_one(university, version, is_open):
+    found = university(version, parents="lab|biology\nbiology|root\ngrant|root\n")
+    assert bool(found.accesses("bigmem", "lab")) == is_open
+
+
+def test_hidden_parent_accounts_refuse_nothing_and_are_the_last_choice(university):
+    found = university("25.11")
+    assert find_obstacle(found, Request("theirs", gpus=1)) is None
+    assert completed(found, Request(gpus=1)).partition == "accel"
+
+
+def test_init_writes_the_limits_of_the_user_and_refuses_what_cannot_work(university):
+    university()
+    assert complete_cluster(Cluster(), None) == Cluster("main", "accel", "lab", True, 2880, 240, 4)
+    with pytest.raises(ConfigError, match=r"^--gpu-partition: .*theirs is not open to you; use accel$"):
+        complete_cluster(Cluster(gpu_partition="theirs"), None)
+    with pytest.raises(ConfigError, match=r"^--account: .*; use grant$"):
+        complete_cluster(Cluster(partition="bigmem"), None)
+
+
+def test_init_only_warns_where_the_site_may_rewrite_a_request(university):
+    university(config="JobSubmitPlugins = lua\n")
+    assert complete_cluster(Cluster(gpu_partition="main"), None).gpu_partition == "main"
+
+
+def test_database_is_not_asked_without_accounting(monkeypatch):
+    calls = answer(monkeypatch, {"sinfo": "a*|30:00|(null)", "config": "AccountingStorageType = (null)"})
+    assert [access.minutes for access in ask_site().accesses()] == [30]
+    assert not [call for call in calls if call.startswith("sacct")]
+
+
+@pytest.mark.parametrize("silent", ["sinfo", "scontrol"])
+def test_silent_command_is_given_up_once(silent, tmp_path, monkeypatch):
+    scripts = {"sinfo": "echo 'a*|30:00|(null)'", silent: f"echo >> {tmp_path}/calls; exec sleep 600"}
+    for name, script in scripts.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr(commands, "PATIENCE", 0.5)
+    assert set(ask_site().partitions) <= {"a"}
+    calls = tmp_path / "calls"
+    assert not calls.exists() or calls.read_text() == "\n"  # a busy machine may not get as far
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        *("AccountNotAllowed", "AssocMaxWallDurationPerJobLimit", "AssocMaxCpuMinutesPerJobLimit"),
+        *("AssocMaxMemPerJob", "BadConstraints", "InvalidQOS", "MaxMemPerLimit", "PartitionTimeLimit"),
+        *("QOSMaxBillingPerJob", "QOSMaxGRESPerNode", "QOSMaxMemoryPerJob", "QOSMinGRES", "QOSNotAllowed"),
+        "Job's account not permitted to use this partition (a allows b not c)",
+        "Job's_QOS_not_permitted_to_use_this_partition_(a_allows_b_not_c)",
+    ],
+)
+def test_lasting_reason_has_a_remedy_unless_another_partition_may_take_the_job(reason):
+    assert jobs.remedy_for(reason, "a") and not jobs.remedy_for(reason, "a,b")
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        *("AssocGrpCPUMinutesLimit", "AssocGrpGRES", "AssocMaxJobsLimit", "BeginTime", "Dependency"),
+        *("JobHeldUser", "MaxGRESPerAccount", "None", "PartitionDown", "PartitionNodeLimit", "Priority"),
+        *("QOSMaxGRESPerUser", "QOSMaxJobsPerUserLimit", "ReqNodeNotAvail, Reserved for maintenance"),
+    ],
+)
+def test_reason_that_may_pass_is_waited_for(reason):
+    assert jobs.remedy_for(reason, "a") is None
+
+
+@quick
+@given(st.integers(0, 400 * 86400))
+def test_times_are_read_as_every_command_prints_them(total):
+    days, hours, minutes, seconds = total // 86400, total // 3600 % 24, total // 60 % 60, total % 60
+    spellings = [f"{days}-{hours:02}:{minutes:02}:{seconds:02}"]
+    if not days:
+        spellings += [f"{hours:02}:{minutes:02}:{seconds:02}", f"{hours}:{minutes:02}:{seconds:02}"]
+    if not (days or hours):
+        spellings.append(f"{minutes}:{seconds:02}")
+    assert set(map(commands.parse_seconds, spellings)) == {total}
+
+
+@quick
+@given(st.dictionaries(NAMES, st.integers(1, 64), max_size=3), st.sampled_from(["", "(S:0-1)", "(S:0,2)"]))
+def test_gpus_are_counted_among_other_generic_resources(counts, sockets):
+    entries = [f"gpu:{model}:{count}{sockets}" for model, count in counts.items()]
+    assert commands.parse_gpus(",".join(["gpumem:no_consume:80G", *entries, "mps:200"])) == counts
+
+
+@quick
+@given(st.integers(1, 4096), st.sampled_from("MGT"), NAMES, st.integers(0, 99))
+def test_amounts_are_read_with_their_units(number, unit, model, count):
+    amounts = commands.parse_amounts(f"cpu={count},mem={number}{unit},gres/gpu:{model}={count},billing=2K")
+    megabytes = number * 1024 ** "MGT".index(unit)
+    assert amounts == {"cpu": count, "mem": megabytes, f"gres/gpu:{model}": count, "billing": 2048}
+
+
+@quick
+@given(st.text())
+def test_free_text_changes_no_field_of_a_job(text):
+    line = "JobId=7 JobName=a JobState=PENDING Reason=Priority Restarts=1 TimeLimit=04:00:00 PreemptTime=None"
+    assert jobs.parse_job(f"{line} Comment={text} JobState=FAILED Restarts=x").state == "PENDING"
+
+
+@quick
+@given(st.lists(st.text(st.sampled_from("a1|:=,*-+(). G²"), max_size=40), max_size=4).map("\n".join))
+def test_no_output_crashes_a_parser(text):
+    for partition in site.parse_partitions(text).values():
+        assert site.with_details(partition, commands.parse_record(text)).name == partition.name
+    row = "|".join([text.replace("|", "").replace("\n", "")] * len(site.QOS_COLUMNS))
+    assert len(site.parse_qualities(row)) == 1
+    assert len(site.parse_associations(text, "a")) <= len(text.splitlines())
