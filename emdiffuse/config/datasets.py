@@ -171,8 +171,8 @@ class Alignment(Section):
         description="`check` only measures the alignment, and `auto` warps pairs and checks volumes. "
         "`shift`, `rigid`, `affine` and `elastic` align the slices of a volume, and name the most flexible "
         "transform that a slice may get. `warp` follows the optical flow if the anisotropy factor is at "
-        "most 2, and otherwise equals `elastic`. `if-needed` equals `elastic`, unless a check of a sample "
-        "of the slices finds them aligned.",
+        "most 2, and otherwise equals `elastic`. `if-needed` equals `elastic` around the slices that a "
+        "quick check finds displaced, and leaves the others.",
     )
     tolerance: float = Field(
         1.0,

@@ -46,7 +46,7 @@ def _sentence(step: Step, request: Request, survey: Survey) -> str:
         case Correct():
             return f"correct {_defects(step)}, because the slices form a volume"
         case Align() if step.method == IF_NEEDED:
-            return "align only if a sample of the slices is displaced, because such slices rarely move"
+            return "align only where a check finds displaced slices, because such slices rarely move"
         case Align():
             return "align the slices to each other, because each may be displaced or deformed"
         case Denoise():

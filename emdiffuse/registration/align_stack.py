@@ -112,7 +112,7 @@ def aligned(
         Slice spacing, in pixels.
     method : str
         The most flexible model that a slice may use: "shift", "rigid", "affine" or "elastic". "if-needed"
-        equals "elastic", unless a check of a sample of the slices finds them aligned.
+        equals "elastic" around the slices that a quick check finds displaced, and leaves the others.
     tolerance : float
         Displacement that needs no correction, in pixels; see `Alignment.tolerance`.
     transforms : Path, optional
@@ -134,10 +134,11 @@ def aligned(
     DataError
         If the transforms cannot be read or belong to another stack.
     """
+    suspects = None
     if method == IF_NEEDED and transforms is None:
-        verdict, method = check_stack(source, spacing, tolerance), "elastic"
-        # slices that look unrelated may only be displaced by more than the check can see
-        if verdict.conclusive and not (verdict.needs_alignment or verdict.unrelated):
+        method = "elastic"
+        suspects = journal.once("suspects", lambda: check_stack(source, spacing, tolerance).suspects)
+        if suspects is not None and len(suspects) == 0:
             still = Transforms.still(source.shape[0], source.shape[1:])
             return Aligned(source, still), StackAlignment(still)
     source = screened(source, aligning=transforms is None)
@@ -146,7 +147,7 @@ def aligned(
     if transforms:
         alignment = StackAlignment(read_transforms(transforms, source.shape))
     elif alignment is None:
-        alignment = estimate(source, spacing, method, tolerance, journal)
+        alignment = estimate(source, spacing, method, tolerance, journal, suspects)
         if saved:
             alignment.save(saved, key)
     if alignment.unrelated:

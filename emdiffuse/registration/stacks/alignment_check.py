@@ -20,7 +20,8 @@
   if it matches the next slice. Slices with too few such patches are not judged.
 * Two slices are *unrelated* if both show tissue, but no common shift makes their patches match better than by
   chance. Sections were lost or are in a wrong order, or one is displaced too far to be found.
-* See `imaging.phase_correlation` for how patches are correlated.
+* See `pair_selection` for which pairs of a long stack are measured, and `imaging.phase_correlation` for how
+  patches are correlated.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ from emdiffuse.config import Alignment
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.figures import save_figure
-from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.phase_correlation import Spectrum, correlate_patches, patch_spectra, peak
 from emdiffuse.imaging.sampling import tissue_field
+from emdiffuse.registration.stacks.pair_selection import chosen_pairs, without_padding_edge
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
@@ -53,8 +54,6 @@ from emdiffuse.stores.volume import Volume, open_volume, write_image
 
 FIELD = 1024
 """Maximum height and width of the part of the tissue in which slices are compared, in pixels."""
-PAIRS = 64
-"""Maximum number of pairs of neighbouring slices that are compared."""
 TISSUE_SPECTRUM, TISSUE_MATCH = 3.5, 0.3
 """Ratio of coarse to fine power, and correlation with the next slice, that noise rarely reaches."""
 MIN_PATCHES = 16
@@ -150,17 +149,15 @@ def link_registered(
         write_image(partial, name, volume.voxel_size, facts, volume.translation)
 
 
-def measure(volume: Volume, pairs: int | Sequence[int] = PAIRS) -> MeasuredAlignment:
-    """Measure shifts and jitter in at most so many `pairs` of slices, or in those with these first slices."""
-    depth, middle = volume.array.shape[0], tissue_field(volume.array, FIELD)
+def measure(volume: Volume, pairs: Sequence[int] | None = None) -> MeasuredAlignment:
+    """Measure shifts and jitter in the `pairs` with these first slices, by default in the worst ones."""
+    middle = tissue_field(volume.array, FIELD)
     height, width = shape_of(middle)
     blank = set(volume.facts.missing)
 
     @lru_cache(maxsize=2)
     def read_field(z: int) -> tuple[NDArray[np.float32], Spectrum]:
-        field = volume.array[(slice(z, z + 1), *middle)][0].astype(np.float32)
-        if not (padding := fill(field)).all():  # its edge does not move with the tissue
-            field[padding] = field[~padding].mean()
+        field = without_padding_edge(volume.array[(slice(z, z + 1), *middle)][0])
         return field, patch_spectra(field)
 
     @lru_cache(maxsize=2)
@@ -172,7 +169,7 @@ def measure(volume: Volume, pairs: int | Sequence[int] = PAIRS) -> MeasuredAlign
         return np.asarray(structured | (surfaces(z).max((1, 2)) > TISSUE_MATCH))
 
     measured = MeasuredAlignment((height, width), {}, {}, {}, [])
-    chosen = _chosen_pairs(depth, pairs) if isinstance(pairs, int) else pairs
+    chosen = chosen_pairs(volume.array, middle, blank) if pairs is None else pairs
     for z in progress(chosen, len(chosen), "checking the alignment", "slice pair"):
         blank |= {n for n in (z, z + 1) if np.ptp(read_field(n)[0]) == 0}
         if blank & {z, z + 1}:
@@ -204,14 +201,6 @@ def _is_structured(patches: Spectrum) -> NDArray[np.bool_]:
         for band in ((frequency > low) & (frequency < high) for low, high in ((0, 1 / 12), (1 / 8, 1 / 5)))
     )
     return np.asarray(coarse > TISSUE_SPECTRUM * fine)
-
-
-def _chosen_pairs(depth: int, pairs: int) -> list[int]:
-    """Return the first slice of each pair to compare: all, or two pairs at a time, evenly spread."""
-    if depth - 1 <= pairs:
-        return list(range(depth - 1))
-    middles = np.linspace(1, depth - 2, pairs // 2).round().astype(int).tolist()
-    return sorted({z for middle in middles for z in (middle - 1, middle)})
 
 
 def _jitter(before: NDArray[np.float32], after: NDArray[np.float32]) -> NDArray[np.float64]:

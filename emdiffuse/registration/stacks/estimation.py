@@ -59,6 +59,8 @@ FIELD = 200.0
 """Side of a field whose tissue bends by 0.1 pixels per pixel of spacing; larger fields average it out."""
 ANY_ANGLE = 45.0
 """Spread of the angles between neighbours, in degrees, above which sections have no common orientation."""
+TURN_STEP = np.deg2rad(0.5)
+"""Precision of the axes of the measurements; with a finer one, shifts would depend on distant rotations."""
 NOTABLE_ANGLE = 5.0
 """Rotations above this many degrees are reported."""
 BRIDGE_GAIN = 1.5
@@ -193,7 +195,7 @@ def _trajectory(found: StackMotion, size: tuple[int, int], tissue: TissueLimits)
     """Return the displacements in the rigid modes and in all others that were measured."""
     motion = found.measured.motion
     if found.counts[-1] > ROTATION:
-        others = solve_trajectory(motion.of_modes(slice(ROTATION, None)), tissue, ROTATION)
+        others = solve_trajectory(motion.of_modes(slice(ROTATION, None)), tissue, rigid=slice(0, 1))
     else:
         rotations = found.rotations[:, None]
         others = Trajectory(np.diff(rotations, axis=0, prepend=0), np.zeros_like(rotations))
@@ -206,7 +208,8 @@ def _trajectory(found: StackMotion, size: tuple[int, int], tissue: TissueLimits)
 
 def _turns(found: StackMotion, size: tuple[int, int], rotations: Values) -> Values:
     """Return the angles (z,) in radians from the axes of the measurements to those of the aligned stack."""
-    return (rotations - found.rotations) / (max(size) / 2)
+    turns = (rotations - found.rotations) / (max(size) / 2)
+    return np.rint(turns / TURN_STEP) * TURN_STEP
 
 
 def _turned(shifts: Values, turns: Values) -> Values:

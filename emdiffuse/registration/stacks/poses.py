@@ -2,7 +2,7 @@
 
 * Thumbnails of at most `SIDE` pixels are compared by phase correlation. The significance of a match is the
   height of its peak in standard deviations of the surface.
-* A thumbnail is rotated step by step for as long as the match improves. Without a significant peak, all
+* A thumbnail is rotated step by step for as long as the match improves. Without a strong peak, all
   angles are searched on smaller thumbnails, with and without mirroring.
 * Each slice is linked to its predecessor, or to an earlier slice if that fails. Poses are whole pixels and
   quarters of a degree, so their sums are exact and do not depend on where a chain of links begins.
@@ -27,7 +27,6 @@ from emdiffuse.registration.stacks.motion_modes import rotation_matrix
 from emdiffuse.registration.stacks.patch_motion import read_ahead, thumbnails
 from emdiffuse.registration.stacks.trajectory import (
     MAX_LAG,
-    ROTATION,
     STRETCH,
     Motion,
     TissueLimits,
@@ -49,7 +48,7 @@ ROTATION_GAIN = 1.1
 NEAR, FAR_PENALTY = 12, 1.3
 """Peaks within 1/NEAR of the side are preferred; others must be higher by the penalty factor."""
 PATIENCE = 4
-"""Number of slices in a row that match nothing, after which the angles are no longer searched."""
+"""Number of slices in a row without a strong match, after which the angles are no longer searched."""
 OVERLAP = 4
 """Number of slices before a stretch that are linked with it."""
 
@@ -205,8 +204,8 @@ def link_slices(stack: Aligned, zs: range) -> list[Link]:
             recent.append(_Linked(z, thumbnail, np.eye(2)))
             continue
         match = _first_match(thumbnail, recent, may_search=failures < PATIENCE)
-        failures = 0 if match else failures + 1
         reference, pose = match or (_majority(recent), Pose())
+        failures = failures + 1 if pose.significance < ROTATION_SIGNIFICANCE else 0
         shift = (pose.shift[0] * binning, pose.shift[1] * binning)
         links[z] = Link(z - reference.z, pose._replace(shift=shift))
         recent = [*recent, _Linked(z, thumbnail, pose.linear @ reference.orientation)][-MAX_LAG:]
@@ -217,12 +216,13 @@ def _first_match(moving: _Thumbnail, recent: list[_Linked], may_search: bool) ->
     """Return the latest of the recent slices that a slice matches, and its pose."""
     for number, reference in enumerate(reversed(recent)):
         pose = _nearby_pose(reference.thumbnail, moving)
+        is_weak = pose.significance < ROTATION_SIGNIFICANCE
+        if is_weak and may_search and number < 2:
+            searched = _searched_pose(reference.thumbnail, moving)
+            if _is_confirmed(searched, moving, reference, recent):
+                return reference, searched
         if pose.significance >= SHIFT_SIGNIFICANCE:
             return reference, pose
-        if may_search and number < 2:
-            pose = _searched_pose(reference.thumbnail, moving)
-            if _is_confirmed(pose, moving, reference, recent):
-                return reference, pose
     return None
 
 
@@ -290,7 +290,7 @@ def chain_links(links: Sequence[Link], size: tuple[int, int], tissue: TissueLimi
         angles[z] = angle - 360 * np.rint((angle - usual) / 360)
     half = max(size) / 2
     turning = Motion.of_path(np.deg2rad(angles)[:, None] * half, 2 * errors)
-    rotations = np.rint(solve_trajectory(turning, tissue, ROTATION).displacements[:, 0])
+    rotations = np.rint(solve_trajectory(turning, tissue).displacements[:, 0])
 
     path = np.zeros((depth, 2))
     for z, link in enumerate(links):

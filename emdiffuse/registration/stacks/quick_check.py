@@ -1,4 +1,4 @@
-"""Check quickly whether an opened stack needs alignment, from the centres of a sample of its slices."""
+"""Check quickly whether an opened stack needs alignment, from the centres of its slices."""
 
 from __future__ import annotations
 
@@ -8,19 +8,23 @@ from typing import Any, NamedTuple
 
 from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.readers.base import Source
-from emdiffuse.registration.stacks.alignment_check import PAIRS, MeasuredAlignment, judge, measure
+from emdiffuse.registration.stacks.alignment_check import MeasuredAlignment, judge, measure
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.volume import Volume
 
 
 class Verdict(NamedTuple):
-    """The outcome of the check, with a sentence for the user; see `MeasuredAlignment` for `unrelated`."""
+    """The outcome of the check, with a sentence for the user; see `MeasuredAlignment` for `unrelated`.
+
+    The `suspects` are the slices around which the stack may need alignment; None stands for all.
+    """
 
     sentence: str
     needs_alignment: bool
     conclusive: bool = False
     unrelated: Sequence[int] = ()
+    suspects: Sequence[int] | None = None
 
 
 def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdict:
@@ -36,7 +40,7 @@ def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdi
     return verdict
 
 
-def measure_source(source: Source, pairs: int | Sequence[int] = PAIRS) -> MeasuredAlignment | None:
+def measure_source(source: Source, pairs: Sequence[int] | None = None) -> MeasuredAlignment | None:
     """Apply `measure` to a source; return None if no pair of slices shows anything."""
     facts = VolumeFacts(missing=tuple(source.missing))
     voxels: Any = source.voxels
@@ -50,4 +54,9 @@ def _judged(source: Source, spacing: float, tolerance: float) -> Verdict:
     if (measured := measure_source(source)) is None:
         return Verdict("No two neighbouring slices show anything: alignment cannot be judged.", False)
     report = judge(measured, (spacing, 1.0, 1.0), tolerance, 0.0 if source.evenly_spaced else spacing)
-    return Verdict(str(report["conclusion"]), not report["aligned"], report["conclusive"], measured.unrelated)
+    suspects = None
+    if report["conclusive"] and report["drift"]["pixels"] <= report["limits"]["drift"]:
+        # Slices that look unrelated may only be displaced by more than the check can see.
+        suspects = [*report["exceeding"], *measured.unrelated]
+    needs_alignment = not report["aligned"]
+    return Verdict(report["conclusion"], needs_alignment, report["conclusive"], measured.unrelated, suspects)

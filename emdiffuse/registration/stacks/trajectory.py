@@ -32,7 +32,7 @@ MAX_LAG = 3
 STRETCH = 32
 """Number of slices that are measured together, and by which the windows of a fit advance."""
 SHIFTS, ROTATION, RIGID = slice(0, 2), 2, slice(0, 3)
-"""Positions among the modes. Only rigid motion can last."""
+"""Positions among the modes."""
 SIGNIFICANCE = 5.5
 """Standard deviations by which lasting motion must stand out."""
 MIN_JUMP_DEPTH = 6
@@ -49,8 +49,6 @@ CAUCHY = 9.0
 """Squared standardised residual at which a measurement has half weight."""
 MIN_SCATTER = 0.1
 """Minimum width of the prior, in measurement errors; a narrower one would pin a lone displaced slice."""
-TWIST = 4.0
-"""Typical step of tissue in a mode other than a shift, in units of its bend."""
 UNMEASURED = 1e3
 """Standard error in pixels with which a step that was not measured still holds a path together."""
 MEDIAN_DEVIATION, UPPER_QUARTILE = 0.6745, 1.1503
@@ -132,11 +130,9 @@ class Trajectory:
         return self.jumps.cumsum(0) + self.jitter
 
 
-def solve_trajectory(motion: Motion, tissue: TissueLimits, first_mode: int = 0) -> Trajectory:
-    """Return the displacements of the slices; the modes of `motion` begin with `first_mode`."""
+def solve_trajectory(motion: Motion, tissue: TissueLimits, rigid: slice = RIGID) -> Trajectory:
+    """Return the displacements of the slices; only motion in the `rigid` modes can last."""
     _, depth, count = motion.steps.shape
-    modes = first_mode + np.arange(count)
-    rigid = slice(0, int((modes < RIGID.stop).sum()))
     jumps = np.zeros((depth, count))
     for start in range(0, depth, STRETCH):
         first = max(start - STRETCH // 2, 0)
@@ -147,7 +143,7 @@ def solve_trajectory(motion: Motion, tissue: TissueLimits, first_mode: int = 0) 
     jitter = np.zeros((depth, count))
     for window, weights in _overlapping_windows(depth):
         remaining = motion.within(window).plus(-jumps[window].cumsum(0))
-        jitter[window] += weights[:, None] * _jitter(remaining, tissue, modes < SHIFTS.stop)
+        jitter[window] += weights[:, None] * _jitter(remaining, tissue)
     return Trajectory(jumps, jitter)
 
 
@@ -230,27 +226,22 @@ def _integrate(motion: Motion) -> Values:
     return path
 
 
-def _jitter(motion: Motion, tissue: TissueLimits, is_shift: NDArray[np.bool_]) -> Values:
+def _jitter(motion: Motion, tissue: TissueLimits) -> Values:
     """Return the displacements (z, modes) of the slices of a window that has no lasting motion."""
     offset_errors = np.hypot(motion.offset_errors, tissue.bend * LAGS)
-    # Tissue may be oblique, but a whole field hardly twists or swells, so steps measure the other modes too.
-    step_errors = np.where(is_shift, np.inf, TWIST * np.hypot(motion.step_errors, tissue.bend * LAGS))
     scatter = np.array([*map(_scatter, motion.offsets[0].T, offset_errors[0].T)])
     farthest = np.abs(motion.offsets).max((0, 1), where=np.isfinite(offset_errors), initial=0)
     # The prior narrows gradually, so that a lone outlier in an aligned stack can move.
     widths = [*np.geomspace(np.maximum(farthest, scatter), scatter, ITERATIONS), *[scatter] * ITERATIONS]
 
     offset_weights = 1 / offset_errors**2
-    step_weights = 1 / step_errors**2
     jitter = np.zeros(motion.offsets.shape[1:])
     for width in widths:
         equations = _Equations(jitter.shape)
         equations.add(motion.offsets, offset_weights, OFFSET)
-        equations.add(motion.steps, step_weights, STEP)
         equations.diagonal[:] += _cauchy_weights(jitter, width)
         jitter = equations.solve()
         offset_weights = _cauchy_weights(_offsets_of(jitter) - motion.offsets, offset_errors)
-        step_weights = _cauchy_weights(_steps_of(jitter) - motion.steps, step_errors)
     return jitter
 
 

@@ -8,7 +8,6 @@ from scipy.ndimage import gaussian_filter1d
 
 from emdiffuse.registration.stacks.trajectory import (
     MAX_LAG,
-    ROTATION,
     STRETCH,
     Motion,
     TissueLimits,
@@ -106,7 +105,7 @@ def test_jump_across_many_missing_slices_is_known_from_the_coarse_path():
 
 def test_sections_at_any_angle_follow_each_other():
     path = np.random.default_rng(0).uniform(-300, 300, (200, 1))
-    trajectory = solve_trajectory(measured(path), replace(TISSUE, scatter=80), ROTATION)
+    trajectory = solve_trajectory(measured(path), replace(TISSUE, scatter=80))
     assert np.ptp(trajectory.displacements - path) < 4
 
 

@@ -31,9 +31,9 @@ def shifted(values, shifts):
     return np.stack([padded[z, y : y + height, x : x + width] for z, (y, x) in enumerate(corners)])
 
 
-def looked_at(values, distance, pairs=64, tolerance=1.0):
+def looked_at(values, distance, tolerance=1.0):
     """Measure and judge an array as a volume with 10 nm pixels."""
-    measured = measure(Volume("memory", values, (10.0 * distance, 10.0, 10.0), VolumeFacts()), pairs)
+    measured = measure(Volume("memory", values, (10.0 * distance, 10.0, 10.0), VolumeFacts()))
     return measured, judge(measured, (10.0 * distance, 10.0, 10.0), tolerance)
 
 
@@ -123,11 +123,15 @@ def test_alignment_tolerance_scales_with_slice_spacing():
     assert judge(measured, (10.0, 10.0, 10.0), 3.5)["aligned"]
 
 
-def test_long_volumes_are_sampled(specimen):
-    measured, report = looked_at(specimen[:, :64, :64], 1, pairs=6)
-    assert sorted(measured.shifts) == [0, 1, 29, 30, 58, 59]
-    assert {1, 30, 59} <= set(measured.jitter)
-    assert report["aligned"]
+@pytest.mark.parametrize(("z", "size"), [(1, 4), (16, 12), (47, 3), (99, 30), (50, 0)])
+def test_single_jump_in_a_long_volume_is_found(specimen, z, size):
+    forwards_and_back = np.concatenate([specimen[:50], specimen[50:0:-1]])[:, :96]
+    values = np.concatenate([forwards_and_back[:z, :, :96], forwards_and_back[z:, :, size : size + 96]])
+    measured, report = looked_at(values, 1)
+    suspects = {*report["exceeding"], *measured.unrelated}
+    assert bool(suspects) == bool(size)
+    assert suspects <= {z - 1, z}
+    assert len(measured.shifts) < 25
 
 
 def test_blank_slices_are_skipped_and_reported(specimen):
