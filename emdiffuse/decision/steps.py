@@ -77,6 +77,26 @@ class Enlarge:
     model: Path
 
 
+@dataclass(frozen=True)
+class DenoisingStep:
+    """What the workers do of `Denoise` or `DenoiseForNetwork`; a plan holds this beside its models."""
+
+    slices: Literal["all", "noisy", "none"]
+    neighbours: bool
+    shown_in_result: bool
+
+    @classmethod
+    def of(cls, sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
+        """Read the step from the keys of a restoration, as `Decision.sampler` or a user has written them."""
+        neighbours = bool(sampler.neighbours)
+        if not fills_gaps:
+            return cls("all" if sampler.strength else "none", neighbours, shown_in_result=True)
+        if sampler.denoise_first is False:
+            return cls("none", neighbours, shown_in_result=has_denoiser)
+        is_forced = has_denoiser and sampler.denoise_first
+        return cls("all" if is_forced else "noisy", neighbours, shown_in_result=has_denoiser)
+
+
 Step = Correct | Align | Denoise | DenoiseForNetwork | Fill | Enlarge
 Kind = TypeVar("Kind", bound=Step)
 

@@ -32,7 +32,7 @@ CUBIC_REACH = 2
 
 def fading_gaps(plan: Plan) -> int:
     """Return the number of gaps, or slices of a stack, over which the weight falls along z."""
-    separate = plan.facts.kind == "images" and not plan.sampler.neighbours
+    separate = plan.facts.kind == "images" and not plan.denoising.neighbours
     return 0 if separate else ceil(FADING_SLICES / plan.factor)
 
 

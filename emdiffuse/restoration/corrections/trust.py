@@ -116,9 +116,9 @@ class SliceTrust:
     def _denoised(self, noise: float) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
         plan = self.plan
-        if plan.sampler.denoise_first is False:
+        if plan.denoising.slices == "none":
             return 0.0
-        if plan.denoising_step and plan.sampler.denoise_first:
+        if plan.denoising.slices == "all":
             return 1.0
         if plan.cubic:
             return ramp(noise, DENOISE_CUBIC_THICK if plan.grid.z.thick else DENOISE_CUBIC_THIN)
@@ -127,11 +127,11 @@ class SliceTrust:
 
     def _replaced(self, noise: float) -> float:
         """Return the share with which that enters the result, in place of the measured slice."""
-        forced = self.plan.sampler.denoise_first
-        if not self.plan.denoising_step:
+        step = self.plan.denoising
+        if step.slices == "none" or not step.shown_in_result:
             return 0.0
-        if forced is not None:
-            return float(forced)
+        if step.slices == "all":
+            return 1.0
         return ramp(noise, REPLACE)
 
     def _trust(self, noise: float) -> float:

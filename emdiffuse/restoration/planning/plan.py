@@ -29,11 +29,13 @@ from typing import Annotated, Any, Literal, cast
 import numpy as np
 from pydantic import Field
 
+from emdiffuse.compat.plans import had_denoising_step
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
@@ -56,6 +58,7 @@ INPUT_CELL, INPUT_CELLS = (CHUNK[0], 512, 512), 18
 """Shape of the cells in which the input is cached, and the fewest of them that a tile needs."""
 SHARED_SLABS = 4
 """Slabs of whole slices that a shard may need: with so many in the cache, tiles are read from them too."""
+NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
 WORK_PREFIX = ".work-"
 MARKS = {"restore": "restored-*.done", "stitch": "stitched-*.done"}
 Share = Annotated[float, Field(ge=0, le=1)]
@@ -77,7 +80,7 @@ class Plan(Record):
       what it began is finished in the same way.
     * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
     * replaced: the share with which denoised slices enter the result too, which needs a `denoising_step`.
-    * denoising_step: whether denoising is a step of its own, and not part of the model.
+    * denoising: which slices are denoised, and how; `read_plan` adds it to the plans of earlier versions.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges.
@@ -107,7 +110,7 @@ class Plan(Record):
     memory_mb: dict[str, int] = Field(default_factory=dict)
     evened: bool = added_field(True)
     denoiser: str | None = added_field(None)
-    denoising_step: bool = added_field(False)
+    denoising: DenoisingStep = added_field(NO_DENOISING)
     denoised: PerSlice = added_field(1.0)
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
@@ -145,6 +148,11 @@ class Plan(Record):
         return next((link for link in self.restored_by.inputs[2:] if link.stage == "model"), None)
 
     @property
+    def denoising_step(self) -> bool:
+        """Whether slices are denoised in a step of their own before their gaps are filled."""
+        return self.denoising.shown_in_result and not self.images
+
+    @property
     def tissue_file(self) -> Path:
         """Path of the plan's copy of the tissue mask."""
         return self.folder / "plan.tissue.npz"
@@ -152,7 +160,7 @@ class Plan(Record):
     @property
     def single_images(self) -> bool:
         """Whether each slice is restored from itself alone."""
-        return self.images and not self.sampler.neighbours
+        return self.images and not self.denoising.neighbours
 
     @property
     def factor(self) -> Fraction:
@@ -445,9 +453,10 @@ def read_plan(path: Path) -> Plan:
             "again",
             path,
         )
-    # Plans up to commit 8981ede4 show the step only in their provenance.
-    denoising_step = plan.denoising_step or plan.denoiser_link is not None
-    return plan.model_copy(update={"folder": path.parent, "denoising_step": denoising_step})
+    if "denoising" not in content:
+        denoising = DenoisingStep.of(plan.sampler, not plan.images, had_denoising_step(plan.restored_by))
+        plan = plan.but(denoising=denoising)
+    return plan.but(folder=path.parent)
 
 
 def _first_checksum(plan: Plan) -> str:

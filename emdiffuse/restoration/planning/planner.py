@@ -23,6 +23,7 @@ from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.decision.decision import has_narrow_gaps
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.imaging.noise import directional_noise_ratios, median_haar_noise_ratio
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import (
@@ -171,7 +172,7 @@ def prepare(
         restored_by=link,
         facts=facts,
         denoiser=str(denoiser) if denoiser else description.denoiser if denoised else None,
-        denoising_step=denoiser is not None,
+        denoising=DenoisingStep.of(sampler, task.volumetric, has_denoiser=denoiser is not None),
         denoised=denoised or 1.0,
         trust=trust,
         cubic=cubic,

@@ -147,7 +147,7 @@ class Inference:
     def _generate(self, inputs: Sequence[Inputs]) -> list[Quantities]:
         """Return the generated slices of each tile of a batch."""
         plan, grid = self.plan, self.grid.z
-        if plan.images and plan.sampler.neighbours:
+        if plan.images and plan.denoising.neighbours:
             return [self._with_neighbours(self.model, each, each.tile.gap) for each in inputs]
         if not grid.generated(inputs[0].tile.gap):
             return [[] for _ in inputs]
@@ -313,7 +313,7 @@ class Inference:
 
     def _stack(self, z: int) -> list[int]:
         """Return a slice, followed by those that it is denoised with."""
-        return stack_slices(self.volume, z) if self.plan.sampler.neighbours else [z]
+        return stack_slices(self.volume, z) if self.plan.denoising.neighbours else [z]
 
     def _denoised(self, inputs: Inputs, z: int) -> Quantities:
         """Return a slice as the network sees it, denoised as far as the plan says, and the error of that."""

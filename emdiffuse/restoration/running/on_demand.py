@@ -230,7 +230,7 @@ def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
         reach = 2 * ceil(grid.widest_window) if grid.thick else EVEN_REACH * plan.sampler.even
         ends = (max(begin - reach, 0), min(end - 1 + reach, grid.length - 1))
         slices = [z for index in ends for z in (grid.preceding(index), *grid.around(grid.gap_of(index)))]
-    if plan.sampler.neighbours:
+    if plan.denoising.neighbours:
         slices = [n for z in slices for n in neighbourhood(z, plan.slices)]
     if plan.context:
         slices = [n for z in slices for n in context_slices(z, plan.slices, volume.facts.missing)]
