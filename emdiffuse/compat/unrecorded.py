@@ -18,6 +18,13 @@ CONVERTED_PHRASE = "converted from "
 """The words by which those are recognised; the name of their input follows."""
 
 
+def unstamped_kind(history: str) -> str:
+    """Return the kind of an output that has no stamp; it is empty if its history does not tell."""
+    if RESTORED_PHRASE in history:
+        return "result"
+    return "export" if CONVERTED_PHRASE in history else ""
+
+
 class Defaults(NamedTuple):
     """The defaults of `enhance` and `watch` that have changed, as values of `Enhancement`."""
 

@@ -30,6 +30,7 @@ from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
 from emdiffuse.acquisition.layouts import PairListing
 from emdiffuse.acquisition.pair_purpose import pairs_in
 from emdiffuse.acquisition.pair_words import kept_for_testing
+from emdiffuse.compat.adaptations import RecipeParts, recipe_parts
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Augmentation, Model, anisotropy_factor
 from emdiffuse.config.migrations import migrate, numbered
@@ -130,7 +131,7 @@ def _adapt_to_pairs(
         requested = replace(requested, model=model_folder(task))
     settings = resumed_adaptation(requested, out)
     model = settings_for_pairs(task, settings, min(target.shape), limits)
-    if model.augmentation.scan_noise and _began_without("other_noise", out):
+    if model.augmentation.scan_noise and not _parts(out).other_noise:
         model = model.model_copy(update={"augmentation": Augmentation(transposition=False)})
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
@@ -197,7 +198,7 @@ def _adapt_to_volume(
             f"{FOR_IMAGES}"
         )
     factor = anisotropy_factor(data.size, str(source)) if description.fills_gaps else None
-    if factor and type(description.network) is NativeSpec and not _began_without("restored_planes", out):
+    if factor and type(description.network) is NativeSpec and _parts(out).restored_planes:
         model = settings_for_planes(data.source.voxels, factor, settings, limits)
     else:
         model = settings_for(factor, data.source.shape, settings, limits)
@@ -230,7 +231,7 @@ def _adapting(
 
     `pairs` is the largest number of pairs that are used, which a resumed call must keep.
     """
-    if model.training.uncertainty_share and _began_without("uncertainty", out):
+    if model.training.uncertainty_share and not _parts(out).uncertainty:
         model = without_uncertainty(model, device)
     with resumed(out, "adapting") as work:
         parts = {
@@ -262,10 +263,8 @@ def _data_of(model: Path) -> list[str]:
     return []
 
 
-def _began_without(part: str, out: Path) -> bool:
-    """Return whether an earlier version began this adaptation without a part of today's recipe."""
-    recorded = _interrupted(out)
-    return recorded is not None and part not in recorded
+def _parts(out: Path) -> RecipeParts:
+    return recipe_parts(_interrupted(out))
 
 
 def _interrupted(out: Path) -> dict[str, Any] | None:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, RESTORED_PHRASE
+from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, unstamped_kind
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
@@ -97,10 +97,10 @@ def require_replaceable(
 
 
 def _stamp_in(history: str) -> Stamp:
-    """Return the stamp of an output; of those that earlier versions wrote, only the kind is known."""
+    """Return the stamp of an output, or only its kind if it has none."""
     if match := _STAMP.search(history):
         return Stamp(*match.groups(""))
-    return Stamp("result" if RESTORED_PHRASE in history else "export" * (CONVERTED_PHRASE in history), "")
+    return Stamp(unstamped_kind(history), "")
 
 
 def _mentions(history: str, evidence: Iterable[str]) -> bool:

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.compat.checks import current_check
 from emdiffuse.config import Restoration, layout
 from emdiffuse.config.migrations import migrate
 from emdiffuse.runtime.errors import StoreError
@@ -41,7 +42,9 @@ def read_json(path: Path) -> dict[str, Any] | None:
 def read_result(path: Path) -> dict[str, Any] | None:
     """Return an evaluation or a check in the current format, or None if its stage did not run."""
     result = read_json(path)
-    return result and migrate("evaluation", result, path)
+    if not result:
+        return result
+    return current_check(migrate("evaluation", result, path))
 
 
 def read_evaluation(results: Path, item: Restoration) -> dict[str, Any] | None:

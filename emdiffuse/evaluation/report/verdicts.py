@@ -7,7 +7,7 @@ from typing import Any
 
 import imagecodecs
 
-from emdiffuse.evaluation.checks.gaps import interpolation
+from emdiffuse.compat.checks import WORSE_THAN_GAUSSIAN
 from emdiffuse.evaluation.methods import label, phrase
 from emdiffuse.evaluation.report.pictures import data_uri
 from emdiffuse.evaluation.verdict import (
@@ -28,6 +28,7 @@ WARNINGS = {
     "invents": "Invents detail in pure noise",
     "erases": "Erases periodic structure",
     "ineffective": "Leaves the noise in place",
+    WORSE_THAN_GAUSSIAN: "Worse than a Gaussian filter",
 }
 """Findings about a denoiser that the reader must not overlook."""
 
@@ -37,20 +38,13 @@ def gains_of(result: dict[str, Any]) -> list[Gain]:
     if "best" in result:
         best = {name: result["best"][key] for key, name in MEASURES.items()}
         return [Gain(name, phrase(b["method"]), b["mean"], b["low"], b["high"]) for name, b in best.items()]
-    if "comparisons" in result:
-        return [Gain(**figures) for figures in result["comparisons"]]
-    if result.get("kind") == "left-out slices":  # earlier versions stored only the PSNR of gaps
-        rival = interpolation(result.get("baseline", "linear"))
-        return [Gain("PSNR", rival, result["gain"], *result["interval"] or ())]
-    return []
+    return [Gain(**figures) for figures in result.get("comparisons", ())]
 
 
 def warning_of(result: dict[str, Any]) -> str | None:
     """Return the fault that the check of a denoiser found, if any."""
     if result.get("kind") != "removed noise":
         return None
-    if result.get("verdict") == "worse" and "comparisons" not in result:  # of an earlier version
-        return "Worse than a Gaussian filter"
     return WARNINGS.get(result.get("verdict", ""))
 
 
@@ -90,13 +84,13 @@ def surpassing(evaluation: dict[str, Any]) -> str:
 
 def check_section(check: dict[str, Any], picture: Path, row: dict[str, Any]) -> dict[str, Any]:
     """Return the sentences and the figure of a check, for the restoration with this `overview_row`."""
-    gains, first = gains_of(check), check.get("conclusion")
-    # earlier versions had another rule, whose conclusion is also drawn into their picture
-    outdated = gains and "comparisons" not in check
-    if outdated:
+    gains = gains_of(check)
+    first = check.get("conclusion")
+    if gains and first is None:
         first = conclusion(row["model"], f"the best interpolation of {row['name']}", gains)
-    contradicts = outdated and check.get("outcome", overall(gains)) != overall(gains)
-    sentences = [first, *map(str, gains), None if outdated else check["sentence"], *check["remarks"]]
+    pictured = check.get("outcome_in_picture")
+    contradicts = pictured is not None and pictured != overall(gains)
+    sentences = [first, *map(str, gains), check["sentence"], *check["remarks"]]
     advice = check.get("advice", "")
     if not row["shipped"] and "with the same options" not in advice:  # the workflow has already done that
         sentences.append(respell(advice, _as_key))

@@ -29,6 +29,7 @@ from reporting import (
     write,
 )
 
+from emdiffuse.compat.checks import current_check
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.evaluate import evaluate
@@ -465,7 +466,7 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
         {"kind": "removed noise", "weakening": 0.08},
         {"kind": "none"},
     ]
-    rows = [overview_row(config, items[0], test) for test in tests]
+    rows = [overview_row(config, items[0], current_check(test)) for test in tests]
     assert [row["verdict"] for row in rows] == [
         "Worse (on left-out slices)",
         "Fine structure keeps 92 % of its contrast",

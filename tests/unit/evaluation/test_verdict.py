@@ -9,6 +9,7 @@ import pytest
 from exhaustive import subset
 from scipy.ndimage import gaussian_filter
 
+from emdiffuse.compat.checks import current_check
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
@@ -104,7 +105,7 @@ def test_verdict_against_ground_truth_follows_from_the_printed_figures():
 
 def test_check_of_an_earlier_version_is_judged_by_its_figures():
     stored = {"kind": "left-out slices", "outcome": "same", "gain": 0.4, "interval": [0.1, 0.6]}
-    assert verdict_of(stored | {"baseline": "smoothed"}) == "Better (on left-out slices)"
+    assert verdict_of(current_check(stored | {"baseline": "smoothed"})) == "Better (on left-out slices)"
 
 
 @pytest.mark.parametrize(
