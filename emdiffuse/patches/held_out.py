@@ -121,9 +121,9 @@ def _divided(side: slice, longest: int) -> list[slice]:
 
 def _write_planes(source: RestoredSource, planes: Images, slices: Images, group: Path) -> None:
     pixel, intensity = source.pixel, Intensity(low=-1, high=1)
-    _write_image(group / "truth", planes, (pixel,) * 3, intensity=intensity)
+    write_region_image(group / "truth", planes, (pixel,) * 3, intensity=intensity)
     size = (pixel, source.stretch * pixel, pixel)
-    _write_image(group / "slices", slices, size, intensity=intensity, thickness=source.facts.thickness)
+    write_region_image(group / "slices", slices, size, intensity=intensity, thickness=source.facts.thickness)
 
 
 def _write_box(volume: Volume, box: Box, group: Path) -> None:
@@ -146,14 +146,15 @@ def _write(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:
     """Write a part of an image or a volume, with the intensity range of its slice `z`."""
     scaling, facts = whole.intensity.at(z), whole.facts
     intensity = Intensity(low=scaling.low.item(), high=scaling.high.item(), invert=whole.intensity.invert)
-    _write_image(
+    write_region_image(
         path, values, whole.voxel_size, kind=facts.kind, intensity=intensity, thickness=facts.thickness
     )
 
 
-def _write_image(
+def write_region_image(
     path: Path, values: NDArray[Any], voxel_size: tuple[float, float, float], **facts: Any
 ) -> None:
+    """Write an array (z, y, x) as a volume with these facts."""
     array = create_image_array(path / "0", values.shape, values.dtype)
     for box in array.boxes():
         array[box] = values[box]

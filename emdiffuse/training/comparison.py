@@ -11,7 +11,8 @@ Conventions
   part of any gain.
 * Restored lateral planes are thinned like an isotropic region. The result is averaged along z as the
   microscope did, and scored against the measured slices, because the planes themselves would reward a model
-  for imitating the one that restored them. What the slices add to them is taken for noise.
+  for imitating the one that restored them. What the slices add to them is taken for noise. A gain there
+  need not hold along z, so the measured slices of these regions are tested by leaving some out, too.
 * A model of another zoom is followed by cubic interpolation.
 * Denoisers that see neighbouring slices, or that have no clean images, are compared on patches instead.
 * Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
@@ -44,7 +45,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.risk import PROBE
 from emdiffuse.patches.correlation import noise_like
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.held_out import Region
+from emdiffuse.patches.held_out import Region, write_region_image
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 from emdiffuse.restoration.output.assembly import assemble, blend
 from emdiffuse.restoration.planning.plan import Plan
@@ -179,6 +180,21 @@ def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator
         elif factors := [factor for factor in model.factors if 3 * factor < depth]:
             trial = _thinned(volume, path, model, factors[-1 - number % len(factors)], number)
             yield _against_slices(trial, region.slices) if region.slices else trial
+
+
+def trials_along_z(regions: Sequence[Region], folder: Path) -> Iterator[Trial]:
+    """Yield a trial with left-out slices for each region of lateral planes that has enough intact ones."""
+    for number, region in enumerate(regions):
+        if region.slices is None:
+            continue
+        slices = region.slices.array[:, :, :].swapaxes(0, 1)
+        if len(slices) < 3 or np.isnan(slices).any():
+            continue
+        pixel, spacing, _ = region.slices.voxel_size
+        facts, path = region.slices.facts, folder / f"slices_{number}.ome.zarr"
+        size = (spacing, pixel, pixel)
+        write_region_image(path, slices, size, intensity=facts.intensity, thickness=facts.thickness)
+        yield _leaving_out(open_volume(path), folder / f"left_out_{number}.ome.zarr")
 
 
 def scores_of(model: RestorationModel, trials: Sequence[Trial]) -> Scores:

@@ -59,6 +59,11 @@ class Choice(NamedTuple):
     objection: str = ""
     rival: str = "the starting model"
 
+    @classmethod
+    def unmeasured(cls, reason: str) -> Choice:
+        """Return the choice of the starting model for want of data."""
+        return cls(trained=False, gain=0.0, error=0.0, data="", objection=reason)
+
 
 class Outlook(Record):
     """Assessment of a training curve, for ``metrics.json``, the card and the report.
@@ -92,6 +97,8 @@ class Outlook(Record):
         """Return which weights were kept, and why."""
         if (choice := self.choice) is None:
             return f"kept: the state after step {self.kept_step}, the best on the held-out part"
+        if not choice.data:
+            return f"kept: the starting model, unchanged; {choice.objection}"
         direction = "better" if choice.gain > 0 else "worse"
         measured = f"{abs(choice.gain):.2f} ± {choice.error:.2f} dB {direction}"
         if choice.trained:

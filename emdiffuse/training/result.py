@@ -3,6 +3,7 @@
 New weights are kept only if their gain exceeds its own uncertainty (`comparison`). If the sampler was trained
 too, its samples must not be clearly worse than those of the starting model. A starting model of another zoom
 cannot be kept, so the gain is then stated over the best that the user could have done without training.
+What was learned from lateral planes must also win along z, and only that gain is stated.
 A model of simulated examples is meant for other data than those held out, and only must not be clearly worse.
 A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from math import sqrt
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -59,6 +61,7 @@ from emdiffuse.training.comparison import (
     interpolation_scores,
     sample_errors,
     scores_of,
+    trials_along_z,
     trials_of,
 )
 from emdiffuse.training.outlook import Choice, outlook
@@ -140,8 +143,8 @@ class _Comparison:
     ) -> None:
         self.start, self.model, self.patches, self.work = start, model, patches, work
         self.published = model.network.architecture in ("unet", "unet3d")  # which are too slow for regions
-        regions = [] if self.published else read_regions(patches.path)[::step]
-        self.trials = list(trials_of(regions, model, work))
+        self.regions = [] if self.published else read_regions(patches.path)[::step]
+        self.trials = list(trials_of(self.regions, model, work))
 
     def choose(self, network: nn.Module, description: Description) -> tuple[Description, Choice]:
         """Return the better description of a network, with or without its filter, and whether to keep it."""
@@ -156,6 +159,8 @@ class _Comparison:
             rival, gain = self._least_gain(scores)
             return trained.description, Choice(True, *gain, self._data, rival=rival)
         gain = scores.gain_over(self._scores(self.start))
+        if self.patches.facts.lateral:
+            return trained.description, self._choose_along_z(trained, gain)
         general = self.model.examples and self.model.examples.simulated
         wanted = not Improvement(-gain.decibels, gain.error).clear if general else gain.clear
         objection = self._objection(trained) if wanted else ""
@@ -172,6 +177,20 @@ class _Comparison:
         estimated = description.learned_from == "hidden pixels" and not self.patches.facts.measured
         return 0 if estimated and loss > -ESTIMATE_ERROR else None
 
+    def _choose_along_z(self, trained: RestorationModel, lateral: Improvement) -> Choice:
+        """Keep weights only if they predict left-out slices better, as well as the lateral planes."""
+        trials = list(trials_along_z(self.regions, self.work))
+        if not trials:
+            return Choice.unmeasured("the gain along z is unknown, because too few slices could be left out")
+        gain = scores_of(trained, trials).gain_over(scores_of(self.start, trials))
+        # the planes along y and those along x hold the same voxels, so half of the blocks are repeats
+        gain = Improvement(gain.decibels, sqrt(2) * gain.error)
+        objection = ""
+        if gain.clear:
+            objection = self._objection(trained) if lateral.clear else "it was no better in lateral planes"
+        data = "slices left out along z (the gain at the real spacing, which is half as wide, is unknown)"
+        return Choice(gain.clear and not objection, *gain, data, objection)
+
     def _least_gain(self, scores: Scores) -> tuple[str, Improvement]:
         """Return the strongest rival of a model with another zoom than its start, and the gain over it."""
         start = self._scores(self.start)
@@ -186,11 +205,12 @@ class _Comparison:
 
     @property
     def _data(self) -> str:
-        if not self.trials:
-            return "held-out patches"
-        if self.patches.facts.lateral:
-            return "held-out lateral planes"
-        return "left-out slices" if self.model.task == "vemdiffuse-a" else "held-out regions"
+        anisotropic = self.model.task == "vemdiffuse-a"
+        if self.trials:
+            return "left-out slices" if anisotropic else "held-out regions"
+        if anisotropic and not self.model.patches.left_out_slices:
+            return "held-out patches of lateral planes (the gain along z is unknown)"
+        return "held-out patches"
 
     def _objection(self, trained: RestorationModel) -> str:
         """Return why weights that score well enough are not kept, if there is such a reason."""

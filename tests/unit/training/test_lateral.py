@@ -6,7 +6,7 @@ from fractions import Fraction
 import numpy as np
 import pytest
 import torch
-from helpers import write_volume
+from helpers import made_once, write_volume
 from learning import model_settings
 from pydantic import ValidationError
 from scipy.ndimage import gaussian_filter
@@ -21,7 +21,7 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.lateral import RestoredSource
 from emdiffuse.patches.origins import TRAINING, VALIDATION
-from emdiffuse.training.comparison import Scores, scores_of, trials_of
+from emdiffuse.training.comparison import Scores, scores_of, trials_along_z, trials_of
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.lateral import SliceAxis, slice_axis
 from emdiffuse.training.train import train
@@ -169,21 +169,53 @@ def test_noise_of_the_truth_does_not_dilute_a_gain():
     assert worse.gain_over(better).decibels == pytest.approx(-3.01, abs=0.01)
 
 
+def planes_of(factory, layered):
+    """Return the patches of a volume whose tissue is isotropic, or changes faster along z."""
+
+    def cut(folder):
+        volume = thick(field((1, 3, 3) if layered else 3), folder)
+        cut_patches([volume], settings(thickness=1), folder / "p.zarr")
+
+    return made_once(factory, f"lateral planes {layered}", cut) / "p.zarr"
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("layered", [False, True])
-def test_gain_on_lateral_planes_is_kept_only_in_isotropic_tissue(small_model, tmp_path, caplog, layered):
-    """The starting model is random, so that a few steps improve it."""
-    training = {"init_from": str(small_model), "steps": 20, "validate_every": 20, "learning_rate": 0.01}
-    model = settings(training={**training, "mean_share": 1}, thickness=1)
-    cut_patches(
-        [thick(field((1, 3, 3) if layered else 3, (96, 112, 96)), tmp_path)], model, tmp_path / "p.zarr"
+def test_left_out_slices_tell_a_network_from_interpolation(tmp_path_factory, tmp_path):
+    trials = list(trials_along_z(read_regions(planes_of(tmp_path_factory, False))[:1], tmp_path))
+    shipped, linear = (
+        scores_of(RestorationModel.load(model_folder(name)), trials) for name in ("vemdiffuse", "linear")
     )
-    assert ("times as much along z as sideways" in caplog.text) == layered
-    train(tmp_path / "p.zarr", model, "m", tmp_path, "cpu")
+    assert len(trials[0].truth) == 7 and shipped.gain_over(linear).decibels > 0.1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("along_z", "layered", "statement"),
+    [
+        ("better", False, "kept: step 2, 1.00 ± 0.00 dB better than the starting model on slices left out"),
+        ("better", True, "but the tissue changes"),
+        ("worse", False, "the best step was 1.00 ± 0.00 dB worse on slices left out"),
+        ("unknown", False, "the gain along z is unknown"),
+    ],
+)
+def test_gain_on_lateral_planes_counts_only_if_it_holds_along_z(
+    along_z, layered, statement, small_model, tmp_path_factory, tmp_path, monkeypatch
+):
+    def scores(model, trials):
+        decibels = 1 if along_z == "better" else -1
+        if trials[0].row_weights is not None:  # lateral planes
+            decibels = 3
+        return Scores(np.full(8, 1 if model.directory == small_model else 10 ** (-decibels / 10)))
+
+    monkeypatch.setattr("emdiffuse.training.result.scores_of", scores)
+    if along_z == "unknown":
+        monkeypatch.setattr("emdiffuse.training.result.trials_along_z", lambda *_: [])
+    model = settings(training={"init_from": str(small_model), "steps": 2, "mean_share": 1}, thickness=1)
+    train(planes_of(tmp_path_factory, layered), model, "m", tmp_path, "cpu")
     outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
-    assert "better" in outlook["sentences"][1] and "on held-out lateral planes" in outlook["sentences"][1]
-    assert ("but the tissue changes" in outlook["sentences"][1]) == layered
-    assert (outlook["kept_step"], outlook["gain"] > 0) == ((0, False) if layered else (20, True))
+    kept = along_z == "better" and not layered
+    assert statement in outlook["sentences"][1]
+    assert (outlook["kept_step"], round(outlook["gain"], 3)) == ((2, 1) if kept else (0, 0))
 
 
 @pytest.mark.parametrize(
