@@ -185,7 +185,8 @@ class Procedure:
         if source.evened:
             yield "The brightness of the slices was equalised."
         if moved := source.slices_moved:
-            slices = plural(int(moved["slices"]), "slice") if "slices" in moved else "the slices"
+            count = moved.get("slices")
+            slices = plural(count, "slice") if isinstance(count, int) else "the slices"
             yield f"The alignment moved {slices} by up to {moved['largest']:.1f} pixels."
 
     def _denoising(self) -> Iterator[str]:

@@ -9,6 +9,7 @@ from typing import Any
 
 from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model, Restoration
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.evaluation.procedure import CITATION, NAMED, Procedure, checksums, listed, model_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains_of
@@ -74,7 +75,8 @@ def procedure_shown(config: Config, item: Restoration, view: View) -> Procedure:
     """Return how the result in a view was made."""
     result = view.volumes["restored"]
     model = model_of(result.path, view.facts)
-    instrument = config.datasets[config.origin(item.dataset)].instrument
+    named = config.datasets[config.origin(item.dataset)].instrument
+    instrument = Instrument(named) if named else None
     return Procedure(view.facts, view.volumes["input"].facts, view.grid, result.voxel_size, model, instrument)
 
 

@@ -34,7 +34,7 @@ AGAINST_TRUTH = {
     ),
     "equal": Finding("equals", "equal", "the ground truth"),
     "unknown": Finding("has", "have", "too little data for a verdict"),
-    "unmeasured": Finding("has", "have", "no ground truth to be compared with"),
+    "unmeasured": Finding("is", "are", "finished but not scored against a ground truth"),
 }
 ON_LEFT_OUT_SLICES = {
     "better": "better than interpolation",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from collections.abc import Collection, Iterable
@@ -15,7 +16,7 @@ LISTED = 10
 
 def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
     """List the finished results among the jobs of a run, those that it has `submitted` first."""
-    finished = [job for job in jobs if job.state == "done" and Path(job.outputs[0]).exists()]
+    finished = [job for job in jobs if job.state == "done" and all(map(os.path.exists, job.outputs))]
     finished.sort(key=lambda job: (job not in submitted, job.name))
     models = [Path(job.outputs[0]).parent for job in finished if job.rule == "train"]
     volumes = [Path(job.outputs[0]).parent for job in finished if job.rule == "pyramid"]

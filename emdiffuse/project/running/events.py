@@ -28,6 +28,7 @@ from emdiffuse.config import layout
 from emdiffuse.project.notices import notices
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.configuration import stop
+from emdiffuse.project.running.ending import print_results
 from emdiffuse.project.running.folder import back_up_records, hold_lock
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.jobs import Job, is_newer
@@ -211,7 +212,7 @@ class MainProcess(Listener):
         self.run.record.update([job for job in members if job not in failed], state="waiting")
 
     def close(self) -> None:
-        """After failures, write a report of the restorations that are finished, and list what failed."""
+        """List the results. After failures, also report on the finished ones, and list what failed."""
         super().close()
         self._queue.end()
         if self._has_begun:  # with nothing to do, there was no `run_info`
@@ -222,6 +223,7 @@ class MainProcess(Listener):
             if self._jobs[number].state == "submitted":  # --quiet drops the event
                 self._finish(self._jobs[number])
         self._jobs, jobs = {}, list(self._jobs.values())
+        print_results(jobs, self._submitted)
         if failed := list({(job.name, job.reason): job for job in jobs if job.state == "failed"}.values()):
             with suppress(OSError, subprocess.CalledProcessError):
                 self._report_finished(jobs, failed)

@@ -24,8 +24,8 @@ from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.folder import entered, is_running
 from emdiffuse.project.running.jobs import Job, JobRecord, is_newer
 from emdiffuse.project.running.staleness import Staleness
-from emdiffuse.restoration.output.written import completion
-from emdiffuse.restoration.planning.plan import Plan, read_plan
+from emdiffuse.restoration.output.written import completion, describe_kept
+from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import duration
 from emdiffuse.runtime.slurm.jobs import Queued, queued_jobs
@@ -96,8 +96,19 @@ def stages_of(folder: Path, results: Path) -> list[Stage]:
         if stage.stage == "train" and stage.state in ("running", "stopped"):
             validation = latest_validation(layout.model(folder, stage.name).with_name("run"))
             stages[key] = replace(stage, detail=validation or stage.detail)
+        if stage.stage == "restore" and stage.state in ("running", "stopped", "done"):
+            details = (stage.detail, _kept_share(layout.plan(results, *stage.name.split("/"))))
+            stages[key] = replace(stage, detail="; ".join(filter(None, details)))
     rank = {rule: number for number, rule in enumerate(RULES)}
     return sorted(stages.values(), key=lambda s: (s.stage == "report", s.name, rank.get(s.stage, len(rank))))
+
+
+def _kept_share(plan: Path) -> str:
+    """Return how much a restoration has kept of its earlier result, if anything."""
+    if any(plan.parent.glob(f"{WORK_PREFIX}*/kept.json")):  # reading all plans of a sheet would be slow
+        with suppress(EmdiffuseError, OSError):  # a job may be replacing it
+            return describe_kept(read_plan(plan))
+    return ""
 
 
 def _add_results(stages: dict[tuple[str, str], Stage], folder: Path, results: Path) -> None:

@@ -458,7 +458,8 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     assert rows[1]["outcome"] == "better" and rows[1]["done"] == "gaps between slices filled"
     assert rows[1]["trust"] == "Calibrated 90 % intervals, which contain only 80.0 % of the true values"
     assert summary(rows) == (
-        "Of 2 restorations, 1 has no ground truth to be compared with, and 1 is better than the best "
+        "Of 2 restorations, 1 is finished but not scored against a ground truth, and 1 is better than the "
+        "best "
         "classical method."
     )
     tests = [

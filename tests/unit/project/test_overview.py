@@ -103,7 +103,9 @@ def test_progress_follows_a_restoration_outside_the_workflow(dataset, small_mode
     restore(read_plan(folder / "plan.json"), 1, 1)
     assert (state().stage, state().percent) == ("stitch", 0)
     run(dataset, small_model, folder)
-    assert state().state == "done"
+    assert (state().state, state().detail) == ("done", "")
+    write(plan.kept_file, "[0]")
+    assert state().detail.endswith("% kept from the earlier result")
 
 
 def test_active_run_is_seen_without_an_exclusive_lock(monkeypatch):
