@@ -45,11 +45,16 @@ def expected(user):
     return restored_voxels(project)
 
 
+def write_host_packages(folder):
+    """Return a harmful value for PYTHONPATH, inside a folder that containers see."""
+    (folder / "modules").mkdir()
+    (folder / "modules/sitecustomize.py").write_text(HOST_PACKAGES)
+    return str(folder / "modules")
+
+
 def run_in_container(user, project, *options, **variables):
     """Run the workflow in containers that see nothing by default, with a harmful PYTHONPATH on the host."""
-    (project / "modules").mkdir()
-    (project / "modules/sitecustomize.py").write_text(HOST_PACKAGES)
-    variables |= {"APPTAINER_CONTAIN": "1", "PYTHONPATH": str(project / "modules")}
+    variables |= {"APPTAINER_CONTAIN": "1", "PYTHONPATH": write_host_packages(project)}
     return user.run(*SNAKEMAKE, "--sdm", "apptainer", *options, cwd=project, **variables)
 
 
@@ -72,7 +77,9 @@ def test_containers_see_the_raw_data_but_not_the_packages_of_the_host(user, borr
 @pytest.mark.usefixtures("borrowed_image")
 def test_image_gives_the_voxels_of_the_virtual_environment(user, expected):
     image = deploying.build_image(user)
-    assert user.run("apptainer", "--silent", "run", image, "--version") == f"emdiffuse {__version__}\n"
+    modules = write_host_packages(user.home)
+    printed = user.run("apptainer", "--silent", "run", image, "--version", PYTHONPATH=modules)
+    assert printed == f"emdiffuse {__version__}\n"
     assert_locked(
         user.run("apptainer", "--silent", "exec", image, "pip", "list", "--format", "json", "--no-cache-dir")
     )
