@@ -8,6 +8,7 @@ import runpy
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -112,11 +113,30 @@ def test_examples_of_each_page_run(page, workspace, models, commands):
     logging.getLogger("emdiffuse").handlers.clear()
 
 
-@pytest.mark.parametrize("page", [HOME, "../CONTRIBUTING.md", "../benchmarks/README.md", *PAGES])
-def test_links_work_when_the_repository_is_browsed(page):
-    text = (DOCS / page).read_text(encoding="utf-8")
-    targets = re.findall(r"\]\((?!https?:|#)([^()#\s]+)", text)
-    assert not [target for target in targets if not ((DOCS / page).parent / target).exists()]
+def sections(page: Path) -> set[str]:
+    """Return the anchors that GitHub gives to the headings of a page."""
+    prose = re.sub(r"(?ms)^```.*?^```$", "", page.read_text(encoding="utf-8"))
+    anchors = set()
+    seen: Counter[str] = Counter()
+    for heading in re.findall(r"(?m)^#+ (.+)", prose):
+        anchor = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+        anchors.add(f"{anchor}-{seen[anchor]}" if seen[anchor] else anchor)
+        seen[anchor] += 1
+    return anchors
+
+
+def test_links_to_files_and_sections_work_when_the_repository_is_browsed():
+    names = subprocess.check_output(["git", "ls-files", "*.md"], cwd=ROOT, text=True).splitlines()
+    assert "README.md" in names
+    broken = []
+    for name in names:
+        page = ROOT / name
+        for link in re.findall(r"\]\((?!https?:)([^()\s]+)", page.read_text(encoding="utf-8")):
+            path, _, section = link.partition("#")
+            target = page.parent / path if path else page
+            if not target.exists() or (section and section not in sections(target)):
+                broken.append(f"{name}: {link}")
+    assert not broken
 
 
 def test_generated_reference_is_current():
