@@ -2,7 +2,7 @@
 
     python -m benchmarks adapting raw/held_out --volumes medulla-20nm gala hemibrain --minutes 2 5 10
 
-The folder is written by `config/pretrained/prepare.py`. Every R-th slice of a volume is kept; the model is
+The folder is written by `pretraining/prepare.py`. Every R-th slice of a volume is kept; the model is
 adapted to these alone, and measured on the dropped slices, xy planes. Minutes are CPU time on one thread, so
 that other load on the machine makes no difference.
 

@@ -76,7 +76,7 @@ class Case:
 
 
 def cases(held_out: Path) -> Iterator[Case]:
-    """Yield all images of a folder that `config/pretrained/prepare.py` sets apart."""
+    """Yield all images of a folder that `pretraining/prepare.py` sets apart."""
     random = np.random.default_rng(0)
     if (cells := held_out / "cells.tif").exists():
         for number, cell in enumerate(read(cells)):

@@ -2,7 +2,7 @@
 
     python -m benchmarks faithfulness raw --models emdiffuse-n@6 emdiffuse-n --picture faithfulness.png
 
-`config/pretrained/prepare.py` writes the folder `raw`; only its held-out images are used.
+`pretraining/prepare.py` writes the folder `raw`; only its held-out images are used.
 
 * Invented detail: an image is replaced by Gaussian noise with the same power spectrum. The best estimate for
   such noise is linear, so whatever fine detail no linear filter explains was invented. Its RMS is given

@@ -5,7 +5,7 @@
     python -m benchmarks shipped_models emdiffuse-r raw/held_out
     python -m benchmarks shipped_models stacks raw/held_out
 
-The folder is written by `config/pretrained/prepare.py`. `--model` measures another model of this package;
+The folder is written by `pretraining/prepare.py`. `--model` measures another model of this package;
 `--dimensions` crops volumes for a quick look. `--distance` compares that model with the shipped one, instead
 of the classical methods:
 

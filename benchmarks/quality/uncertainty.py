@@ -2,7 +2,7 @@
 
     python -m benchmarks uncertainty raw [--model emdiffuse-n] [--real --picture samples.png]
 
-The folder is written by `config/pretrained/prepare.py`. Tissue is binned, so that it is a clean truth, and
+The folder is written by `pretraining/prepare.py`. Tissue is binned, so that it is a clean truth, and
 gets white noise; for super-resolution it is binned once more. Each row pools the images of a specimen.
 *Covered* is the share of true values inside the nominal 90 % interval, without any calibration. A true
 posterior sample lies 3 dB below the mean. With `--real`, a denoiser also restores the held-out real pairs.

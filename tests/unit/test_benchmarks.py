@@ -26,7 +26,7 @@ from benchmarks.support.tables import Table
 BENCHMARKS = find_benchmarks()
 SCRIPTS = [
     path
-    for path in sorted((ROOT / "config/pretrained").glob("*.py"))
+    for path in sorted((ROOT / "pretraining").glob("*.py"))
     if "__main__" in path.read_text(encoding="utf-8")
 ]
 
@@ -122,4 +122,4 @@ def test_script_of_shipped_models_starts_and_is_documented(script, monkeypatch, 
     command = f"python {script.relative_to(ROOT).as_posix()}"
     assert re.search(rf"^    .*\b{command}", docstring, re.M), "its docstring lacks its command"
     assert "".join(docstring.splitlines()[0].split()) in "".join(text.split())
-    assert command in (script.parent / "README.md").read_text(encoding="utf-8")
+    assert command in (ROOT / "config/pretrained/README.md").read_text(encoding="utf-8")

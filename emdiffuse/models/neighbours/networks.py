@@ -1,4 +1,4 @@
-"""The small networks of volume denoising, which ``config/pretrained/neighbours.py`` trains.
+"""The small networks of volume denoising, which ``pretraining/neighbours.py`` trains.
 
 The refiner works with any denoiser of images (`fusion`), and the student without one (`student`). Each has
 its own network that estimates the noise spectrum. Interrupted runs depend on these weights, so new ones need

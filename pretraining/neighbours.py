@@ -1,10 +1,10 @@
 """Train the networks of volume denoising (`emdiffuse.models.neighbours.networks`) on simulated stacks.
 
-    python config/pretrained/neighbours.py noise DATA
-    python config/pretrained/neighbours.py refiner DATA
-    python config/pretrained/neighbours.py student_noise DATA
-    python config/pretrained/neighbours.py student DATA --precision bfloat16
-    python config/pretrained/neighbours.py student.tuning DATA --precision bfloat16
+    python pretraining/neighbours.py noise DATA
+    python pretraining/neighbours.py refiner DATA
+    python pretraining/neighbours.py student_noise DATA
+    python pretraining/neighbours.py student DATA --precision bfloat16
+    python pretraining/neighbours.py student.tuning DATA --precision bfloat16
 
 Each network learns from what the earlier ones give, so the order matters. Examples and checkpoints are kept
 in `--work`, and an interrupted run resumes. The weights are written into the package.

@@ -1,9 +1,9 @@
 """Add a trained model to those shipped with the package, in half precision.
 
-    python config/pretrained/ship.py NAME [experiments/NAME/best]
-    python config/pretrained/ship.py NAME FIRST LAST   # average the weights of several checkpoints
-    python config/pretrained/ship.py NAME --stage DIR  # only keep a stage of a long training run
-    python config/pretrained/ship.py                   # update only the checksums, after editing a card
+    python pretraining/ship.py NAME [experiments/NAME/best]
+    python pretraining/ship.py NAME FIRST LAST   # average the weights of several checkpoints
+    python pretraining/ship.py NAME --stage DIR  # only keep a stage of a long training run
+    python pretraining/ship.py                   # update only the checksums, after editing a card
 
 The new version takes over what no training run sets: the filters of the mean network, and the `SWITCHES` of
 `model.json`. The current version is kept as NAME@N for existing work; use `--replace` only for a version that

@@ -1,6 +1,6 @@
 """Teach the denoiser that slightly correlated noise on fine tissue is not grain, and change nothing else.
 
-    python config/pretrained/fine_tissue.py DATA [raw] [--out stages/fine-tissue]
+    python pretraining/fine_tissue.py DATA [raw] [--out stages/fine-tissue]
 
 Run `prepare.py` first. Each step has three kinds of example, whose errors are divided by those of the
 starting model, the *teacher*:

@@ -1,6 +1,6 @@
 """Teach the volume model that coarse grain on smooth tissue is not detail, and change nothing else.
 
-    python config/pretrained/coarse_grain.py MODEL [raw] [--out stages/coarse-grain]
+    python pretraining/coarse_grain.py MODEL [raw] [--out stages/coarse-grain]
 
 Block-face images often have no detail at the scale of a pixel, and their grain is as smooth as their tissue.
 After the long run, the network sharpened both. As in `fine_tissue.py`, such examples learn from their truth,
@@ -35,6 +35,8 @@ from emdiffuse.training.augmentation import behind_denoiser
 from emdiffuse.training.examples.gaps import simulated_gap
 from emdiffuse.training.examples.images import choose
 
+RECIPE = Path(__file__).resolve().parents[1] / "config/pretrained/vemdiffuse-long.yaml"
+"""The configuration of the long run."""
 BLURS = (0.7, 1.0, 1.4)
 """Sigmas by which the volumes are smoothed, in voxels."""
 WIDTH, LEVEL = (0.7, 1.3), (0.1, 0.4)
@@ -51,7 +53,7 @@ class Examples:
     """Draws the arguments of the network and the true flow, from the datasets of the long run."""
 
     def __init__(self, raw: Path, scale: float) -> None:
-        recipe = yaml.safe_load(Path(__file__).with_name("vemdiffuse-long.yaml").read_text())
+        recipe = yaml.safe_load(RECIPE.read_text())
         self.model = Model.model_validate(recipe["models"]["vemdiffuse"])
         self.shares = recipe["models"]["vemdiffuse"]["examples"]["simulated"]
         self.volumes = {}

@@ -1,6 +1,6 @@
 """Prepare the public data on which the shipped models are trained, and set the held-out data apart.
 
-    python config/pretrained/prepare.py DATA [raw] [--volumes]
+    python pretraining/prepare.py DATA [raw] [--volumes]
 
 DATA is a folder with the files listed in `config/pretrained/README.md`. The script writes these folders:
 

@@ -1,0 +1,102 @@
+"""The programs that train the shipped models, each run for a step or two."""
+
+import importlib
+import logging
+import shutil
+import sys
+from functools import partial
+from pathlib import Path
+
+import pytest
+import tifffile
+import torch
+import yaml
+from helpers import ROOT
+from safetensors.torch import load_file
+
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest
+from emdiffuse.models.networks.build import load_network
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    """A function that imports a program, which then works in an empty folder."""
+    monkeypatch.syspath_prepend(ROOT / "pretraining")
+    monkeypatch.chdir(tmp_path)
+    yield importlib.import_module
+    logging.getLogger("emdiffuse").handlers.clear()
+
+
+def run(program, *arguments):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "argv", [program.__name__, *map(str, arguments)])
+        program.main()
+
+
+def assert_trained(weights, start):
+    assert all(values.isfinite().all() for values in weights.values())
+    assert any(not torch.equal(values, start[name]) for name, values in weights.items())
+
+
+def weights_of(model):
+    return load_network(Path(model)).state_dict()
+
+
+def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_path, monkeypatch):
+    ship = load("ship")
+    name = "emdiffuse-r"
+    shipped = tmp_path / "weights"
+    shutil.copytree(SHIPPED_FOLDER / name, shipped / name)
+    version = newest(name)
+    monkeypatch.setattr(ship, "SHIPPED_FOLDER", shipped)
+    monkeypatch.setattr(ship, "newest", lambda name: version + len(list(shipped.glob(f"{name}@*"))))
+
+    run(ship, name, model_folder(f"{name}@2"))
+    previous = f"{name}@{version}/model.safetensors"
+    assert (shipped / previous).read_bytes() == (SHIPPED_FOLDER / name / "model.safetensors").read_bytes()
+    assert_trained(weights_of(shipped / name), weights_of(SHIPPED_FOLDER / name))
+    assert previous in (shipped / "SHA256SUMS").read_text()
+
+
+def test_coarse_grain_changes_the_volume_model(load, specimen, monkeypatch):
+    coarse_grain = load("coarse_grain")
+    monkeypatch.setattr(coarse_grain, "STEPS", 1)
+    recipe = yaml.safe_load((ROOT / "config/pretrained/vemdiffuse-long.yaml").read_text())
+    Path("raw").mkdir()
+    for dataset in recipe["datasets"].values():
+        tifffile.imwrite(Path("raw", Path(dataset["source"]).name), specimen[:, :80, :80])
+
+    run(coarse_grain, "vemdiffuse@4", "--out", "model")
+    assert_trained(weights_of("model"), weights_of(model_folder("vemdiffuse@4")))
+
+
+@pytest.mark.exhaustive
+def test_prepared_data_serve_the_recipes_and_the_tuning_of_the_denoiser(real_data, load, monkeypatch):
+    prepare, fine_tissue = load("prepare"), load("fine_tissue")
+    # Registering the pairs and bending large volumes would take ten minutes.
+    monkeypatch.setattr(prepare, "Flow", lambda: None)
+    monkeypatch.setattr(prepare, "registered", lambda noisy, clean, flow: (noisy, clean))
+    monkeypatch.setattr(prepare, "swept", partial(prepare.swept, side=16))
+    run(prepare, real_data)
+    for recipe in (ROOT / "config/pretrained").glob("*.yaml"):
+        for dataset in yaml.safe_load(recipe.read_text())["datasets"].values():
+            assert "source" not in dataset or list(Path().glob(dataset["source"])), recipe
+
+    monkeypatch.setattr(fine_tissue, "STEPS", 1)
+    run(fine_tissue, real_data, "--out", "model")
+    assert_trained(weights_of("model"), weights_of(model_folder(fine_tissue.TEACHER)))
+
+
+@pytest.mark.parametrize("name", ["noise", "refiner", "student_noise", "student.tuning"])
+def test_networks_for_stacks_are_trained(name, real_data, load, tmp_path, monkeypatch):
+    neighbours = load("neighbours")
+    shipped = neighbours.FOLDER
+    monkeypatch.setattr(neighbours, "FOLDER", shutil.copytree(shipped, tmp_path / "weights"))
+    monkeypatch.setattr(neighbours, "keep_freed_memory", lambda: None)  # it would affect later tests
+    monkeypatch.setattr(neighbours, "SHARD", 1)
+    monkeypatch.setattr(neighbours, "CHECKPOINT", 1)
+    monkeypatch.setitem(neighbours.RECIPES, name, neighbours.RECIPES[name]._replace(shards=1, steps=1))
+
+    run(neighbours, name, real_data)
+    file = name.partition(".")[0] + ".safetensors"
+    assert_trained(load_file(tmp_path / "weights" / file), load_file(shipped / file))
