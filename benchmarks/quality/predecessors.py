@@ -54,7 +54,7 @@ def main(
     held_out: Path,
     *,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
-    predecessors: Annotated[Sequence[str], "oldest first"] = ("vemdiffuse@3", "vemdiffuse@4"),
+    predecessors: Annotated[Sequence[str], "oldest first"] = ("vemdiffuse@4", "vemdiffuse@5"),
     volumes: Sequence[str] = VOLUMES,
 ) -> None:
     models = (*predecessors, model)

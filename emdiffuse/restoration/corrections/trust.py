@@ -34,9 +34,10 @@ from emdiffuse.models.description import Description, read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
 from emdiffuse.restoration.planning.probes import Window, spread_windows
 from emdiffuse.runtime.threads import Memo
+from emdiffuse.stores.intensity import firm_threshold
 from emdiffuse.stores.volume import Volume
 
-REPLACE = (0.19, 0.3)
+REPLACE = (0.19, 0.27)
 """Range of noise over which the share of a denoised slice in the result rises from 0 to 1."""
 DISTRUST = (0.09, 0.18)
 """Range of noise over which the trust in a thick slice falls from 1 to 0."""
@@ -50,8 +51,10 @@ Interpolation passes all their noise on, so they are denoised sooner than others
 STEPS = 8
 """Shares are rounded to so many steps, so that they hardly depend on which pixels were measured."""
 
-POLARITY_REACH = 2
-"""Slices on each side whose polarity is averaged with that of a slice."""
+REACH = 2
+"""Slices on each side whose measurements are pooled with those of a slice."""
+SCATTER = 0.2
+"""Relative difference from the noise of these slices that is put down to the tissue."""
 
 WINDOWS, SIDE = 3, 128
 """Number and side of the windows in which a slice is measured."""
@@ -110,8 +113,15 @@ class SliceTrust:
         return plan.model_copy(update=verdicts)
 
     def noise(self, z: int) -> float:
-        """Return the noise of a slice relative to the contrast of its tissue; 0 if it is blank."""
-        return self._measurement(z).noise
+        """Return the noise of a slice relative to the contrast of its tissue; 0 if it is blank.
+
+        It is that of the slices around it, so that they are treated alike, unless it clearly differs.
+        """
+        own = self._measurement(z).noise
+        if not own:
+            return 0.0
+        usual = np.median([each.noise for each in self._nearby(z) if each.noise])
+        return float(usual + firm_threshold(own - usual, SCATTER * min(own, usual)))
 
     def _denoised(self, noise: float) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
@@ -141,8 +151,11 @@ class SliceTrust:
         set_by_user = self.volume_at(z).intensity.invert
         if set_by_user or not self.description.prefers_dark_membranes:
             return False
-        nearby = range(max(z - POLARITY_REACH, 0), min(z + POLARITY_REACH + 1, self.plan.slices))
-        return bool(np.mean([self._measurement(n).darkness for n in nearby]) < BRIGHT)
+        return bool(np.mean([each.darkness for each in self._nearby(z)]) < BRIGHT)
+
+    def _nearby(self, z: int) -> list[Measurement]:
+        slices = range(max(z - REACH, 0), min(z + REACH + 1, self.plan.slices))
+        return [self._measurement(n) for n in slices]
 
     def _measurement(self, z: int) -> Measurement:
         return self._measurements.get(z, partial(self._measure, z))

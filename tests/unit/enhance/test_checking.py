@@ -205,7 +205,7 @@ def test_nearly_cubic_volume_has_its_denoiser_tested(specimen):
     restored = emdiffuse.restore(stack, instrument="sbf-sem", voxel_size=(8, 5, 5))
     result = emdiffuse.check(restored)
     assert result.model == restored.decision.denoiser.name
-    assert "vemdiffuse interpolates" in str(result) and "the same options" in result.advice
+    assert "vemdiffuse stays close to" in str(result) and "the same options" in result.advice
     with pytest.raises(DataError, match="denoise_first"):
         emdiffuse.check(stack, "vemdiffuse", voxel_size=(8, 5, 5), denoise_first=False)
 

@@ -174,16 +174,17 @@ def test_denoised_slices_have_an_uncertainty(specimen):
     assert np.asarray(emdiffuse.restore(noisy(specimen[:5:2, :32, :32]), **options).uncertainty).min() > 0
 
 
-def test_only_the_weights_that_ran_are_credited(specimen, tmp_path):
+@pytest.mark.parametrize(("model", "runs"), [("vemdiffuse@5", False), ("vemdiffuse", True)])
+def test_only_the_weights_that_ran_are_credited(model, runs, specimen, tmp_path):
     tifffile.imwrite(path := tmp_path / "a.tif", noisy(specimen[:5, :48, :48]))
-    restored = emdiffuse.restore(path, instrument="fib-sem", factor=1.6, denoiser="emdiffuse-n@3")
+    restored = emdiffuse.restore(path, model, instrument="fib-sem", factor=1.6, denoiser="emdiffuse-n@3")
     command = shlex.split(restored.command)[1:]
     listed = run(*command, "--dry-run")
-    assert "3. denoise all slices with emdiffuse-n@3" in listed and list(tmp_path.iterdir()) == [path]
+    assert "with emdiffuse-n@3" in listed and list(tmp_path.iterdir()) == [path]
     run(*command)
     record = run("provenance", tmp_path / "a_restored.tif")
     assert weights_hash(model_folder("emdiffuse-n@3"))[:12] in record.splitlines()[0]
-    assert weights_hash(model_folder("vemdiffuse"))[:12] not in record
+    assert (weights_hash(model_folder(model))[:12] in record) == runs
 
 
 def test_resumed_run_keeps_its_alignment(specimen, tmp_path, monkeypatch):

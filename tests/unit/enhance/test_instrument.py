@@ -10,6 +10,7 @@ from exhaustive import marked
 from typer.testing import CliRunner
 
 import emdiffuse
+from benchmarks.quality.voxel_sizes import acquire, score
 from emdiffuse.cli import app
 from emdiffuse.config import Dataset, read_config
 from emdiffuse.config.settings import parse
@@ -173,10 +174,21 @@ def test_init_writes_the_remedy_for_displaced_slices(options, displaced, tmp_pat
 
 def test_nearly_cubic_voxels_get_cubic_interpolation(specimen, caplog):
     stack, grid = specimen[:6, :48, :48], SliceGrid(6, Fraction(8, 5))
-    restored = emdiffuse.restore(stack, "vemdiffuse", voxel_size=(8, 5, 5), denoise_first=False)
+    restored = emdiffuse.restore(stack, "vemdiffuse@5", voxel_size=(8, 5, 5), denoise_first=False)
     expected = interpolate(stack.astype(np.float32), grid, range(grid.length), "cubic")
     assert np.abs(restored - expected).mean() < 0.5 and "trained for" not in caplog.text
     assert "cubic interpolation" in repr(restored)
+
+
+@pytest.mark.parametrize("thickness", [0, 1])
+def test_network_improves_on_the_interpolation_of_nearly_cubic_voxels(thickness, real_medulla):
+    slices, truth = acquire(real_medulla[:18, :128, :128], Fraction(3, 2), bool(thickness))
+    grid = SliceGrid(len(slices), Fraction(3, 2), thickness=Fraction(thickness))
+    interpolated, blended = (
+        score(np.asarray(emdiffuse.restore(slices, model, factor=1.5, thickness=thickness)), truth, grid)
+        for model in ("vemdiffuse@5", "vemdiffuse")
+    )
+    assert blended > interpolated + 0.2
 
 
 @pytest.mark.each_value_once

@@ -112,11 +112,19 @@ def test_verdicts_depend_only_on_the_neighbourhood():
     """Revision 1 measures only 256 slices, and denoises all if most are noisy."""
     random = np.random.default_rng(0)
     clean = partly_noisy(270, [])[:, :32, :32]
-    sigma = np.where(np.arange(270) < 20, random.uniform(0, 10, 270), 20)
+    sigma = np.minimum(np.arange(270), 20)
     slices = (clean + sigma[:, None, None] * random.normal(size=clean.shape)).astype(np.float32)
     short, long = (verdicts(judged(slices[:count]), range(16)) for count in (20, 270))
     assert short == long
     assert len(set(short)) >= 3, "some slices are kept, some replaced, and some replaced in part"
+
+
+def test_slices_of_one_scan_are_treated_alike():
+    clean = sections()[:9, :128, :128]
+    levels = np.array([0.22, 0.22, 0.22, 0.22, 0.25, 0.22, 0.22, 0.22, 0.22])[:, None, None]
+    scan = np.random.default_rng(0).normal(clean, levels * clean.std((1, 2), keepdims=True))
+    shares = list(map(judged(scan.astype(np.float32)).replaced_share, range(9)))
+    assert 0 < np.mean(shares) < 1 and np.ptp(shares) <= 0.125
 
 
 def test_large_slices_share_the_search_for_tissue(monkeypatch):
@@ -137,9 +145,9 @@ def test_denoised_slices_enter_the_result_gradually():
     clean = partly_noisy(5, []).astype(np.float32)
     noise = np.random.default_rng(0).normal(0, clean.std(), clean.shape).astype(np.float32)
     options = {"instrument": "fib-sem", "factor": 2, "align": False}
-    shares = [judged(clean + level * noise).replaced_share(2) for level in (0, 0.15, 0.22, 0.26, 0.4)]
+    shares = [judged(clean + level * noise).replaced_share(2) for level in (0, 0.15, 0.21, 0.24, 0.4)]
     assert 0 == shares[0] == shares[1] < shares[2] < shares[3] < shares[4] == 1
-    scan = clean + 0.26 * noise
+    scan = clean + 0.24 * noise
     in_part = emdiffuse.restore(scan, uncertainty=True, **options)
     in_full = emdiffuse.restore(scan, uncertainty=True, denoise_first=True, **options)
     np.testing.assert_allclose(in_part[4] - scan[2], shares[3] * (in_full[4] - scan[2]), atol=0.01)
