@@ -51,11 +51,10 @@ from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
-from emdiffuse.stores.digests import record_pixel_digests
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Placement, Step
-from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json
+from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json, to_build_on
 from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.version import __version__
@@ -163,7 +162,8 @@ def acquire(
     settings = conversion.settings() | {key: value for key, value in changes.items() if value}
     require_apart(out, [*slices.files, *paths])
     state = state_of(slices)
-    with partial_store(out, "acquiring", digest(__version__, settings, state), share) as store:
+    key = digest(__version__, settings, state)
+    with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
         files = cache(lambda: checksums(slices, name, store.journal, out))
         if reuse(
             out,
@@ -222,7 +222,6 @@ def _convert(
     else:
         missing = untrusted_slices(corrected, statistics.doubtful(corrected.missing))
         fill_untrusted(array, missing, journal)
-    record_pixel_digests(array, f"acquire {name}: digests", journal, threads)
     if rescaled := [] if images else statistics.locally_changed(missing):
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
         announce(message, source.name, in_words(rescaled))
@@ -332,12 +331,12 @@ def keep_every(
         )
 
     require_own_folder(out, [volume])
-    with partial_store(out, "acquiring", digest(__version__, provenance.hash), share) as store:
+    key = digest(__version__, provenance.hash)
+    with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
         array = shared_array(store.path / "0", (kept, height, width), original.array.dtype, store.journal)
         read = partial(_read_thinned, original, factor, weights, disturbances)
         threads, block = default_workers(), (1, height, width) if disturbances else (1, 1, 1)
         statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
-        record_pixel_digests(array, f"keep-every {name}: digests", store.journal, threads)
         if share:
             return
         missing_positions = [divmod(z, factor) for z in original.facts.missing]

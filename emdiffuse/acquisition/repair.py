@@ -24,6 +24,7 @@ from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.digests import record_copies
 from emdiffuse.stores.provenance import kept_copy, read_link
 
 REASONS = {
@@ -133,3 +134,4 @@ def fill_untrusted(array: Array, untrusted: Sequence[int], journal: Journal) -> 
 
     label = "fill missing slices"
     journal.map("fill", fill, len(shards), label, "shard", is_intact=lambda n, filled: stamp(n) == filled)
+    record_copies(array, nearest, journal)

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import lru_cache, partial
-from itertools import chain, groupby, product
+from itertools import chain, groupby, islice, product
 from math import ceil, prod, sqrt
 from pathlib import Path
 from typing import NamedTuple
@@ -44,6 +44,8 @@ THUMBNAIL = 256
 """Maximum side of a square thumbnail, in pixels; other shapes have at most the same area."""
 READ_DEPTH, READ_SIDE = 64, 512
 """Slices, and pixels along a side, that are read at once."""
+STRETCH = 64
+"""Slices whose comparisons are remembered together."""
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
 NEARLY_FULL_SCALE = 0.25
@@ -58,6 +60,7 @@ DESCRIPTIONS = {
 }
 Defects = tuple[int, bool, bool]
 """The number of a slice, whether it is damaged, and whether it is blurred."""
+Compared = tuple[float, Comparison, Defects | None]
 
 
 class Region(NamedTuple):
@@ -189,7 +192,7 @@ def classify(
     if len(present := sorted(set(zs) - set(source.missing))) < 2:
         return OddSlices(), {}
     region = region or Region.of(source)
-    label, compare = f"compare the slices of {source.name}", partial(_compare, source, region)
+    label, compare = f"compare the slices of {source.name}", partial(_compare, source, region, journal)
     if among:
         rows = list(compare(zs))
     else:
@@ -270,28 +273,41 @@ def _thumbnail(source: Source, region: Region, z: int) -> Image:
     return _previews(source, region, range(z, z + 1))[0].thumbnail
 
 
-def _compare(
-    source: Source, region: Region, zs: range
-) -> Iterator[tuple[float, Comparison, Defects | None] | None]:
-    """Yield each slice's median, its comparison with preceding ones, and the defects of the one before it.
+def _compare(source: Source, region: Region, journal: Journal, zs: range) -> Iterator[Compared | None]:
+    """Yield what `_compare_previews` finds in some slices, or None for a missing one.
 
-    Yields None for a missing slice.
+    They are compared in fixed stretches, so that those which a change leaves alone are recalled.
     """
-    comparer, missing = Comparer(), set(source.missing)
-    recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
+    missing = set(source.missing)
     first = min([z for z in range(zs.start) if z not in missing][-MAX_LAG:], default=zs.start)
-    for z, preview in enumerate(_all_previews(source, region, range(first, zs.stop)), first):
-        if z in missing:
-            yield from [None] * (z in zs)
-            continue
+    previews = enumerate(_all_previews(source, region, range(first, zs.stop)), first)
+    preceding = [(z, preview) for z, preview in islice(previews, zs.start - first) if z not in missing]
+    for _, group in groupby(zs, lambda z: z // STRETCH):
+        stretch = list(group)
+        present = [(z, preview) for z, preview in islice(previews, len(stretch)) if z not in missing]
+        inputs = ("comparisons", preceding, present)
+        rows = iter(journal.recalled(inputs, partial(_compare_previews, preceding, present)))
+        yield from (None if z in missing else next(rows) for z in stretch)
+        preceding = [*preceding, *present][-MAX_LAG:]
+
+
+def _compare_previews(
+    preceding: Sequence[tuple[int, Preview]], previews: Sequence[tuple[int, Preview]]
+) -> list[Compared]:
+    """Return each slice's median, its comparison with preceding ones, and the defects of the one before."""
+    comparer = Comparer()
+    recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
+    rows = []
+    for z, preview in (*preceding, *previews):
         compared = comparer.compare(z, features_of(preview.thumbnail))
         recent.append((z, appearance_of(*preview)))
-        if z in zs:
+        if previews and z >= previews[0][0]:
             numbers, looks = zip(*recent, strict=True)
             defects = None
             if len(recent) == 3:
                 defects = numbers[1], damaged_region(looks) is not None, is_blurred(*looks)
-            yield float(np.median(preview.thumbnail)), compared, defects
+            rows.append((float(np.median(preview.thumbnail)), compared, defects))
+    return rows
 
 
 def _damage_in(source: Source, region: Region, z: int) -> Mask | None:

@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple
+from functools import partial
 from math import ceil, prod
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ from emdiffuse.core.boxes import cells_in, relative_to, shape_of
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
+from emdiffuse.stores.digests import record_pixel_digests
 
 SLAB_MEMORY = 2**28
 """Largest slab that is kept in memory, in bytes."""
@@ -44,7 +46,10 @@ def default_workers() -> int:
 
 def shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Journal) -> Array:
     """Open the image array that all processes write; creating it again changes nothing."""
-    return create_image_array(path, shape, dtype, keep_chunks=True, check=journal.require_current)
+    array = create_image_array(path, shape, dtype, keep_chunks=True, check=journal.require_current)
+    if journal.memory and journal.memory.earlier:
+        array.earlier = journal.memory.earlier / path.name
+    return array
 
 
 def stream(
@@ -133,12 +138,18 @@ def _copy_slab(
 def measure_slices(
     array: Array, valid: Valid, label: str, journal: Journal, threads: int
 ) -> list[SliceStatistics]:
-    """Measure every slice of an array, one row of shards at a time."""
+    """Measure every slice of an array, one row of shards at a time, and record its digest in the array."""
+    digests = record_pixel_digests(array, f"{label} (digests)", journal, threads)
 
-    def measure_row(zs: range) -> Iterator[tuple[Any, ...]]:
-        return map(astuple, measure(lambda y, x: array[slice(zs.start, zs.stop), y, x], array.shape, valid))
+    def measure_row(zs: range) -> list[tuple[Any, ...]]:
+        measured = measure(lambda y, x: array[slice(zs.start, zs.stop), y, x], array.shape, valid)
+        return list(map(astuple, measured))
+
+    def recall_row(zs: range) -> list[tuple[Any, ...]]:
+        inputs = ("intensities", array.dtype.name, array.shape[1:], valid, digests[zs.start : zs.stop])
+        return journal.recalled(inputs, partial(measure_row, zs))
 
     rows = journal.map(
-        "intensities", measure_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads
+        "intensities", recall_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads
     )
     return [SliceStatistics(*row) for row in rows]

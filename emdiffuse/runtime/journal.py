@@ -8,6 +8,7 @@
   task must therefore write the same files whenever it runs, and must remove none.
 * A step returns all results to every process, and so waits only for tasks that are running. Processes may
   start at any time, and one alone does everything.
+* Records serve one run. What should outlast a change of the input is `Journal.recalled`; see `memory`.
 """
 
 from __future__ import annotations
@@ -23,8 +24,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-import numpy as np
-
 from emdiffuse.runtime.errors import EmdiffuseError, ReplacedError
 from emdiffuse.runtime.files.atomic import GRACE_SECONDS, replaced_file, short, swap_in
 from emdiffuse.runtime.files.disks import full_disk
@@ -33,6 +32,7 @@ from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.files.moving import discard, move
 from emdiffuse.runtime.files.outputs import mark
 from emdiffuse.runtime.files.work_folders import join_work_folder, resumed, work_folder
+from emdiffuse.runtime.memory import Memory, decode, encode
 from emdiffuse.runtime.progress import Progress, Stopped
 from emdiffuse.runtime.threads import in_order
 
@@ -60,6 +60,7 @@ class Journal:
 
     folder: Path | None = None
     share: Share | None = None
+    memory: Memory | None = None
 
     def map(
         self,
@@ -121,6 +122,12 @@ class Journal:
         results: list[Result] = records.obtain(range(1), lambda: [compute()], wait=True) or []
         return results[0]
 
+    def recalled(self, inputs: object, compute: Callable[[], Result]) -> Result:
+        """Return what an earlier run has computed from the same inputs, or compute it; see `Memory`."""
+        if self.memory is None:
+            return compute()
+        return self.memory.recalled(inputs, compute, self.require_current)
+
     def require_current(self) -> None:
         """Raise `ReplacedError` if another run has finished or discarded the work."""
         if self.folder is not None and not self.folder.exists():
@@ -170,32 +177,16 @@ class _Records:
         if first := self.read(task):  # later steps may since have changed what this process read
             return first
         with replaced_file(path, self.journal.require_current) as temporary:
-            temporary.write_bytes(json.dumps(_encode(results)).encode())
+            temporary.write_bytes(json.dumps(encode(results)).encode())
         return results
 
     def _parse(self, task: range, content: bytes) -> list[Any] | None:
         try:
-            results = list(_decode(json.loads(content)))
+            results = list(decode(json.loads(content)))
         except (ValueError, TypeError, KeyError):
             return None
         intact = len(results) == len(task) and (not self.is_intact or all(map(self.is_intact, task, results)))
         return results if intact else None
-
-
-def _encode(value: Any) -> Any:
-    if isinstance(value, np.ndarray | np.generic):
-        return {"array": value.tolist(), "dtype": value.dtype.name, "shape": value.shape}
-    if isinstance(value, dict):
-        return {"items": _encode(list(value.items()))}
-    return [_encode(item) for item in value] if isinstance(value, list | tuple) else value
-
-
-def _decode(value: Any) -> Any:
-    if isinstance(value, dict):
-        if "items" in value:
-            return dict(_decode(value["items"]))
-        return np.array(value["array"], value["dtype"]).reshape(value["shape"])[()]
-    return tuple(map(_decode, value)) if isinstance(value, list) else value
 
 
 @dataclass(frozen=True)
@@ -221,12 +212,15 @@ class PartialStore:
 
 
 @contextmanager
-def partial_store(out: Path, activity: str, key: str, share: Share | None = None) -> Iterator[PartialStore]:
+def partial_store(
+    out: Path, activity: str, key: str, share: Share | None = None, builds_on: Path | None = None
+) -> Iterator[PartialStore]:
     """Yield the store that will replace `out`: a new one, or what processes with the same `key` have built.
 
     It lies in a hidden work folder, which the finishing process removes. The folder is kept after an
     interruption, and after an error if workers have contributed to it. Workers leave the stores of other keys
-    alone, since they may themselves be late jobs of an earlier run.
+    alone, since they may themselves be late jobs of an earlier run. `builds_on` is the store whose `Memory`
+    may be used.
     """
     out, key = out.resolve(), key[:12]  # paths are short on Windows
     sibling = out.with_name(short(out.name)) if out.name else out
@@ -249,7 +243,8 @@ def partial_store(out: Path, activity: str, key: str, share: Share | None = None
             mark(work / key / "store")
             if share:
                 (work / key / "shared").touch()
-            yield PartialStore(work / key / "store", out, Journal(work / key / "steps", share))
+            memory = Memory(work / key / "store", builds_on)
+            yield PartialStore(memory.store, out, Journal(work / key / "steps", share, memory))
         except Exception as error:
             if disk_error := full_disk(out, error):
                 raise disk_error from error

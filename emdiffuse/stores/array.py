@@ -13,6 +13,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import os
 import shutil
@@ -65,7 +66,12 @@ class Array:
 
     `chunk` is the unit of writing: the shard, if the array is sharded. `read_chunk` is that of decoding.
     Up to `cache_bytes` of decoded chunks are kept for the next reads, which suits an unchanging array.
+
+    `earlier` is the path of an array that this one will replace. Chunks that come out the same are
+    hard-linked to it, so that they take no space twice.
     """
+
+    earlier: Path | None = None
 
     def __init__(self, path: Path, cache_bytes: int = 0) -> None:
         require_threads()
@@ -143,12 +149,48 @@ class Array:
     def _write_chunk(self, index: Sequence[int], values: NDArray[Any]) -> None:
         content = self._encoded(index, values)
         try:
+            if content == self.earlier_chunk(index) and self._link_earlier(index, content):
+                return
             with replaced_file(self.chunk_path(index), self.require_current) as path, path.open("wb") as file:
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())
         except OSError as error:
             raise AccessError(describe_failure(self.path, "written", error.errno or 0, str(error))) from None
+
+    def earlier_chunk(self, index: Sequence[int]) -> bytes | None:
+        """Return the file of a chunk (or shard) in the `earlier` array, if it has one."""
+        if self.earlier is not None:
+            with suppress(OSError):
+                return self._in_earlier(index).read_bytes()
+        return None
+
+    def take_over(self, index: Sequence[int], checksum: str) -> bool:
+        """Link a chunk (or shard) of the `earlier` array if it has this `checksum`; return whether it has."""
+        content = self.earlier_chunk(index)
+        if content is None or hashlib.sha256(content).hexdigest() != checksum:
+            return False
+        return self._link_earlier(index, content)
+
+    def checksum(self, index: Sequence[int]) -> str:
+        """Return the SHA-256 of the file of a chunk (or shard)."""
+        return hashlib.sha256(self.chunk_path(index).read_bytes()).hexdigest()
+
+    def _link_earlier(self, index: Sequence[int], content: bytes) -> bool:
+        """Link a chunk of the earlier array, unless it has lost this content or links are not possible."""
+        try:
+            with replaced_file(self.chunk_path(index), self.require_current) as path:
+                path.unlink()
+                os.link(self._in_earlier(index), path)
+                if path.read_bytes() != content:
+                    raise FileNotFoundError
+        except OSError:
+            return False
+        return True
+
+    def _in_earlier(self, index: Sequence[int]) -> Path:
+        assert self.earlier is not None
+        return self.earlier / self.chunk_path(index).relative_to(self.path)
 
     def _encoded(self, index: Sequence[int], values: NDArray[Any]) -> bytes:
         """Return the file of a chunk (or shard); those of blank canvas are all alike, and encoded once."""

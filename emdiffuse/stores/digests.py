@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import numpy as np
@@ -69,8 +69,8 @@ def slice_digests(volume: Volume) -> list[str]:
     return [digests.of_slice(z) or volume.made.hash for z in range(volume.array.shape[0])]
 
 
-def record_pixel_digests(array: Array, label: str, journal: Journal, threads: int) -> None:
-    """Record a digest of each slice in an array whose pixels are final; workers may share the reading."""
+def record_pixel_digests(array: Array, label: str, journal: Journal, threads: int) -> list[str]:
+    """Record a digest of each slice in an array, and return them; workers may share the reading."""
     slices, depth = array.shape[0], array.chunk[0]
 
     def digest_slab(zs: range) -> Iterator[str]:
@@ -84,3 +84,12 @@ def record_pixel_digests(array: Array, label: str, journal: Journal, threads: in
     values = journal.map("digests", digest_slab, slices, label, "slice", size=depth, threads=threads)
     if journal.share is None:
         write_digests(array.path, Digests(depth=1, values=tuple(values)), journal.require_current)
+    return values
+
+
+def record_copies(array: Array, sources: Mapping[int, int], journal: Journal) -> None:
+    """Update the digests of an array in which some slices were overwritten with their `sources`."""
+    digests = read_digests(array.path)
+    if digests is not None and sources and journal.share is None:
+        values = tuple(digests.of_slice(sources.get(z, z)) for z in range(array.shape[0]))
+        write_digests(array.path, Digests(depth=1, values=values), journal.require_current)

@@ -205,6 +205,18 @@ def reuse(path: Path, current_link: Callable[[], Link], names: Callable[[], dict
     return True
 
 
+def to_build_on(path: Path) -> Path | None:
+    """Return a store whose unchanged parts its replacement may take over: one that was finished.
+
+    A store that is forced to be made again, or was found damaged, has lost that record.
+    """
+    try:
+        read_link(kept_copy(path / "zarr.json"))
+    except StoreError:
+        return None
+    return path
+
+
 def _facts_in(content: Any) -> Any:
     """Return the facts in the JSON file that identifies a store or result."""
     return content["attributes"]["emdiffuse"] if "node_type" in content else content

@@ -12,11 +12,9 @@ A digest may cover too much, which only costs time. It must never cover too litt
 
 from __future__ import annotations
 
-import hashlib
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
@@ -26,11 +24,11 @@ from emdiffuse.restoration.corrections.reach import required_box
 from emdiffuse.restoration.corrections.tissue_border import fading_gaps
 from emdiffuse.restoration.planning.plan import PerSlice, Plan, restored_voxel_size
 from emdiffuse.restoration.running.conditions import NEIGHBOURS, trusted_around
+from emdiffuse.runtime.memory import fingerprint, this_build
 from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.digests import Digests, slice_digests
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.volume import Volume
-from emdiffuse.version import __version__
 
 MARGIN = NEIGHBOURS + 2 * flicker.REACH
 """Slices on each side that an input slice of a network depends on.
@@ -61,7 +59,7 @@ def slab_digests(plan: Plan, volume: Volume, depth: int) -> Digests:
         scaling = plan.intensity.at(slab)
         # None stands for a slice beyond an end, near which the volume is restored differently.
         context = [(z, slices.get(z)) for z in context_of(plan, volume, slab)]
-        values.append(digest(settings, slab.start, slab.stop, _bytes(scaling.low, scaling.high), context))
+        values.append(fingerprint([settings, slab, scaling.low, scaling.high, context]))
     return Digests(depth=depth, values=tuple(values), settings=settings)
 
 
@@ -91,7 +89,7 @@ def _settings(plan: Plan, volume: Volume) -> dict[str, Any]:
     # The mean spacing of uneven slices changes with their number, so their own positions count instead.
     spacing = "uneven" if plan.offsets else str(plan.factor)
     return {
-        "the version of emdiffuse": __version__,
+        "the version of emdiffuse": this_build(),
         "the model": plan.restored_by.inputs[1].hash,
         "the denoiser": plan.denoiser_link.hash if plan.denoiser_link else None,
         "the sampler": plan.sampler,
@@ -114,23 +112,32 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
     denoiser = model_link(model_folder(plan.denoiser)).hash if plan.denoiser else None
     digests = []
     for z, pixels in enumerate(slice_digests(volume)):
-        scaling = volume.intensity.at(z)
         verdicts = {name: plan.verdict(name, z) for name in VERDICTS}
         # A plan names the model's own denoiser as soon as any slice needs it, which does not concern others.
         verdicts["denoised"] = plan.denoised_share(z)
         known = {
             "pixels": pixels,
-            "range": _bytes(scaling.low, scaling.high),
+            "range": _ranges(plan, volume, z),
             "missing": z in missing,
             "bounds a gap": z in bounding_gaps,
             "position": plan.offsets[z] if plan.offsets else None,
             "transform": transforms.get(z),
-            "tissue": _bytes(tissue.cells[z // tissue.cell[0]]) if tissue else None,
+            "tissue": tissue.cells[z // tissue.cell[0]] if tissue else None,
             "verdicts": verdicts,
             "denoiser": denoiser if plan.denoised_share(z) else None,
         }
-        digests.append(digest(known))
+        digests.append(fingerprint(known))
     return digests
+
+
+def _ranges(plan: Plan, volume: Volume, z: int) -> list[float]:
+    """Return the ends of all intensity ranges of a slice that a plan uses."""
+    intensity = volume.intensity
+    if not (plan.matched_ranges and intensity.matched):
+        scaling = intensity.at(z)
+        return [float(scaling.low), float(scaling.high)]
+    steady = intensity.steady or intensity.matched
+    return [side[z] for side in (*intensity.matched, *steady)]
 
 
 def _transform_digests(volume: Volume) -> dict[int, str]:
@@ -144,12 +151,7 @@ def _transform_digests(volume: Volume) -> dict[int, str]:
     digests = {}
     for z, (matrix, bend) in enumerate(zip(transforms.matrices, transforms.bends, strict=True)):
         if bend.any():
-            digests[z] = _bytes(matrix, np.array(bend.shape), bend)
+            digests[z] = fingerprint([matrix, bend])
         elif not np.array_equal(matrix, np.eye(3)):
-            digests[z] = _bytes(matrix)
+            digests[z] = fingerprint(matrix)
     return digests
-
-
-def _bytes(*arrays: NDArray[Any]) -> str:
-    """Return a digest of the bytes of some arrays."""
-    return hashlib.sha256(b"".join(array.tobytes() for array in arrays)).hexdigest()

@@ -17,8 +17,9 @@ import simulated
 import tifffile
 import torch
 from exhaustive import subset
-from restoring import content
+from restoring import content, flip
 
+from emdiffuse.acquisition import screening, streaming
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration
 from emdiffuse.config.reading import Reading
@@ -35,6 +36,7 @@ from emdiffuse.runtime.errors import OutputError, ReplacedError
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import ATTRIBUTE
+from emdiffuse.stores.provenance import discard_record
 
 HEIGHT, WIDTH = 32, 72
 TILING = {"tile": 96, "halo": 8, "blend": 8}
@@ -145,7 +147,7 @@ class Project:
         new = replace(self, results="new")
         shutil.rmtree(new.store.parent, ignore_errors=True)
         new.run()
-        for name in ("acquired.ome.zarr/0", "restored.ome.zarr"):
+        for name in ("acquired.ome.zarr", "restored.ome.zarr"):
             ours, theirs = (content(each.store.parent / name) for each in (self, new))
             ours = {path: values for path, values in ours.items() if "labels" not in path.parts}
             assert sorted(ours) == sorted(theirs)
@@ -373,12 +375,46 @@ def test_a_result_without_digests_stays_until_its_first_change(project, caplog):
 
 def test_an_upgrade_redoes_nothing_until_the_first_change(project, caplog):
     before = project.shards()
-    with mock.patch.object(dependencies, "__version__", "99"), caplog.at_level(logging.INFO, "emdiffuse"):
+    with (
+        mock.patch.object(dependencies, "this_build", lambda: "99"),
+        caplog.at_level(logging.INFO, "emdiffuse"),
+    ):
         project.run()
         assert project.shards() == before
         project.without = (50,)
         assert kept_slabs(project.plan()) == []
     assert "because the version of emdiffuse changed" in caplog.text
+
+
+def convert_counting(project: Project) -> tuple[int, int, int]:
+    """Convert a project; return the numbers of stretches compared, slabs measured, and shards not shared."""
+    earlier = {path.stat().st_ino for path in project.acquired.glob("0/c/*/*/*")}
+    with (
+        mock.patch.object(screening, "_compare_previews", wraps=screening._compare_previews) as compare,
+        mock.patch.object(streaming, "measure", wraps=streaming.measure) as measure,
+    ):
+        project.acquire()
+    shards = {path.stat().st_ino for path in project.acquired.glob("0/c/*/*/*")}
+    return compare.call_count, measure.call_count, len(shards - earlier)
+
+
+def test_conversion_repeats_only_the_slabs_that_changed(tmp_path):
+    project = Project(tmp_path, model_folder("linear"), without=(100,)).append(140)
+    assert convert_counting(project) == (3, 3, 6)
+    project.save(20, scan(20, seed=1))
+    assert convert_counting(project) == (1, 1, 2)
+    project.append(3)
+    assert convert_counting(project) == (1, 1, 2)
+
+    for file in (*project.acquired.glob(".memory/*"), project.acquired / "0/c/0/0/0"):
+        flip(file)
+    project.append(1)
+    assert convert_counting(project) == (3, 3, 3)
+    converted = content(project.acquired)
+
+    discard_record(project.acquired / "zarr.json")  # as `--forcerun` does
+    assert convert_counting(project) == (3, 3, 6)
+    assert content(project.acquired) == converted
 
 
 def test_every_field_with_a_value_for_each_slice_is_found():

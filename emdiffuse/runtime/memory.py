@@ -1,0 +1,93 @@
+"""What the making of a store remembers, so that making it again after a local change repeats little.
+
+* A result is filed under a digest of all that it was computed from, and of the code that computed it. It is
+  therefore right whenever it is found, and it is computed again if it is missing or damaged.
+* The results lie in a hidden folder of the store. A new store takes over only those that it uses.
+"""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import json
+import zlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import Any, TypeVar
+
+import numpy as np
+
+from emdiffuse.runtime.files.atomic import Check, replaced_file
+from emdiffuse.version import build_digest
+
+FOLDER = ".memory"
+Result = TypeVar("Result")
+
+this_build = cache(build_digest)
+
+
+@dataclass(frozen=True)
+class Memory:
+    """The memory of a `store` that is being built, and of the `earlier` one that it will replace, if any."""
+
+    store: Path
+    earlier: Path | None = None
+
+    def recalled(self, inputs: object, compute: Callable[[], Result], check: Check = None) -> Result:
+        """Return the result that was computed from the same `inputs` before, or compute it.
+
+        Inputs and results consist of numbers, text and arrays, in tuples, lists and dictionaries. A result
+        that is recalled has tuples in place of lists and named tuples.
+        """
+        name = Path(FOLDER, f"{fingerprint([this_build(), inputs])}.json.gz")
+        content = _read(self.earlier / name) if self.earlier else None
+        if content is None:
+            result = compute()
+            content = json.dumps(encode(result)).encode()
+        else:
+            result = decode(json.loads(content))
+        # The first result counts, as later steps may since have changed what a slow process read.
+        if not (self.store / name).exists():
+            with replaced_file(self.store / name, check) as temporary:
+                temporary.write_bytes(gzip.compress(content, 1, mtime=0))
+        return result
+
+
+def _read(file: Path) -> bytes | None:
+    try:
+        return gzip.decompress(file.read_bytes()) or None
+    except (OSError, EOFError, zlib.error):
+        return None
+
+
+def fingerprint(value: object) -> str:
+    """Return 32 hexadecimal digits that identify plain values, which may include arrays and ranges."""
+    return hashlib.sha256(json.dumps(value, default=_identity).encode()).hexdigest()[:32]
+
+
+def _identity(value: object) -> object:
+    if isinstance(value, range | slice):
+        return [value.start, value.stop, value.step]
+    if isinstance(value, np.ndarray | np.generic):
+        return [value.dtype.name, value.shape, hashlib.sha256(value.tobytes()).hexdigest()]
+    raise TypeError(f"a {type(value).__name__} has no fingerprint")
+
+
+def encode(value: Any) -> Any:
+    """Return numbers, text and arrays, in tuples and dictionaries, as JSON data."""
+    if isinstance(value, np.ndarray | np.generic):
+        return {"array": value.tolist(), "dtype": value.dtype.name, "shape": value.shape}
+    if isinstance(value, dict):
+        return {"items": encode(list(value.items()))}
+    return [encode(item) for item in value] if isinstance(value, list | tuple) else value
+
+
+def decode(value: Any) -> Any:
+    """Return what `encode` was given, with tuples in place of lists."""
+    if isinstance(value, dict):
+        if "items" in value:
+            return dict(decode(value["items"]))
+        return np.array(value["array"], value["dtype"]).reshape(value["shape"])[()]
+    return tuple(map(decode, value)) if isinstance(value, list) else value
