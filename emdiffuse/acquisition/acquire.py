@@ -203,6 +203,9 @@ def _convert(
 ) -> tuple[VolumeFacts, dict[str, Any]]:
     """Copy a source into an array; return its facts, and the corrections to record in the provenance."""
     images = conversion.images
+    if source.separate:  # a last file that is still being written must not end hours of work
+        depth, height, _ = source.shape
+        source.read(depth - 1, depth, slice(height - 1, height))
     positions = conversion.reading.slice_positions(source.shape[0], source.name)
     corrected = source if images else correct_odd_slices(source, journal)
     artefacts = find_artefacts(corrected)

@@ -44,7 +44,7 @@ THUMBNAIL = 256
 """Maximum side of a square thumbnail, in pixels; other shapes have at most the same area."""
 READ_DEPTH, READ_SIDE = 64, 512
 """Slices, and pixels along a side, that are read at once."""
-STRETCH = 64
+STRETCH = 32
 """Slices whose comparisons are remembered together."""
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
@@ -285,10 +285,11 @@ def _compare(source: Source, region: Region, journal: Journal, zs: range) -> Ite
     for _, group in groupby(zs, lambda z: z // STRETCH):
         stretch = list(group)
         present = [(z, preview) for z, preview in islice(previews, len(stretch)) if z not in missing]
-        inputs = ("comparisons", preceding, present)
-        rows = iter(journal.recalled(inputs, partial(_compare_previews, preceding, present)))
+        compare = partial(_compare_previews, preceding, present)
+        rows = iter(journal.recalled(("comparisons", preceding, present), compare))
         yield from (None if z in missing else next(rows) for z in stretch)
         preceding = [*preceding, *present][-MAX_LAG:]
+        present.clear()  # before the next previews are read
 
 
 def _compare_previews(

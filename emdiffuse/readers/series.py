@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -85,7 +86,7 @@ class NumberedSlices(Source):
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         planes = []
         for file in self._file_of[z0:z1]:
-            with read_errors(str(file), "image"):
+            with _perhaps_unfinished(file, self.files[-1]), read_errors(str(file), "image"):
                 content = None
                 if kind_of(file.name) == "image" and not self._in_bands:
                     content = file.read_bytes()
@@ -96,6 +97,21 @@ class NumberedSlices(Source):
                 planes.append(_on_canvas(image, y, x))
                 image.close()
         return np.stack(planes)
+
+
+@contextmanager
+def _perhaps_unfinished(file: Path, last: Path) -> Iterator[None]:
+    """Add to an error about the last file of a stack that the microscope may not have finished it."""
+    try:
+        yield
+    except DataError as error:
+        if file != last:
+            raise
+        raise DataError(
+            f"{error}, or, if the microscope is still writing this last file, start again when it has "
+            "finished; all results so far are kept",
+            file,
+        ) from None
 
 
 def _on_canvas(image: Stack, y: slice, x: slice) -> NDArray[Any]:
@@ -125,7 +141,8 @@ def open_series(
     first = _open(present[0], reading, labels)
     shapes = {}
     for file in present:
-        image = _open(file, reading, labels)
+        with _perhaps_unfinished(file, present[-1]):
+            image = _open(file, reading, labels)
         image.close()
         if image.shape[0] > 1:
             raise DataError(

@@ -29,7 +29,7 @@ def acquired(folder, values, name="sample", **options):
 
 
 def left_in(folder):
-    return sorted(path.name for path in folder.iterdir() if path.name != ".zarr.json.kept")
+    return sorted(path.name for path in folder.iterdir() if path.name not in (".zarr.json.kept", ".memory"))
 
 
 def random_volume(dtype, shape=(5, 40, 33)):

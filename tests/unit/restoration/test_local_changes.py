@@ -32,7 +32,7 @@ from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import journal
-from emdiffuse.runtime.errors import OutputError, ReplacedError
+from emdiffuse.runtime.errors import DataError, OutputError, ReplacedError
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import ATTRIBUTE
@@ -400,7 +400,7 @@ def convert_counting(project: Project) -> tuple[int, int, int]:
 
 def test_conversion_repeats_only_the_slabs_that_changed(tmp_path):
     project = Project(tmp_path, model_folder("linear"), without=(100,)).append(140)
-    assert convert_counting(project) == (3, 3, 6)
+    assert convert_counting(project) == (5, 3, 6)
     project.save(20, scan(20, seed=1))
     assert convert_counting(project) == (1, 1, 2)
     project.append(3)
@@ -409,12 +409,25 @@ def test_conversion_repeats_only_the_slabs_that_changed(tmp_path):
     for file in (*project.acquired.glob(".memory/*"), project.acquired / "0/c/0/0/0"):
         flip(file)
     project.append(1)
-    assert convert_counting(project) == (3, 3, 3)
+    assert convert_counting(project) == (5, 3, 3)
     converted = content(project.acquired)
 
     discard_record(project.acquired / "zarr.json")  # as `--forcerun` does
-    assert convert_counting(project) == (3, 3, 6)
+    assert convert_counting(project) == (5, 3, 6)
     assert content(project.acquired) == converted
+
+
+@pytest.mark.parametrize("written", [0, 100, 1000])
+def test_a_last_file_that_is_being_written_is_named_before_any_work(project, written):
+    before = content(project.store.parent)
+    last = project.append(2).save(69, scan(69))
+    last.write_bytes(last.read_bytes()[:written])
+    with (
+        mock.patch.object(screening, "classify", side_effect=AssertionError),
+        pytest.raises(DataError, match=r"0069\.tif: .* if the microscope is still writing this last file"),
+    ):
+        project.plan()
+    assert content(project.store.parent) == before
 
 
 def test_every_field_with_a_value_for_each_slice_is_found():
