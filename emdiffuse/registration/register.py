@@ -16,7 +16,14 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import Link, kept_copy, read_link, restore_from_copy, write_and_keep
+from emdiffuse.stores.provenance import (
+    Link,
+    kept_copy,
+    read_link,
+    restore_from_copy,
+    to_build_on,
+    write_and_keep,
+)
 from emdiffuse.stores.volume import kind_of
 
 
@@ -44,7 +51,9 @@ def register(store: Path, alignment: Alignment, out: Path, quality: Path, figure
     elif alignment.method not in ("auto", "check"):
         from emdiffuse.registration.stacks.register_volume import AlignmentJob, align_volume
 
-        align_volume(AlignmentJob(store, alignment, _work_folder(out)), out, quality, figure)
+        align_volume(
+            AlignmentJob(store, alignment, _work_folder(out), to_build_on(out)), out, quality, figure
+        )
     else:
         from emdiffuse.registration.stacks.alignment_check import check_alignment
 
@@ -69,7 +78,7 @@ def move_slices(
         raise ConfigError(
             f"alignment.method: '{alignment.method}' moves no slices; set it to elastic, or less"
         )
-    job = AlignmentJob(store, alignment, _work_folder(out))
+    job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out))
     if (out / "zarr.json").exists() and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif alignment.method == "warp" and not is_widely_spaced(store):

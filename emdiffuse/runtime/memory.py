@@ -10,6 +10,7 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
+import shutil
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -20,6 +21,8 @@ from typing import Any, TypeVar
 import numpy as np
 
 from emdiffuse.runtime.files.atomic import Check, replaced_file
+from emdiffuse.runtime.files.leftovers import TEMPORARY
+from emdiffuse.runtime.files.links import link_file
 from emdiffuse.version import build_digest
 
 FOLDER = ".memory"
@@ -41,7 +44,8 @@ class Memory:
         Inputs and results consist of numbers, text and arrays, in tuples, lists and dictionaries. A result
         that is recalled has tuples in place of lists and named tuples.
         """
-        name = Path(FOLDER, f"{fingerprint([this_build(), inputs])}.json.gz")
+        key = fingerprint([this_build(), inputs])
+        name = Path(FOLDER, key[:2], f"{key}.json.gz")  # there may be one for each shard
         content = _read(self.earlier / name) if self.earlier else None
         if content is None:
             result = compute()
@@ -53,6 +57,12 @@ class Memory:
             with replaced_file(self.store / name, check) as temporary:
                 temporary.write_bytes(gzip.compress(content, 1, mtime=0))
         return result
+
+    def hand_over(self, store: Path) -> None:
+        """Give the results to another store, which takes the place of the one that is being built."""
+        if (self.store / FOLDER).exists():
+            ignored = shutil.ignore_patterns(TEMPORARY)
+            shutil.copytree(self.store / FOLDER, store / FOLDER, ignore=ignored, copy_function=link_file)
 
 
 def _read(file: Path) -> bytes | None:

@@ -46,6 +46,7 @@ from emdiffuse.registration.stacks.pair_selection import chosen_pairs, without_p
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import link
@@ -131,9 +132,13 @@ def report_of(volume: Volume, measured: MeasuredAlignment, tolerance: float) -> 
 
 
 def link_registered(
-    volume: Volume, report: dict[str, Any], out: Path, provenance: Link | None = None
+    volume: Volume,
+    report: dict[str, Any],
+    out: Path,
+    provenance: Link | None = None,
+    memory: Memory | None = None,
 ) -> None:
-    """Hard-link a volume to `out`, with a summary of its quality file in the metadata."""
+    """Hard-link a volume to `out`, with a summary of its quality file and the `memory` of its alignment."""
     name = report["dataset"]
     confirmed = report["aligned"] and report["conclusive"]
     logger.log(logging.INFO if confirmed else logging.WARNING, "%s: %s", name, report["conclusion"])
@@ -144,6 +149,8 @@ def link_registered(
     }
     with replaced(out, [volume.path]) as partial:
         link(volume.array.path, partial / "0")
+        if memory is not None:
+            memory.hand_over(partial)
         update = {"stage": "register", "made": provenance or made_by("register", name, {}, volume.made)}
         facts = volume.facts.model_copy(update={**update, "alignment": summary})
         write_image(partial, name, volume.voxel_size, facts, volume.translation)

@@ -9,6 +9,7 @@ interruption (`runtime.journal`). The transforms end up beside the quality file,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -32,8 +33,10 @@ from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import discard
 from emdiffuse.runtime.files.work_folders import join_work_folder
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
+from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
+from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import digest, made_by, raw_file
 from emdiffuse.stores.volume import Volume, open_volume, write_image
@@ -54,17 +57,37 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     transforms_file = quality.with_name(f"{quality.name.split('.quality')[0]}.transforms.json")
     alignment.transforms.write(transforms_file, conclusion=alignment.sentence)
     draw_paths(job.source, stack, alignment.sentence, figure)
-    link_registered(result, report, out, None if result is job.volume else job.result)
+    link_registered(result, report, out, None if result is job.volume else job.result, job.memory)
 
 
-def write_shards(array: Array, compute: Callable[[Box], NDArray[Any]], journal: Journal) -> None:
-    """Write the shards of an array that are still missing, computing each from its box."""
+def write_shards(
+    array: Array,
+    compute: Callable[[Box], NDArray[Any]],
+    journal: Journal,
+    inputs_of: Callable[[Box], object] | None = None,
+) -> None:
+    """Write the shards of an array that are still missing, computing each from its box.
+
+    `inputs_of` returns all that a box is computed from. Shards of the same inputs are then taken over from
+    the array that this one replaces.
+    """
     shards = list(np.ndindex(*array.grid))
+
+    def write_anew(index: tuple[int, ...]) -> str:
+        array[array.box(index)] = compute(array.box(index))
+        return array.checksum(index)
+
+    def take_over_or_write(index: tuple[int, ...]) -> None:
+        if inputs_of is not None:
+            checksum = journal.recalled(inputs_of(array.box(index)), partial(write_anew, index))
+            if array.exists(index) or array.take_over(index, checksum):
+                return
+        write_anew(index)
 
     def write(numbers: range) -> Iterator[None]:
         for index in (shards[number] for number in numbers):
             if not array.intact(index):
-                array[array.box(index)] = compute(array.box(index))
+                take_over_or_write(index)
             yield None
 
     def is_intact(number: int, _: None) -> bool:
@@ -89,9 +112,14 @@ class _Cached(SourceView):
 
 
 class AlignmentJob:
-    """The resumable alignment of an acquired volume; the array at `path` exists only if slices move."""
+    """The resumable alignment of an acquired volume; the array at `path` exists only if slices move.
 
-    def __init__(self, volume: Path, alignment: Alignment, work_folder: Path) -> None:
+    `builds_on` is the earlier result, whose measurements and shards are kept where their inputs are the same.
+    """
+
+    def __init__(
+        self, volume: Path, alignment: Alignment, work_folder: Path, builds_on: Path | None = None
+    ) -> None:
         self.volume = open_volume(volume)
         self.source = _Cached(self.volume)
         self.method = "elastic" if alignment.method == "warp" else alignment.method
@@ -104,11 +132,13 @@ class AlignmentJob:
         self.provenance = made_by("register", name, settings, *inputs)
         # earlier versions kept the intensity ranges of the unaligned slices
         self.result = made_by("register", name, settings | {"ranges": "aligned"}, *inputs)
+        self._records = work_folder / digest(__version__, self.provenance.hash)
+        self.memory = Memory(self._records, builds_on)
 
     def _journal(self, share: Share | None) -> Journal:
-        folder = join_work_folder(self.work_folder) / digest(__version__, self.provenance.hash)
-        folder.mkdir(exist_ok=True)
-        return Journal(folder, share)
+        join_work_folder(self.work_folder)
+        self._records.mkdir(exist_ok=True)
+        return Journal(self._records, share, self.memory)
 
     def _saved(self) -> StackAlignment | None:
         return StackAlignment.load(self._cache, self.provenance.hash)
@@ -148,7 +178,16 @@ class AlignmentJob:
         array, journal = Array(self.path), self._journal(share)
         if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
             raise ReplacedError(self.path)
-        write_shards(array, lambda box: stack.read(box[0].start, box[0].stop, *box[1:]), journal)
+        if self.memory.earlier is not None:
+            array.earlier = self.memory.earlier / "0"
+        transforms, pixels = saved.transforms, slice_digests(self.volume)
+
+        def inputs_of(box: Box) -> object:
+            sources = [pixels[z] for z in transforms.order[box[0]]]
+            moves = (transforms.order[box[0]], transforms.matrices[box[0]], transforms.bends[box[0]])
+            return "aligned", box, transforms.size, array.dtype.name, stack.masked, sources, moves
+
+        write_shards(array, stack.voxels.read, journal, inputs_of)
         return measure_slices(array, self.volume.valid, "measure aligned slices", journal, thread_count(4))
 
     def finished(self, alignment: StackAlignment) -> Volume:

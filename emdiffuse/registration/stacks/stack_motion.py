@@ -8,7 +8,7 @@ them and on their coarse orientation, so no error passes from one stretch to the
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -34,7 +34,14 @@ from emdiffuse.registration.stacks.patch_motion import (
     SliceMotions,
     measure_motions,
 )
-from emdiffuse.registration.stacks.poses import CoarseAlignment, Link, Pose, chain_links, link_slices
+from emdiffuse.registration.stacks.poses import (
+    CoarseAlignment,
+    Link,
+    Pose,
+    chain_links,
+    link_slices,
+    linked_slices,
+)
 from emdiffuse.registration.stacks.trajectory import (
     MAX_LAG,
     RIGID,
@@ -47,6 +54,8 @@ from emdiffuse.registration.stacks.trajectory import (
     solve_trajectory,
 )
 from emdiffuse.runtime.journal import Journal, slices_per_task
+from emdiffuse.runtime.threads import thread_count
+from emdiffuse.stores.digests import UNKNOWN, pixel_digests
 from emdiffuse.stores.transforms import Transforms
 
 SIDE = 512
@@ -96,10 +105,24 @@ def measure_stack(source: Source, method: str, tissue: TissueLimits, journal: Jo
     """Measure the motion between the slices of a stack, in the modes of a `method`."""
     depth, size = source.shape[0], source.shape[1:]
     unmoved = Aligned(source, Transforms.still(depth, size))
-    recorded = _map_stretches(journal, "links", "coarse alignment", source, partial(link_slices, unmoved))
+    pixels = _pixel_digests(source, journal)
+
+    def identity(zs: Sequence[int]) -> object:
+        """Return all that a measurement sees of some slices."""
+        return size, source.dtype.name, source.valid, [(z, pixels[z], z in source.missing) for z in zs]
+
+    def links(zs: range) -> list[Link]:
+        inputs = ("links", zs, identity(linked_slices(source.missing, zs)))
+        return journal.recalled(inputs, partial(link_slices, unmoved, zs))
+
+    recorded = _map_stretches(journal, "links", "coarse alignment", source, links)
     coarse = chain_links([Link(lag, Pose(*pose)) for lag, pose in recorded], size, tissue)
 
-    measure = partial(_measure_stretch, source, coarse, method, tissue)
+    def measure(zs: range) -> list[_Row]:
+        needed = _with_neighbours(zs, depth)
+        inputs = ("motion", zs, identity(needed), astuple(coarse.within(needed)), method, astuple(tissue))
+        return journal.recalled(inputs, partial(_measure_stretch, source, coarse, method, tissue, zs))
+
     rows = [_Row(*row) for row in _map_stretches(journal, "stretches", "measuring shifts", source, measure)]
     motion = Motion(
         np.stack([row.offsets for row in rows], 1),
@@ -115,6 +138,18 @@ def measure_stack(source: Source, method: str, tissue: TissueLimits, journal: Jo
     return StackMotion(
         SliceMotions(motion, gains, similarity), order, coarse.mirrored[order], rotations, counts
     )
+
+
+def _pixel_digests(source: Source, journal: Journal) -> list[str]:
+    """Return a digest of each slice, by which a journal recalls the stretches that it has measured before."""
+    if journal.memory is None:
+        return [UNKNOWN] * source.shape[0]
+    return pixel_digests(source.voxels, "unaligned", "digests of the slices", journal, thread_count(4))
+
+
+def _with_neighbours(zs: range, depth: int) -> range:
+    """Return the slices that are read to measure a stretch."""
+    return range(max(zs.start - MAX_LAG, 0), min(zs.stop + MAX_LAG, depth))
 
 
 def _map_stretches(
@@ -134,7 +169,7 @@ def _measure_stretch(
     source: Source, coarse: CoarseAlignment, method: str, tissue: TissueLimits, zs: range
 ) -> list[_Row]:
     """Measure the motion of the slices of a stretch relative to their neighbours."""
-    needed = range(max(zs.start - MAX_LAG, 0), min(zs.stop + MAX_LAG, source.shape[0]))
+    needed = _with_neighbours(zs, source.shape[0])
     part = Corrected(source, Corrections())
     part.crop(Crop(z=(needed.start, needed.stop)))
     found = _coarse_to_fine(part, coarse.within(needed), method, tissue)

@@ -21,9 +21,11 @@ from restoring import content, flip
 
 from emdiffuse.acquisition import screening, streaming
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.config import Restoration
+from emdiffuse.config import Alignment, Restoration
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.registration.register import register
+from emdiffuse.registration.stacks import stack_motion
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.written import describe_kept
 from emdiffuse.restoration.planning import dependencies
@@ -406,7 +408,7 @@ def test_conversion_repeats_only_the_slabs_that_changed(tmp_path):
     project.append(3)
     assert convert_counting(project) == (1, 1, 2)
 
-    for file in (*project.acquired.glob(".memory/*"), project.acquired / "0/c/0/0/0"):
+    for file in (*project.acquired.glob(".memory/*/*"), project.acquired / "0/c/0/0/0"):
         flip(file)
     project.append(1)
     assert convert_counting(project) == (5, 3, 3)
@@ -428,6 +430,45 @@ def test_a_last_file_that_is_being_written_is_named_before_any_work(project, wri
     ):
         project.plan()
     assert content(project.store.parent) == before
+
+
+def test_alignment_repeats_only_the_stretches_and_shards_that_changed(tmp_path):
+    tissue = simulated.tissue()
+    shifts = np.random.default_rng(0).integers(0, 8, (300, 2))
+
+    def section(z: int, noise: int = 0) -> np.ndarray:
+        y, x = shifts[z]
+        image = tissue[abs(z % 120 - 60), y : y + 72, x : x + 72]
+        return np.random.default_rng([z, noise]).normal(image, 4).clip(0, 255).astype(np.uint8)
+
+    def align(name: str) -> tuple[int, int]:
+        """Return the numbers of the stretches that were measured and of the slabs that were written."""
+        stores = [tmp_path / name / store for store in ("acquired.ome.zarr", "registered.ome.zarr")]
+        reading = Reading(odd_slices="keep")
+        acquire(tmp_path / "stack", (10, 10, 10), stores[0], "a", reading=reading, workers=1)
+        with (
+            mock.patch.object(
+                stack_motion, "_measure_stretch", wraps=stack_motion._measure_stretch
+            ) as measure,
+            mock.patch.object(Array, "checksum", autospec=True, side_effect=Array.checksum) as write,
+        ):
+            reports = [tmp_path / name / file for file in ("a.quality.json", "a.png")]
+            register(stores[0], Alignment(method="shift"), stores[1], *reports)
+        return measure.call_count, len({call.args[1][0] for call in write.call_args_list})
+
+    project = Project(tmp_path, model_folder("linear"))
+    for z in range(200):
+        project.save(z, section(z))
+    assert align("results") == (7, 4)
+    project.save(10, section(10, noise=1))
+    assert align("results") == (1, 1)
+    for z in range(200, 204):
+        project.save(z, section(z))
+    stretches, slabs = align("results")
+    assert stretches == 1 and slabs <= 2
+    align("new")
+    ours, theirs = (content(tmp_path / name / "registered.ome.zarr") for name in ("results", "new"))
+    assert ours == theirs
 
 
 def test_every_field_with_a_value_for_each_slice_is_found():
