@@ -81,6 +81,7 @@ def acquire(
     share: Share | None = None,
     aligned_by: str | None = None,
     survey: Survey | None = None,
+    canvas: bool = False,
 ) -> None:
     """Convert raw files to an OME-Zarr image with intensity statistics and a checksum of every file.
 
@@ -123,6 +124,8 @@ def acquire(
         The method by which the caller has aligned the source; it is only recorded.
     survey : Survey, optional
         What was measured of the source for the decision; it is only recorded.
+    canvas : bool
+        Whether slices of different sizes are placed on a common canvas, instead of being refused.
 
     Raises
     ------
@@ -135,7 +138,7 @@ def acquire(
     reading = reading or Reading()
     if isinstance(source, str | Path):
         source = source_text(source)
-        slices = open_source(source, repair and not images, reading, images)
+        slices = open_source(source, repair and not images, reading, images, canvas)
         paths = [parse_source(source).path]
         within = source.replace(paths[0], "")
     else:

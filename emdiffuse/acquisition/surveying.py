@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from emdiffuse.acquisition.counts import avoid_rounding
-from emdiffuse.acquisition.frames.sources import open_combined
+from emdiffuse.acquisition.frames.sources import open_dataset
 from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.config import Dataset
 from emdiffuse.config.slice_positions import mean_spacing
@@ -29,7 +29,7 @@ def inspect_dataset(dataset: Dataset, with_survey: bool) -> Findings:
         return Findings(None, bool(dataset.float32))
 
     with silenced():  # the conversion opens the source too, and reports on it
-        source = open_combined(dataset.source, dataset.reading, dataset.repairs_slices, dataset.images)
+        source = open_dataset(dataset)
     float32 = avoid_rounding(source) if dataset.float32 == "auto" else bool(dataset.float32)
     if not with_survey:
         return Findings(None, float32)

@@ -70,7 +70,7 @@ def acquire(
     warn_obsolete("--workers", workers)
     from emdiffuse.acquisition.acquire import acquire as acquire_volume
     from emdiffuse.acquisition.acquire import warn_of_lost_tilt_angles
-    from emdiffuse.acquisition.frames.sources import open_combined
+    from emdiffuse.acquisition.frames.sources import open_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
     from emdiffuse.acquisition.surveying import inspect_dataset
     from emdiffuse.readers.base import Source
@@ -109,7 +109,7 @@ def acquire(
 
             source = aligned_images(dataset, work, share)
         elif dataset.combines:
-            source = open_combined(source, dataset.reading, dataset.repairs_slices, dataset.images)
+            source = open_dataset(dataset)
         acquire_volume(
             source,
             size,
@@ -127,6 +127,7 @@ def acquire(
             share=share,
             aligned_by=dataset.aligned_by,
             survey=findings.survey,
+            canvas=dataset.on_canvas,
         )
         if dataset.aligned_by and share is None:
             shutil.rmtree(work, ignore_errors=True)

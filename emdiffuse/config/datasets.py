@@ -389,15 +389,24 @@ class Dataset(Reading):
     def for_conversion(self) -> str:
         """Return the `canonical` settings without those of later stages."""
         others = {"alignment", "tissue_mask", "keep_every", "degrade"}
-        if not self.aligned_by:
-            others.add("instrument")
-        return self.canonical(type(self).model_fields.keys() - others)
+        keys = type(self).model_fields.keys() - others
+        if self.aligned_by:
+            return self.canonical(keys)
+        keys.remove("instrument")
+        if self.on_canvas:  # whatever the method is
+            return self.but(alignment=Alignment(method="elastic")).canonical(keys | {"alignment"})
+        return self.canonical(keys)
 
     @property
     def aligned_by(self) -> Literal["elastic", "if-needed"] | None:
         """The method that aligns slices before they are converted to separate images, if any."""
         is_stack = self.source and self.images and not self.frames
         return Instrument(self.instrument).alignment if self.instrument and is_stack else None
+
+    @property
+    def on_canvas(self) -> bool:
+        """Whether slices of different sizes are placed on a common canvas, as they are aligned afterwards."""
+        return self.alignment.moves_slices and self.source is not None
 
     @property
     def repairs_slices(self) -> bool:

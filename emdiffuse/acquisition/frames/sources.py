@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.config import Dataset
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import open_array
@@ -36,6 +37,13 @@ def open_combined(
     as_stored = reading.model_copy(update={"frames": False, "without": ()})
     stacks = [_open_channels(item, as_stored, False, True) for item in (data if several else [data])]
     return AveragedFrames(stacks, reading)
+
+
+def open_dataset(dataset: Dataset) -> Source:
+    """Open the `source` of a dataset."""
+    return open_combined(
+        dataset.source, dataset.reading, dataset.repairs_slices, dataset.images, dataset.on_canvas
+    )
 
 
 def open_side(path: Path, reading: Reading) -> Source:

@@ -142,12 +142,12 @@ def survey(
     """
     directory = Path(path)
     if not directory.is_dir() or parse_source(path).kind != "image":
-        return [_inspect_source(path, folder)]
+        return [_inspect_source(path, folder, canvas=expects_volume)]
     if pairs := _inspect_pairs(directory, folder, roles, expects_volume, trains):
         return pairs
     parts = [str(part) for part in without_own_files(sorted(filter(_is_data, directory.iterdir())))]
     try:
-        stack = _inspect_source(path, folder)
+        stack = _inspect_source(path, folder, canvas=expects_volume)
     except DataError as error:
         if not parts:
             raise DataError(f"{path}: neither slices of one volume nor several files ({error})") from None
@@ -166,8 +166,8 @@ def survey(
     return [_inspect_source(part, folder) for part in parts] if separate else [stack]
 
 
-def _inspect_source(path: str, folder: Path) -> RawData:
-    source = open_source(path)
+def _inspect_source(path: str, folder: Path, canvas: bool = False) -> RawData:
+    source = open_source(path, canvas=canvas)
     size = source.voxel_size or UNKNOWN
     kind: Kind = "images" if source.shape[0] == 1 else "volume"
     return RawData(path, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size)

@@ -15,7 +15,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.frames.sources import open_combined, open_side
+from emdiffuse.acquisition.frames.sources import open_dataset, open_side
 from emdiffuse.acquisition.layouts import pairs_of
 from emdiffuse.config import Config, Dataset, Model, Restoration, Tiling, anisotropy_factor
 from emdiffuse.config.paths import converted
@@ -216,7 +216,7 @@ def _extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
         logger.warning("%s is missing; using the size of %s", origin.source, store)
         source = open_source(str(store))
     else:
-        source = open_combined(origin.source, origin.reading, origin.repairs_slices, origin.images)
+        source = open_dataset(origin)
     z, y, x = source.shape
     size, factor = config.voxel_size(name), dataset.keep_every.factor if dataset.keep_every else 1
     spacing, height, width = source.voxel_size or (None, None, None)

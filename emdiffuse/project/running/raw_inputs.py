@@ -99,7 +99,7 @@ class RawInput:
             return True
         with suppress(Exception), silenced():  # its job reports what is wrong
             repair = dataset.repairs_slices and not dataset.images
-            source = open_source(dataset.source, repair, dataset.reading, dataset.images)
+            source = open_source(dataset.source, repair, dataset.reading, dataset.images, dataset.on_canvas)
             nanometers, override = (size.nanometers, size.override) if size else (None, False)
             canonical_source(source, nanometers, dataset.images, dataset.reading, override)
             if prod(source.shape) > MAX_TRIED_VOXELS:

@@ -123,9 +123,19 @@ def test_pinned_denoiser_sees_separate_images_in_a_project_too(instrument, shift
 
 
 def test_project_denoises_a_stack_without_an_instrument_as_enhance_does(specimen, tmp_path):
-    tifffile.imwrite(path := tmp_path / "a.tif", noisy(specimen[:4, :64, :64]))
+    tifffile.imwrite(path := tmp_path / "a.tif", noisy(specimen[:5, :64, :64]))
     restored = project(tmp_path / "run", "--raw", path, "--voxel-size", "10")
     np.testing.assert_array_equal(restored, emdiffuse.restore(path, voxel_size=(10, 10, 10)))
+
+
+def test_project_places_sections_of_different_sizes_as_enhance_does(specimen, tmp_path):
+    (raw := tmp_path / "raw").mkdir()
+    for z, image in enumerate(specimen[:10:2]):
+        tifffile.imwrite(raw / f"{z}.tif", image[: 96 - 3 * z, : 90 + z])
+    options = ["--instrument", "serial-sections", "--voxel-size", "20,10,10", "--model", "linear"]
+    run("enhance", raw, tmp_path / "out.tif", *options)
+    written = tifffile.imread(tmp_path / "out.tif")
+    np.testing.assert_array_equal(project(tmp_path / "run", "--raw", raw, *options), written)
 
 
 def test_project_keeps_few_counts_as_floats_too(specimen, tmp_path):
