@@ -33,9 +33,9 @@ def confirmed(trajectory: Trajectory, moved: Callable[[Values], Aligned]) -> Tra
     plain = _neighbour_correlations(unmoved)
 
     jumps = trajectory.jumps.copy()
-    for run in _runs(jumps.any(1)):
-        if _z_score((every - plain)[_before(run)], size) < SIGNIFICANCE_FEW:
-            jumps[run] = 0
+    for pairs in _runs(jumps[1:].any(1)):
+        if _z_score((every - plain)[pairs], size) < SIGNIFICANCE_FEW:
+            jumps[1:][pairs] = 0
     lasting = jumps.cumsum(0)
     if jumps.any():
         plain = _neighbour_correlations(moved(lasting))
@@ -61,13 +61,8 @@ def confirmed(trajectory: Trajectory, moved: Callable[[Values], Aligned]) -> Tra
 
 
 def _runs(marked: NDArray[np.bool_]) -> list[slice]:
-    """Return the runs of marked slices."""
+    """Return the runs of marked slices, or pairs of slices."""
     return [run for (run,) in find_objects(label(marked)[0])]
-
-
-def _before(run: slice) -> slice:
-    """Return the pairs that lead to the slices of a run."""
-    return slice(run.start - 1, run.stop - 1)
 
 
 def _z_score(gains: Values, size: tuple[int, int]) -> float:
