@@ -8,8 +8,8 @@ is ruined (fold and ruin not with `--clean`). With `--tiles 4`, a slice shows 4 
 from all the volumes, since slices of microscopes are larger than these volumes.
 
 `pystackreg` and `sofima` are measured if they can be imported: install them into an environment of their own
-that also has emdiffuse (`pip install pystackreg`; SOFIMA runs from a checkout on PYTHONPATH, as its README
-says).
+that also has emdiffuse (`pip install pystackreg`; SOFIMA's wheel is empty, so put its sources on
+PYTHONPATH).
 
 The error of a slice is the field that is left between the aligned slice and the truth. Its rigid part is
 split into *steps* (off the line between the neighbours: ghosts and jagged membranes come from these) and
