@@ -222,7 +222,7 @@ def common(
 
     To try it: emdiffuse samples, then emdiffuse enhance samples/sbf.tif --instrument sbf-sem
     """
-    setup(log and local_path(log))
+    setup(local_path(log) if log else None)
     # spinning threads slow each other down severely when cores are shared
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
     if threads is not None:
@@ -232,7 +232,7 @@ def common(
 
 def _report_thread_error(failure: threading.ExceptHookArgs) -> None:
     """Log a machine failure in a library's thread, such as a full disk in TensorBoard's writer."""
-    mistake = failure.exc_value and as_user_error(failure.exc_value)
+    mistake = as_user_error(failure.exc_value) if failure.exc_value else None
     if mistake:
         logger.warning("%s", mistake)
     else:

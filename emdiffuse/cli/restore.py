@@ -188,8 +188,10 @@ def view(
 
     keep_freed_memory()
     if napari:
-        chosen = {"host": host != LOOPBACK, "port": port != 0}
-        warn_no_effect(filter(chosen.get, chosen), "napari needs no server")
+        if host != LOOPBACK:
+            warn_no_effect(["host"], "napari needs no server")
+        if port != 0:
+            warn_no_effect(["port"], "napari needs no server")
         viewing.view_in_napari(path, settings)
     else:
         viewing.view(path, host, port, settings)

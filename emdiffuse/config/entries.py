@@ -224,9 +224,14 @@ class Entries(Section):
 
     def zoom(self, model: Model) -> Literal[3, 4] | None:
         """Return the magnification that a model will learn, if its datasets state one above 2."""
-        datasets = [self.datasets[name] for name in model.datasets if model.task == "emdiffuse-r"]
-        scales = [each.degrade.bin if each.degrade else each.pairs and each.pairs.scale for each in datasets]
-        return 4 if 4 in scales else 3 if 3 in scales else None
+        if model.task != "emdiffuse-r":
+            return None
+        datasets = [self.datasets[name] for name in model.datasets]
+        scales: set[int | None] = {dataset.degrade.bin for dataset in datasets if dataset.degrade}
+        scales |= {dataset.pairs.scale for dataset in datasets if dataset.pairs}
+        if 4 in scales:
+            return 4
+        return 3 if 3 in scales else None
 
     def is_checked(self, item: Restoration) -> bool:
         """Return whether a restoration is checked on its own data, for lack of ground truth."""

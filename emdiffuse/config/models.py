@@ -141,7 +141,8 @@ class Network(Section):
             raise ValueError("`mean.multipliers` lists more levels than `multipliers`; shorten it")
         if not isinstance(self.blocks, int) and (self.architecture != "native" or len(self.blocks) != levels):
             raise ValueError("`blocks` must be one number, or for the native network one for each level")
-        if self.channels % (multiple := self.kind.channel_multiple):
+        multiple = self.kind.channel_multiple
+        if self.channels % multiple:
             raise ValueError(
                 f"`channels` of the architecture {self.architecture} must be a multiple of {multiple}"
             )
@@ -344,7 +345,8 @@ class Model(Section):
         if self.patches.context and self.task != "emdiffuse-n":
             raise ValueError("`patches.context` is for emdiffuse-n; remove it")
         noise = self.augmentation.scan_noise
-        if noise and noise.share and (self.task != "emdiffuse-n" or self.patches.context):
+        denoises_single_images = self.task == "emdiffuse-n" and not self.patches.context
+        if noise and noise.share and not denoises_single_images:
             raise ValueError("`augmentation.scan_noise.share` is for denoisers of single images; remove it")
         if self.training.uncertainty_share == 1 and not self.training.init_from:
             raise ValueError("`training.uncertainty_share: 1` leaves no steps for the mean; lower it")

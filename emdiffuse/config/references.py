@@ -105,7 +105,8 @@ def _check_restorable(config: Entries, key: str, item: Restoration) -> None:
         raise ValueError(
             f"{key}.dataset: '{item.dataset}' contains image pairs; set `images: true` beside `degrade`"
         )
-    if dataset.pairs and (dataset.pairs.scans or item.truth or item.second_scan):
+    has_other_reference = item.truth or item.second_scan
+    if dataset.pairs and (dataset.pairs.scans or has_other_reference):
         raise ValueError(
             f"{key}.dataset: pairs are scored against their own clean images, so they can have neither "
             f"`scans`, nor a `truth` or `second_scan`; give the images of '{item.dataset}' as `source`"
@@ -144,7 +145,8 @@ def _check_noisy_training(config: Entries, name: str) -> None:
         )
     for dataset, key in zip(datasets, model.datasets, strict=True):
         separate = dataset.pairs is not None or (dataset.images and not dataset.degrade)
-        if model.patches.context and (separate or (dataset.degrade and dataset.degrade.every > 1)):
+        skips_slices = dataset.degrade is not None and dataset.degrade.every > 1
+        if model.patches.context and (separate or skips_slices):
             raise ValueError(
                 f"models.{name}.patches.context: '{key}' contains separate images, which have no "
                 "neighbouring slices; remove this key"
@@ -216,7 +218,9 @@ def _check_held_out(config: Entries, key: str, item: Restoration, truth: str) ->
 def _location(config: Entries, dataset: str) -> str | None:
     """Return the source of a dataset in a form that does not depend on how it is spelled."""
     source = config.datasets[dataset].source
-    return source and os.path.realpath(os.path.expandvars(source_text(source)))
+    if source is None:
+        return None
+    return os.path.realpath(os.path.expandvars(source_text(source)))
 
 
 def _check_denoiser(config: Entries, key: str, item: Restoration, model: str) -> None:

@@ -179,7 +179,9 @@ def _describe(value: Any) -> str:
     """Return what was given in place of a mapping or a list."""
     if isinstance(value, dict):
         return "a mapping"
-    return "a list" if isinstance(value, list | tuple) else "empty" if value is None else repr(value)
+    if isinstance(value, list | tuple):
+        return "a list"
+    return "empty" if value is None else repr(value)
 
 
 def _first_problem(

@@ -14,7 +14,9 @@ MAX_NUMBER = 10**7
 
 def slice_numbers(given: Any) -> tuple[int, ...]:
     """Parse numbers and inclusive ranges into sorted, unique slice numbers, or raise `ValueError`."""
-    parts = given.split(",") if isinstance(given, str) else given if isinstance(given, Iterable) else [given]
+    if isinstance(given, str):
+        given = given.split(",")
+    parts = given if isinstance(given, Iterable) else [given]
     numbers: set[int] = set()
     for part in parts:
         text = str(part).strip()

@@ -148,9 +148,10 @@ def _has_decimal_commas(lines: Sequence[str]) -> bool:
     rows = [[int(number) for number in line.split(",")] for line in lines]
     steps = [later - earlier for earlier, later in pairwise(number for row in rows for number in row)]
     in_pairs = all(len(row) == 2 for row in rows[:-1])
-    return not (
-        in_pairs and (min(steps) > 0 or max(steps) < 0 or _are_numbered([line.split(",") for line in lines]))
-    )
+    if not in_pairs:
+        return True
+    is_monotonic = min(steps) > 0 or max(steps) < 0
+    return not (is_monotonic or _are_numbered([line.split(",") for line in lines]))
 
 
 def _words(text: str) -> list[str]:

@@ -183,7 +183,9 @@ def _strip_file_scheme(source: str) -> str:
     if not WINDOWS:
         return path
     drive = re.fullmatch(r"/?([a-zA-Z]:.*)", path)  # file:///C:/data, or else file://server/share
-    return drive[1] if drive else path if path.startswith("/") else f"//{path}"
+    if drive:
+        return drive[1]
+    return path if path.startswith("/") else f"//{path}"
 
 
 def source_files(source: PathLike) -> list[Path]:

@@ -97,7 +97,9 @@ def read_text(text: str, where: str, section: type[BaseModel] | None = None) -> 
     try:
         _require_within_limits(yaml.parse(text, Loader))
         document = yaml.compose(text, Loader)
-        return document and _value(document, ExpectedValue.of(section), {})
+        if document is None:
+            return None
+        return _value(document, ExpectedValue.of(section), {})
     except ConfigError as error:
         raise ConfigError(f"{where}: {error}") from None
     except (yaml.YAMLError, ValueError) as error:
@@ -144,7 +146,9 @@ class ExpectedValue:
 
     def inside(self, key: str | None) -> ExpectedValue:
         """Return what is expected of a key of a mapping, or of the items of a list (None)."""
-        name = "" if key is None else key if key in self._named else "*"
+        name = ""
+        if key is not None:
+            name = key if key in self._named else "*"
         if name not in self._inner:
             expected: Any = None
             for option in self._options:

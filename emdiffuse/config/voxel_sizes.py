@@ -56,7 +56,7 @@ def _split_unit(value: Any) -> tuple[tuple[float, ...], str | None]:
         if not isinstance(value, str):
             return tuple(map(float, value if hasattr(value, "__len__") else [value])), None
         match = re.fullmatch(r"([-+.,;\dxeE\s]*\d\.?)\s*([^\W\d]*)", value.strip())
-        unit = match and match[2].lower()
+        unit = match[2].lower() if match else None
         if match is None or (unit and unit not in UNITS):
             return (), None
         numbers = tuple(float(part) for part in re.split(r"\s*[,;x]\s*|\s+", match[1]))

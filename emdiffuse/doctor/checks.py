@@ -124,7 +124,9 @@ def text(checks: list[Check]) -> str:
     """Return checks as lines of text, each followed by its advice."""
     lines = []
     for check in checks:
-        mark = "!!" if check.fatal else " >" if check.advice else "ok"
+        mark = " >" if check.advice else "ok"
+        if check.fatal:
+            mark = "!!"
         lines.append(f"{mark} {check.subject:<12}{check.finding}")
         if check.advice:
             lines.append(f"{'':15}{check.advice}")
@@ -300,8 +302,10 @@ def _accounting(site: Site) -> Check:
 
 def _browser() -> Check:
     browsers = [name for name in BROWSERS if shutil.which(name)]
-    if browsers or sys.platform in ("darwin", "win32"):
-        return Check("browser", browsers[0] if browsers else "Edge" if WINDOWS else "Safari")
+    if browsers:
+        return Check("browser", browsers[0])
+    if sys.platform in ("darwin", "win32"):
+        return Check("browser", "Edge" if WINDOWS else "Safari")
     advice = "use your own: ssh -L 9000:localhost:9000 HERE emdiffuse view VOLUME --port 9000"
     return Check("browser", "none on this machine", advice)
 

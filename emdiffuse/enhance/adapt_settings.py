@@ -112,7 +112,9 @@ def settings_for(
 
 def without_uncertainty(model: Model, device: str) -> Model:
     """Return a recipe as it was before it learned the uncertainty, for work that began then."""
-    share = 0.5 if resolve_device(device).startswith("cuda") else 1.0 if model.network.mean else 0.75
+    share = 1.0 if model.network.mean else 0.75
+    if resolve_device(device).startswith("cuda"):
+        share = 0.5
     training = model.training.model_copy(update={"uncertainty_share": 0.0, "mean_share": share})
     return model.model_copy(update={"training": training})
 

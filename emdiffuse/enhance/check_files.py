@@ -52,7 +52,7 @@ def check_files(
     outputs = {
         file: (
             _output(file, out or _folder_of(file), ".png", several),
-            figures and _output(file, figures, ".json", several),
+            _output(file, figures, ".json", several) if figures else None,
         )
         for file in (files if several else files[:1])
     }

@@ -33,7 +33,7 @@ def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool 
     if request.model_named and not data.decision.fills_gaps:
         request = replace(request, model_named=False, denoiser=data.decision.model)
     better = with_settings(request, {"instrument": likely, "thickness": request.thickness or None})
-    complete = command and command(better)
+    complete = command(better) if command else None
     example = f"for {likely} (otherwise {likely.others}), run: {complete}"
     remedy = example if complete else f"set `--instrument {likely}`, or {likely.others}"
     log = logger.warning if displaced else announce
@@ -45,7 +45,8 @@ def _shortcomings(data: OpenedInput, displaced: bool) -> str:
     if data.settings.instrument or not data.survey.stack or data.decision.step(Enlarge):
         return ""
     if not data.decision.fills_gaps:
-        unfilled = has_gaps(factor := data.survey.factor) and factor <= LARGEST_FACTOR
+        factor = data.survey.factor
+        unfilled = has_gaps(factor) and factor <= LARGEST_FACTOR
         return f"the slices are {factor:.3g} pixels apart, but are only denoised" if unfilled else ""
     problems = ["count as thin, as in FIB-SEM"] if not data.settings.thickness else []
     problems += ["are not aligned, so membranes will zigzag in side views"] if displaced else []

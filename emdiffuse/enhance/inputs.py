@@ -64,7 +64,8 @@ class OpenedInput:
         self.raw = raw = source_of(given, settings, images=bool(named and not (volumetric or named.context)))
         if not integers:
             avoid_rounding(raw)
-        needs_spacing = volumetric and raw.shape[0] > 1 and bool(named or not raw.frames)
+        is_movie = raw.frames and not named
+        needs_spacing = volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
         factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
         self.survey = survey(raw, factor, settings.depends_on_noise)
@@ -238,7 +239,7 @@ def _voxel_size(
     if settings.factor is not None:
         sides = (height or 1.0, pixel or 1.0)
         stated = (float(settings.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)
-    elif stated is None and volumetric and (pixel is None or spacing is None):
+    elif stated is None and volumetric and None in (pixel, spacing):
         raise DataError(
             f"{source.name}: the file does not state its slice spacing; add `--factor` (6, or "
             "45/8) or `--voxel-size` (z,y,x in nanometers, such as 60,10,10)"

@@ -342,7 +342,8 @@ def _image_or_labels(given: Any, settings: Enhancement) -> Source:
         image = source_of(given, settings, images=True)
     except DataError:
         with suppress(DataError):
-            if (labels := open_labels(given, settings.reading)).declared_labels:
+            labels = open_labels(given, settings.reading)
+            if labels.declared_labels:
                 return labels
         raise
     if image.stored.kind not in "iu" or image.stored.itemsize <= 2:
@@ -359,4 +360,4 @@ def _is_flat(source: Source) -> bool:
 
 def _mask_identity(settings: Enhancement) -> str | None:
     """Return a fingerprint of the tissue mask, whose file may have been edited since the last call."""
-    return settings.tissue_mask and tissue_links(settings.tissue_mask)[1].hash
+    return tissue_links(settings.tissue_mask)[1].hash if settings.tissue_mask else None

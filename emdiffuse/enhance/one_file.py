@@ -78,7 +78,7 @@ def enhance(
     output = local_path(output)
     if uncertainty and how.sampler.samples == 1:
         how = with_settings(how, {"uncertainty": True})
-    outputs = _outputs(output, format, uncertainty and local_path(uncertainty), how)
+    outputs = _outputs(output, format, local_path(uncertainty) if uncertainty else None, how)
     opened = partial(OpenedInput, source, integers=outputs["restored"][1] is VolumeFormat.png)
     asked = opened(how)
     earlier = resumed_request(asked, output)
@@ -235,11 +235,13 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     facts, crop = facts_of(source, reading), reading.crop
     numbers = [z if plan.images else plan.grid.z.real(z) for z in range(plan.shape[0])]  # in the source
     cropped = crop is not None and (crop.y is not None or crop.x is not None)
-    same_pixels = plan.images and plan.scale == 1 and not (cropped or reading.square_pixels)
+    same_grid = plan.images and plan.scale == 1
+    same_pixels = same_grid and not (cropped or reading.square_pixels)
+    spacing = z if spacing_known else None
     _, height, _ = open_volume(plan.input).voxel_size
     return OutputImage(
         Array(plan.restored / "restored" / "0"),
-        (z if spacing_known else None, y, x) if pixel_known else (None, None, None),
+        (spacing, y, x) if pixel_known else (None, None, None),
         restored_origin(plan) if pixel_known else ORIGIN,
         volume=plan.facts.kind == "volume" or (spacing_known and plan.shape[0] > 1),
         display=plan.facts.display,
@@ -260,7 +262,7 @@ def _uncertainty(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> Output
         voxels=Array(plan.restored / "uncertainty" / "0"),
         history=history_of_result(plan, "uncertainty", input_stamp),
         display=picture.display.model_copy(update={"window": None}),
-        tiff_metadata=picture.tiff_metadata and without_calibration(picture.tiff_metadata),
+        tiff_metadata=without_calibration(picture.tiff_metadata) if picture.tiff_metadata else None,
     )
 
 

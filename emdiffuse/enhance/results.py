@@ -32,7 +32,9 @@ def output_name(source: str, tag: str = "") -> str:
         return f"{name[:-9]}{tag}.ome.zarr"
     path = Path(name)
     writable = has_output_suffix(path)
-    ending = path.suffix if writable else ".png" if path.suffix.lower() in LOSSY else ".tif"
+    ending = path.suffix
+    if not writable:
+        ending = ".png" if path.suffix.lower() in LOSSY else ".tif"
     stem = path.stem if path.suffix.lower() in READABLE or writable else name
     return f"{stem}{tag}{ending}"
 

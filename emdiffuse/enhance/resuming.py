@@ -59,7 +59,7 @@ class ResolvedSettings(Record):
     @classmethod
     def of_decision(cls, requested: Enhancement, decision: Decision[Enhancement]) -> ResolvedSettings:
         """Return the record of a request, and of the models that were chosen for it."""
-        denoiser = decision.denoiser and model_link(decision.denoiser).hash
+        denoiser = model_link(decision.denoiser).hash if decision.denoiser else None
         record = cls.of(requested, replace(decision.request, model=decision.model))
         return record.model_copy(update={"denoiser": denoiser})
 
@@ -97,7 +97,8 @@ def resumed_request(data: OpenedInput, output: Path) -> Enhancement | None:
     work, denoiser = work_folder(output, "restoring"), data.decision.denoiser
     request = replace(data.settings, model=data.decision.model)
     with suppress(StoreError, OSError):  # a missing or damaged file means new work
-        if not (file := work / SETTINGS).exists():
+        file = work / SETTINGS
+        if not file.exists():
             return _request_of_plan(request, data, read_plan(work / "plan.json"), output)
         record = parse_record(ResolvedSettings, file.read_bytes(), file, StoreError)
         if record == ResolvedSettings.of_decision(data.settings, data.decision):

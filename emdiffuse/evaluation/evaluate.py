@@ -300,9 +300,21 @@ def _joined(metrics: list[Metric]) -> Scores:
 
 def scores_to_json(values: NDArray[np.float64]) -> list[float | str | None]:
     """Return the values of planes for JSON: null for NaN, "identical" for infinity."""
-    return [None if v != v else "identical" if v == np.inf else v for v in values.tolist()]
+    return list(map(_score_to_json, values.tolist()))
+
+
+def _score_to_json(value: float) -> float | str | None:
+    if np.isnan(value):
+        return None
+    return "identical" if value == np.inf else value
 
 
 def scores_from_json(values: list[float | str | None]) -> NDArray[np.float64]:
     """Invert `scores_to_json`."""
-    return np.array([np.nan if v is None else np.inf if v == "identical" else float(v) for v in values])
+    return np.array(list(map(_score_from_json, values)))
+
+
+def _score_from_json(value: float | str | None) -> float:
+    if value is None:
+        return np.nan
+    return np.inf if value == "identical" else float(value)

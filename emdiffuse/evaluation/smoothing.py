@@ -91,7 +91,8 @@ def tune_smoothing(data: EvaluationData) -> Smoothing:
     else:
         interpolations = ["linear", "cubic", *(["spline"] if data.grid.thick else [])]
     facts = data.input.facts
-    is_stack = facts.kind == "volume" or ((facts.degraded or {}).get("every") == 1 and scale == 1)
+    has_every_slice = (facts.degraded or {}).get("every") == 1
+    is_stack = facts.kind == "volume" or (has_every_slice and scale == 1)
     widths = ("sigma_xy", "sigma_z") if is_stack and not facts.missing else ("sigma_xy",)
     starts = [Smoothing(interpolation) for interpolation in interpolations]
     return min((_descend(error, start, widths) for start in starts), key=error)

@@ -75,8 +75,8 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
     calibration, sample = facts.calibration, sample_voxels(comparison)
     result: dict[str, Any] = {
         "voxels": len(sample.truth),
-        "reliability": facts.reliability and facts.reliability.model_dump(mode="json"),
-        "calibration": calibration and calibration.as_json(),
+        "reliability": facts.reliability.model_dump(mode="json") if facts.reliability else None,
+        "calibration": calibration.as_json() if calibration else None,
         "diagram": diagram(sample, calibration),
         **sparsification(np.abs(sample.restored.astype(np.float64) - sample.truth), sample.uncertainty),
     }

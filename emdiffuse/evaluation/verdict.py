@@ -56,7 +56,9 @@ class Gain:
         if self.low is None or self.high is None:
             return "unknown"
         low, high = float(self._number(self.low)), float(self._number(self.high))
-        return "better" if low > 0 else "worse" if high < 0 else "same"
+        if low > 0:
+            return "better"
+        return "worse" if high < 0 else "same"
 
     @property
     def identical(self) -> bool:

@@ -30,7 +30,10 @@ def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
     """
     plane, mask = np.ascontiguousarray(plane), np.zeros(plane.shape, np.bool_)
     for values, view, search in ((plane, mask, _likely_columns), (plane.T, mask.T, _likely_rows)):
-        if plane.size and len(values) >= RUN and (lines := search(plane)).size:
+        if not plane.size or len(values) < RUN:
+            continue
+        lines = search(plane)
+        if lines.size:
             part = slice(None) if len(lines) > FEW * values.shape[1] else lines
             view[:, part] |= _in_runs(values[:, part])
     return mask
@@ -50,7 +53,8 @@ def inner_rectangle(
     The worst edge is trimmed until none has more than the fraction `tolerance` outside the mask.
     """
     edges = [0, valid.shape[0] // step * step, 0, valid.shape[1] // step * step]
-    while (part := valid[edges[0] : edges[1], edges[2] : edges[3]]).size:
+    while edges[0] < edges[1] and edges[2] < edges[3]:
+        part = valid[edges[0] : edges[1], edges[2] : edges[3]]
         outside = [1 - line.mean() for line in (part[0], part[-1], part[:, 0], part[:, -1])]
         if max(outside) <= tolerance:
             break

@@ -144,7 +144,8 @@ def _mirror(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
     # visible pixels adjoin the box, unless it is at an edge of the image
     padded = tuple(slice(max(side.start - 1, 0), side.stop + 1) for side in box)
     corner = [side.start for side in padded]
-    while (remaining := hidden[padded]).any():
+    while hidden[padded].any():
+        remaining = hidden[padded]
         indices = np.nonzero(remaining)
         nearest = distance_transform_edt(remaining, return_distances=False, return_indices=True)[:, *indices]
         steps = nearest - indices  # one less, as the nearest pixel itself comes first

@@ -186,7 +186,8 @@ def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
     from scipy.fft import dctn
 
     blocks = np.concatenate([_blocks(image[None].astype(np.float64))[0] for image in images])
-    if not len(blocks := blocks[np.ptp(blocks, axis=(1, 2)) > 0]):
+    blocks = blocks[np.ptp(blocks, axis=(1, 2)) > 0]
+    if not len(blocks):
         return 0.0
     power = dctn(blocks, axes=(1, 2), norm="ortho") ** 2
     quarters = np.median([each.reshape(len(power), 4, -1).mean(2) for each in (power, power.mT)], 1)

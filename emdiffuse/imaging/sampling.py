@@ -73,9 +73,11 @@ def tissue_field(array: Voxels, side: int, valid: Box | None = None) -> Box:
     """Return one window (y, x) for all slices, of at most `side` pixels: the centre of the tissue."""
     area = valid or _whole(array)
     boxes = [window[1:] for window in central_windows(array, range(array.shape[0]), side, FIELD_SLICES, area)]
-    if not boxes or (centre := _centred(area, side)) in boxes[1:-1] or boxes == [centre] * len(boxes):
-        return _centred(area, side)
-    if max(shape_of(box := hull(boxes))) > side:
+    centre = _centred(area, side)
+    if centre in boxes[1:-1] or all(box == centre for box in boxes):
+        return centre
+    box = hull(boxes)
+    if max(shape_of(box)) > side:
         box = max(boxes, key=lambda each: prod(shape_of(each)))
     return _centred(widened(box, area), side)
 
@@ -125,8 +127,10 @@ def _in_tissue(
     def surveyed(z: int, position: Position) -> tuple[int, Position, Box, Survey]:
         shifted = tuple(_part(each, side, share) for each, share in zip(area, position, strict=True))
         usual = _centred(area, side) if central else shifted
-        if prod(shape_of(area)) > SMALL_SLICE and (near := Survey.of(array, z, usual)).is_plainly_tissue:
-            return z, position, usual, near
+        if prod(shape_of(area)) > SMALL_SLICE:
+            near = Survey.of(array, z, usual)
+            if near.is_plainly_tissue:
+                return z, position, usual, near
         if z not in whole:
             whole[z] = Survey.of(array, z, area)
         return z, position, usual, whole[z]

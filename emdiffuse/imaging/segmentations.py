@@ -44,7 +44,8 @@ def is_segmentation(planes: Iterable[NDArray[Any]]) -> bool:
         if edges >= ENOUGH:
             break
     smooth = len(values) > MAX_CLASSES and gradual > MAX_GRADUAL * steps
-    return len(values) == 2 or (edges >= MIN_EDGES and flat >= MIN_FLAT * edges and not smooth)
+    has_flat_regions = edges >= MIN_EDGES and flat >= MIN_FLAT * edges
+    return len(values) == 2 or (has_flat_regions and not smooth)
 
 
 def _uniform(plane: NDArray[Any]) -> NDArray[np.bool_]:

@@ -37,7 +37,7 @@ def restore_layer(layer: Image, spacing: float, **settings: Any) -> Restored:
         sizes = {"factor": spacing if spacing > 1 else None}
     scan = _file_of(layer)
     if scan is None or not _equals(layer, scan):
-        return Restored.of(_voxels(layer), place=origin and origin[-3:], **sizes, **settings)
+        return Restored.of(_voxels(layer), place=origin[-3:] if origin else None, **sizes, **settings)
     stated = geometry_of(scan)
     if np.allclose(size or layer.scale, stated["scale"]) and np.isclose(spacing, spacing_of(layer)):
         return Restored.of(scan, **settings)

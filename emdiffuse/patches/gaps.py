@@ -122,7 +122,8 @@ class GapSource(VolumeSource):
                 shape = " x ".join(map(str, self.volume.array.shape))
                 missing = self._missing_before[-1]
                 note = f" ({missing} of its slices are missing)" if missing else ""
-                note += ", as far as the tissue mask marks them," * bool(self.volume.tissue_mask)
+                if self.volume.tissue_mask:
+                    note += ", as far as the tissue mask marks them,"
                 raise DataError(
                     f"{self.path}: {shape} voxels{note} are too few for gaps of "
                     f"{self.length(min(self.model.factors))} slices of {self.model.patches.size} x "
@@ -135,7 +136,10 @@ class GapSource(VolumeSource):
         blocks = []
         for box in map(self._without_margins, self._divided(TRAINING, (BLOCK_SIDE,) * 3)):
             intact = not self._overlaps_missing(box[0].start, box[0].stop)
-            if intact and is_imaged(self.volume, box) and (block := self._read(box)).std() >= BLANK:
+            if not (intact and is_imaged(self.volume, box)):
+                continue
+            block = self._read(box)
+            if block.std() >= BLANK:
                 blocks.append(block.astype(np.float16))
             if len(blocks) == MAX_BLOCKS:
                 break
@@ -191,13 +195,20 @@ class GapSource(VolumeSource):
     def _grid(self, number: int, factor: int, split: int, left_out: bool = False) -> Iterator[Origin]:
         settings, lateral = self.model.patches, self.stretch > 1
         chosen = ["zyx".index(axis) for axis in settings.axes]
-        axes = (1, 2) if lateral else chosen if split == TRAINING else (0,)
-        axes = (0,) if left_out else axes
+        if lateral and not left_out:
+            axes = [1, 2]
+        elif split == TRAINING and not left_out:
+            axes = chosen
+        else:
+            axes = [0]
         for part, axis in itertools.product(self._parts(split), axes):
             extent = self.extent(Origin(number, axis, 0, 0, 0, factor, split))
             stride = 1 - settings.overlap if split == TRAINING else 1.0
-            # restored planes are few, so their slabs begin at every offset
-            depth_step = 1 if left_out else factor - 1 if settings.restored_planes else factor
+            depth_step = factor
+            if left_out:
+                depth_step = 1
+            elif settings.restored_planes:  # which are few, so their slabs begin at every offset
+                depth_step = factor - 1
             steps = [depth_step if i == axis else max(round(e * stride), 1) for i, e in enumerate(extent)]
             lows, highs = [side.start for side in part], [side.stop for side in part]
             if lateral and not left_out:

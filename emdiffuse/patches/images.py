@@ -161,9 +161,9 @@ class PairSource(FieldSource):
         self.image = lru_cache(OPEN_IMAGES)(self._open)
         expected = TASKS[model.task].scale
         if (self.scale > 1) != (expected > 1):
+            scales = f"{expected} to 4" if expected > 1 else expected
             raise DataError(
-                f"{path}: {model.task} learns from pairs of scale {expected}{' to 4' * (expected > 1)}, "
-                f"but these have scale {self.scale}"
+                f"{path}: {model.task} learns from pairs of scale {scales}, but these have scale {self.scale}"
             )
         self.fields = [field for field in self.pairs.fields if not field.excluded]
         if not self.fields:

@@ -108,7 +108,7 @@ class VolumeFacts(Facts):
 
     def placement_after(self, step: Step) -> Placement | None:
         """Return the placement of a volume that is made from this one."""
-        return self.placement and self.placement.then(step)
+        return self.placement.then(step) if self.placement else None
 
 
 class Coverage(Record):

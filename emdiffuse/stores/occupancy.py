@@ -42,7 +42,8 @@ def occupied_chunks(array: Array) -> Iterator[tuple[slice, Mask]]:
         planes = np.zeros((zs.stop - zs.start, *occupied.shape[1:]), np.bool_)
         for position in np.ndindex(*array.grid[1:]):
             box = array.box((row, *position))
-            if occupied[chunks := _in_chunks(array, box)[0]].any():
+            chunks = _in_chunks(array, box)[0]
+            if occupied[chunks].any():
                 planes[:, *chunks[1:]] = _varying(array, box)
         yield from ((slice(z, z + 1), plane) for z, plane in enumerate(planes, zs.start))
 

@@ -153,7 +153,7 @@ class Trial:
         """
         errors = estimate - self.truth
         weights = self.weights if self.row_weights is None else self.row_weights
-        noise = self.noise and min(self.noise / np.nanmean(errors**2), MOST_NOISE)
+        noise = min(self.noise / np.nanmean(errors**2), MOST_NOISE) if self.noise else 0.0
         return np.asarray(errors * sqrt((1 - noise) * (2 - np.square(weights).sum(1).mean())))
 
     def in_blocks(self, errors: NDArray[np.float64]) -> Errors:
@@ -251,7 +251,12 @@ def _denoised(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
     if model.description.context:
         batch = Batch.of_images(stack[None])
         return model.restore(batch, Sampler(steps=1), lambda sample, step: torch.empty(0))[0][0, 0].cpu()
-    order = [0] if len(stack) == 1 else [1, 0] if stack[0].equal(stack[2]) else [1, 0, 2]
+    if len(stack) == 1:
+        order = [0]
+    elif stack[0].equal(stack[2]):  # there is only one neighbour
+        order = [1, 0]
+    else:
+        order = [1, 0, 2]
     return fuse_tensors(model, stack[order].to(model.working_device)).denoised.cpu()
 
 

@@ -74,7 +74,8 @@ def round_links(model: Model, name: str, patches: Link, experiment: Path) -> lis
         return [training_link(shorter, name, patches, rounding) for shorter in models]
 
     for recorded in _recorded_links(experiment):
-        if recorded.hash in _hashes(earlier := links(recorded.settings)):
+        earlier = links(recorded.settings)
+        if recorded.hash in _hashes(earlier):
             return earlier
     current, earlier, run = links(), links(model.model_dump(mode="json")), experiment / "run"
     unrecorded = earlier != current and not (run / SETTINGS_FILE).exists()  # as the first versions left it

@@ -127,7 +127,8 @@ def sample(
         y, x = (np.einsum("ij,jyx->iyx", rotation, positions) + centre[:, None, None]).astype(np.float32)
         crop = cv2.remap(plane, x, y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REFLECT_101)
         keep_noise = len(source.images) == 2 and rng.random() < 0.7
-        level = 0.0 if keep_noise else rng.uniform(0, 1.4 if index == noisier else 0.3)
+        highest = 1.4 if index == noisier else 0.3
+        level = 0.0 if keep_noise else rng.uniform(0, highest)
         crops.append(normalised(degraded(rng, np.asarray(crop, np.float32), level)))
     return crops[0], crops[1], flow
 

@@ -153,7 +153,8 @@ class _Comparison:
         if with_filter := _with_periodic_filter(description, self.start.description):
             filtered = self._loaded(network, with_filter, "filtered")
             filtered_scores = self._scores(filtered)
-            if (cost := scores.gain_over(filtered_scores)).decibels - cost.error < FILTER_COST:
+            cost = scores.gain_over(filtered_scores)
+            if cost.decibels - cost.error < FILTER_COST:
                 trained, scores = filtered, filtered_scores
         if description.scale != self.start.description.scale:
             rival, gain = self._least_gain(scores)
@@ -301,8 +302,9 @@ def _has_sampler(training: Training, state: TrainingState, zoom: int | None) -> 
 def _is_specialised(model: Model) -> bool:
     """Return whether a model of images is trained for its recorded scans, rather than for all kinds."""
     noise = model.augmentation.scan_noise
-    simulated = (noise and not noise.share) or (model.examples and model.examples.simulated)
-    return not (TASKS[model.task].volumetric or simulated)
+    only_simulated_noise = noise is not None and not noise.share
+    has_simulated_examples = model.examples is not None and bool(model.examples.simulated)
+    return not (TASKS[model.task].volumetric or only_simulated_noise or has_simulated_examples)
 
 
 def _input_noise(patches: PatchStore) -> list[list[float]] | None:
@@ -337,7 +339,9 @@ def _still_prefers_dark_membranes(patches: PatchStore, start: Description) -> bo
 
 def _slices_known(patches: PatchStore, model: Model, start: Description | None) -> dict[str, Any]:
     """Return the keys that say on which slices a model, or its starting model, was trained."""
-    if denoiser := model.augmentation.denoiser or (start and start.sees_removed and start.denoiser):
+    denoiser_of_start = start.denoiser if start and start.sees_removed else None
+    denoiser = model.augmentation.denoiser or denoiser_of_start
+    if denoiser:
         return CORRECTING | {"denoiser": denoiser}
     if model.augmentation.disturbances or (start and start.corrects_slices):
         return CORRECTING

@@ -148,9 +148,14 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
         assert isinstance(start.network, NativeNetwork) and isinstance(network, NativeNetwork)
         grow(start.network, network, with_mean=new == old)
     else:
-        fresh = {"mean.": new != old, UNCERTAINTY: spec.uncertainty != initial.uncertainty}
-        fresh["removed_entry."] = fresh["bypass."] = spec.sees_removed != initial.sees_removed
-        load_weights(start.directory, network, tuple(filter(fresh.get, fresh)))
+        fresh = []  # the parts that only one of the two networks has
+        if new != old:
+            fresh.append("mean.")
+        if spec.uncertainty != initial.uncertainty:
+            fresh.append(UNCERTAINTY)
+        if spec.sees_removed != initial.sees_removed:
+            fresh += ["removed_entry.", "bypass."]
+        load_weights(start.directory, network, tuple(fresh))
 
 
 def network_spec(

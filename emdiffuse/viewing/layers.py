@@ -75,7 +75,8 @@ def layers_of(source: Path | str | Scan, settings: Enhancement | None = None) ->
 
 def _levels_of(source: Path | str, settings: Enhancement) -> Iterator[Scan]:
     """Yield the resolution levels of a source, the chosen or finest one first."""
-    yield (scan := Scan(str(source), settings))
+    scan = Scan(str(source), settings)
+    yield scan
     if parse_source(str(source)).kind not in PYRAMIDS or len(scan.source.files) > 1:
         return
     reading = settings.reading

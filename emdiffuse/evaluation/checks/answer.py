@@ -68,7 +68,7 @@ class Answer(ABC):
         return {
             "conclusion": self.conclusion,
             "comparisons": [asdict(gain) for gain in self.comparisons],
-            "over_shipped": self.over_shipped and asdict(self.over_shipped),
+            "over_shipped": asdict(self.over_shipped) if self.over_shipped else None,
             "sentence": self.sentence,
             "remarks": self.remarks,
             "advice": self.advice,

@@ -126,7 +126,8 @@ def _noise_level(roughness: Image, brightness: Image, usable: Mask) -> Image:
     darkest, brightest = np.percentile(brightness[usable], (0.2, 99.8))
     edges = np.linspace(darkest, brightest, LEVELS + 1)
     groups = np.where(usable, np.digitize(brightness, edges[1:-1]), -1)
-    members = [chosen for group in range(LEVELS) if (chosen := groups == group).sum() >= MIN_PIXELS]
+    masks = (groups == group for group in range(LEVELS))
+    members = [mask for mask in masks if mask.sum() >= MIN_PIXELS]
     if not members or not (typical := roughness.mean(where=usable)):
         return np.ones_like(brightness)
     centres, levels = ([values[chosen].mean() for chosen in members] for values in (brightness, roughness))

@@ -46,7 +46,8 @@ def random_field(image: Image, seed: int = 0) -> Image:
     Bragg peaks are left out, because a field with them still shows the lattice.
     """
     amplitude, power = np.abs(np.fft.fft2(image - image.mean())), _power(image)
-    if (peaks := _around_peaks(power)).any():  # without a window, they leak into the whole spectrum
+    peaks = _around_peaks(power)
+    if peaks.any():  # without a window, they leak into the whole spectrum
         amplitude = np.sqrt(np.where(peaks, 0, power)) / np.sqrt(np.mean(_window(image.shape) ** 2))
     white = np.fft.fft2(np.random.default_rng(seed).normal(size=image.shape))
     spectrum = amplitude * np.exp(1j * np.angle(white))

@@ -43,7 +43,9 @@ def nrmse(image: Image, truth: Image) -> float:
     """
     error = float(np.mean((image.astype(np.float64) - truth) ** 2))
     power = float(np.mean(truth.astype(np.float64) ** 2))
-    return sqrt(error / power) if power > 0 else (0.0 if error == 0 else inf)
+    if power > 0:
+        return sqrt(error / power)
+    return 0.0 if error == 0 else inf
 
 
 class Fidelity(Metric):

@@ -61,7 +61,9 @@ def overview_row(
     `shipped` is the gain of a trained model over the shipped one.
     """
     gains = gains_of(result)
-    outcome = "warning" if warning_of(result) else overall(gains) if gains else "unmeasured"
+    outcome: str = overall(gains) if gains else "unmeasured"
+    if warning_of(result):
+        outcome = "warning"
     return {
         "name": item.dataset,
         "model": restoration_name(config, item),

@@ -101,7 +101,9 @@ def _models(config: Config) -> Work:
 def _restorations(config: Config) -> Work:
     for item in config.restorations:
         task = TASKS[config.models[item.model].task]
-        action = "Filled the gaps of" if task.volumetric else "Enlarged" if task.scale > 1 else "Denoised"
+        action = "Enlarged" if task.scale > 1 else "Denoised"
+        if task.volumetric:
+            action = "Filled the gaps of"
         yield "Restoration", f"{action} {{}}.", item.dataset
         if item.calibration:
             names = f"{item.dataset} on {item.calibration.dataset}"

@@ -79,7 +79,8 @@ def paired(ours: dict[str, Any], theirs: dict[str, Any]) -> Gain | None:
     means = [one["methods"]["restored"]["xy"]["psnr"]["mean"] for one in (ours, theirs)]
     if None in means:  # equal to the ground truth
         return None
-    gain = Gain("PSNR", SHIPPED_RIVAL, mean := means[0] - means[1])
+    mean = means[0] - means[1]
+    gain = Gain("PSNR", SHIPPED_RIVAL, mean)
     if "parts" not in ours or "parts" not in theirs:  # of an earlier version
         return gain
     with np.errstate(invalid="ignore"):

@@ -290,8 +290,10 @@ def computed_share(
         near = tiles_near_tissue(grid, scale, tissue, fading)
     if near[0].size == 1:
         return float(near.mean())
-    if store and (store / "0" / "zarr.json").exists() and (array := Array(store / "0")).shape == shape:
-        return float((near & occupied_tiles(grid, scale, array)).mean())
+    if store and (store / "0" / "zarr.json").exists():
+        array = Array(store / "0")
+        if array.shape == shape:
+            return float((near & occupied_tiles(grid, scale, array)).mean())
     occupied: list[bool] = []
     for number, row in enumerate(_sampled_rows(grid, source, near), 1):
         occupied += row
@@ -304,8 +306,10 @@ def _placement(
     source: Source, shape: tuple[int, int, int], size: Sequence[float] | None, store: Path | None
 ) -> Placement:
     """Return the placement of a dataset; before its conversion, it is taken to cover what is read."""
-    if store and (store / "zarr.json").exists() and (volume := open_volume(store)).array.shape == shape:
-        return volume.placement
+    if store and (store / "zarr.json").exists():
+        volume = open_volume(store)
+        if volume.array.shape == shape:
+            return volume.placement
     placement = source.placement.then(Step.resampling(shape, np.divide(source.shape, shape).tolist()))
     return placement.with_voxel_size(size) if size and not placement.raw.has_pixel_size else placement
 

@@ -112,7 +112,9 @@ def _cost(works: list[Work], workers: int, gpus: int) -> StageCost:
 
 def _dataset_work(estimate: Estimate, name: str, trials: Trials) -> Iterator[Work]:
     dataset, extent = estimate.config.datasets[name], estimate.extents[name]
-    stage = "keep_every" if dataset.keep_every else "degrade" if dataset.degrade else "acquire"
+    stage = "acquire"
+    if dataset.derived:
+        stage = "keep_every" if dataset.keep_every else "degrade"
     shape, size = extent.shape, extent.bytes * trials.ratio(extent) * (1 + dataset.holds_pairs)
     yield Work(stage, RATES[stage].seconds(shape), helper_count("convert", prod(shape)), bytes=size)
     if dataset.pairs:

@@ -190,7 +190,8 @@ def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) ->
         return 0, UNKNOWN_VOXELS
     dataset, size = config.datasets[name], sum(path.stat().st_size for path in paths)
     is_quick = len(paths) == 1 and (size < SMALL_BYTES or paths[0].suffix.lower() not in PACKED)
-    if dataset.source and (paths[0].is_dir() or (is_quick and len(config.datasets) <= FEW_DATASETS)):
+    is_worth_opening = is_quick and len(config.datasets) <= FEW_DATASETS
+    if dataset.source and (paths[0].is_dir() or is_worth_opening):
         from emdiffuse.readers import open_source
         from emdiffuse.runtime.progress import silenced
 

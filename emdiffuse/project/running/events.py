@@ -152,7 +152,8 @@ class MainProcess(Listener):
         """Say which raw data were found, and check the resources and that no test data are trained on."""
         config, self._has_begun = self.run.config, True
         for name in (name for name, dataset in config.datasets.items() if not dataset.derived):
-            if (raw := self.run.raw(name)).summary:
+            raw = self.run.raw(name)
+            if raw.summary:
                 logger.info(f"datasets.{name}: {raw.summary}")
             elif raw.missing and (raw.store / "zarr.json").exists():
                 logger.info(f"datasets.{name}: the raw data are missing; using the converted {raw.store}")
@@ -287,7 +288,8 @@ class MainProcess(Listener):
             return "", ""
         if number := getattr(record, "external_jobid", None):
             with suppress(EmdiffuseError):
-                return state.state if (state := query_job(str(number))) else "", ""
+                state = query_job(str(number))
+                return state.state if state else "", ""
             return "", ""
         return "", getattr(sys.exception(), "output", "") or "add `--resources group_minutes=0` to see why"
 

@@ -78,7 +78,8 @@ def _hashes_that_may_stay(job: Job, config: Config, results: Path) -> Iterator[s
     if job.rule == "restore":
         yield read_plan(layout.plan(results, *job.name.split("/"))).hash
     elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
-        if (file := file_or_copy(layout.acquired(results, job.name) / "zarr.json")).exists():
+        file = file_or_copy(layout.acquired(results, job.name) / "zarr.json")
+        if file.exists():
             yield read_link(file).hash
         else:
             yield read_link(file_or_copy(layout.alignment_quality(results, job.name))).inputs[0].hash

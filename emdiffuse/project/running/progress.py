@@ -179,7 +179,8 @@ def _from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[Stage]:
                 yield _with_progress(Stage(name, rule, _activity([path, *path.rglob("*")])), status)
     for experiment in folder.glob("experiments/*"):
         rule = "train" if (experiment / "run").exists() else "import_weights"
-        if (file := experiment / "run" / TRAINING_STATUS).exists():
+        file = experiment / "run" / TRAINING_STATUS
+        if file.exists():
             yield _with_progress(Stage(experiment.name, rule, _activity([file])), Status.read(file))
         elif (layout.model(folder, experiment.name) / "model.json").exists():
             yield Stage(experiment.name, rule, "done")

@@ -53,8 +53,10 @@ class RawInput:
     @property
     def paths(self) -> list[Path]:
         """What holds the voxels: the files, or the folder of a store; nothing if missing or remote."""
-        source = self.dataset.source and parse_source(self.dataset.source)
-        if source and source.kind in MARKS and not (source.remote or self.missing):
+        if self.missing or not self.dataset.source:
+            return self.files
+        source = parse_source(self.dataset.source)
+        if source.kind in MARKS and not source.remote:
             return [Path(source.path)]
         return self.files
 
@@ -152,7 +154,7 @@ class RawFiles:
     def __init__(self, dataset: Dataset, paths: Sequence[Path], receipt: Path) -> None:
         self.paths, self.receipt = paths, receipt
         self.entries = {str(path): Entry.of(path) for path in paths}
-        size = dataset.voxel_size and list(dataset.voxel_size.nanometers)
+        size = list(dataset.voxel_size.nanometers) if dataset.voxel_size else None
         # the provenance does not always show these two settings
         self.request = {"source": selection(dataset), "voxel_size": size}
 

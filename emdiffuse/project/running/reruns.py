@@ -61,7 +61,8 @@ class Reruns:
             if self._is_known:
                 changes, used = self._changes(), set(map(id, self._workflow.rules))
                 for name in RULES:
-                    if id(rule := getattr(rules, name).rule) in used:
+                    rule = getattr(rules, name).rule
+                    if id(rule) in used:
                         self.rules[name], self._originals[rule.name] = UsedRule(rule.name, changes), name
         except AttributeError as error:
             self.fall_back(UNKNOWN.format(error))

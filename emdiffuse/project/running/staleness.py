@@ -137,7 +137,8 @@ class Staleness:
         kind = "images" if self.config.holds_images(dataset) else "volume"
         kind = "pairs" if self.config.datasets[dataset].holds_pairs else kind
         widely_spaced = alignment.method == "warp" and kind == "volume"
-        if widely_spaced and _is_finished(acquired := layout.acquired(self.results, dataset)):
+        acquired = layout.acquired(self.results, dataset)
+        if widely_spaced and _is_finished(acquired):
             widely_spaced = is_widely_spaced(acquired)
         elif widely_spaced:
             widely_spaced = recorded.settings["method"] == "elastic"
@@ -326,7 +327,8 @@ class Staleness:
         if not mask:
             return None
         covering, placed = self._tissue_links(mask)
-        if _is_finished(store := layout.registered(self.results, dataset)):
+        store = layout.registered(self.results, dataset)
+        if _is_finished(store):
             return placed if is_placed(mask, open_volume(store).placement) else covering
         return placed if placed.hash in self._remembered else covering
 
