@@ -32,6 +32,8 @@ NEAREST = 2
 """Slices on each side from which a single flickering slice must differ."""
 RESTLESS = (2.5, 4.0)
 """Usual second difference along z, in standard errors, over which slices begin to count as flickering."""
+OTHER_STRUCTURE = (1.9, 2.4)
+"""Ratio of the contrasts of nearby slices over which less and less of their flicker is removed."""
 SIGNIFICANT, CERTAIN = 2.0, 3.0
 """Standard errors up to which flicker, and a jump, are ignored; they count in full from twice as many."""
 SMALLEST_ERROR, SMALLEST_JUMP = 0.005, 0.08
@@ -95,7 +97,7 @@ def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] =
     rows = [_no_change(usable[0]), *(_change(*pair) for pair in pairwise(usable))]
     changes = _Changes(*np.array(rows).T)
 
-    correction = _flicker_correction(changes, contrast)
+    correction = _flicker_correction(changes, contrast, _sameness(usable))
     jumps = _jumps(changes, correction, contrast)
     steady = _slowly_changing(correction(own), jumps)
     matched = correction.undo(steady)
@@ -163,23 +165,37 @@ def _from_neighbours(steps: _Mapping, reach: int) -> _Mapping:
     return _Mapping(gains, offsets)
 
 
-def _flicker_correction(changes: _Changes, contrast: Values) -> _Mapping:
+def _sameness(slices: Sequence[SliceStatistics]) -> Values:
+    """Return 1 where the slices around each show a similar amount of structure, falling to 0 elsewhere.
+
+    Where a specimen begins, it fades in over the whole field, which cannot be told from flicker.
+    """
+    structure = np.array([Cells(*plane.cells).contrast for plane in slices])
+    nearby = _neighbours(structure, FLICKER_REACH)
+    return np.nan_to_num(np.interp(nearby.max(0) / nearby.min(0), OTHER_STRUCTURE, (1, 0)))
+
+
+def _flicker_correction(changes: _Changes, contrast: Values, share: Values) -> _Mapping:
     """Return the mapping that gives each slice the median brightness and contrast of those around it."""
     neighbours = _from_neighbours(changes.mapping, FLICKER_REACH)
     level = changes.after
     level_error = np.maximum(changes.level_error, SMALLEST_ERROR * contrast)
-    shift = _flicker(neighbours.undo(level) - level, level_error)
+    # Brightness often drifts, which a one-sided run would take for flicker; contrast rarely does.
+    shift = share * _flicker(neighbours.undo(level) - level, level_error, keep_ends=True)
     gain_error = np.maximum(changes.gain_error, SMALLEST_ERROR)
-    gain = _as_gain(_flicker(_as_excess(1 / neighbours.gain), gain_error))
+    gain = _as_gain(share * _flicker(_as_excess(1 / neighbours.gain), gain_error, keep_ends=False))
     return _Mapping(gain, (1 - gain) * level + shift)
 
 
-def _flicker(differences: Values, errors: Values) -> Values:
+def _flicker(differences: Values, errors: Values, keep_ends: bool) -> Values:
     """Return by how much each slice must change, from the `differences` of its neighbours to it.
 
     `errors` (N,) are those of the steps between slices. Among steady slices, one must differ significantly
-    from most of the nearest ones. Where all slices flicker, each gets the median of a longer run.
+    from most of the nearest ones. Where all slices flicker, each gets the median of a longer run. That run
+    is one-sided at the ends of the stack, unless these are kept.
     """
+    if len(errors) < 3:
+        return np.zeros_like(errors)
     own = FLICKER_REACH
     nearest = slice(own - NEAREST, own + NEAREST + 1)
     # Errors are added in full, since a growing structure biases consecutive steps in the same way.
@@ -190,11 +206,11 @@ def _flicker(differences: Values, errors: Values) -> Values:
     count = len(errors)
     numbers = np.arange(count) + np.arange(-FLICKER_REACH, FLICKER_REACH + 1)[:, None]
     inside = (numbers >= 0) & (numbers < count)
-    general = np.nanmedian(np.where(inside, differences, np.nan), 0)
+    general = np.nanmedian(np.where(inside | keep_ends, differences, np.nan), 0)
 
     curvature = np.abs(differences[own - 1] + differences[own + 1]) / _neighbours(errors, 1)[1:].max(0)
-    curvature[[0, -1]] = 0
-    usual = np.nanmedian(np.where(inside, _neighbours(curvature, FLICKER_REACH), np.nan), 0)
+    curvature[[0, -1]] = np.nan
+    usual = np.nanmedian(_neighbours(curvature, FLICKER_REACH), 0)
     share = np.interp(usual, RESTLESS, (0, 1))
     return np.asarray(isolated + share * (general - isolated))
 

@@ -14,9 +14,9 @@ from numpy.typing import NDArray
 
 BLOCK, BLOCKS = 4, 4
 """Side of the blocks that are averaged to suppress noise, in pixels, and rows of blocks in a cell."""
-FEWEST_CELLS, SMALLEST_SHARE = 8, 0.25
+FEWEST_CELLS, SMALLEST_SHARE = 8, 0.5
 """Number and fraction of the cells that must show the same tissue in both slices."""
-OTHER_CONTENT = 2.0
+OTHER_CONTENT = 1.6
 """Factor by which the contrast of a cell changes if it shows something else."""
 LIKE_THE_NOISE = 1.3
 """Factor within which contrast and noise change alike if the gain of the detector has changed."""
@@ -46,6 +46,12 @@ class Cells(NamedTuple):
     def usable(self) -> NDArray[np.bool_]:
         """Which cells show an image."""
         return np.isfinite(self.variance) & (self.variance > 0) & (self.noise > 0)
+
+    @property
+    def contrast(self) -> float:
+        """The standard deviation of the blocks within their cells; NaN if no cell is usable."""
+        usable = self.usable
+        return float(np.sqrt(self.variance[usable].mean())) if usable.any() else np.nan
 
     @property
     def texture(self) -> float:

@@ -110,3 +110,13 @@ def test_large_structure_in_one_slice_is_not_taken_for_flicker():
     changed, plain = (restore(slices + added)[3 * FACTOR : 4 * FACTOR] for added in (patch, 0 * patch))
     (change,) = averaged(changed) - averaged(plain)
     assert change[60:100, 60:100].mean() < -22 and abs(change[:40].mean()) < 1.5
+
+
+@pytest.mark.slow
+def test_contrast_of_clean_sections_is_evened_unless_they_are_to_be_reproduced(truth):
+    steady = thick_slices(truth, FACTOR, Disturbances()).astype(np.float32)
+    gains = np.array([1, 1, 0.8, 1.1, 1, 0.85, 1.15, 1, 0.8, 1.1, 1, 1], np.float32)
+    slices = steady.mean() + (steady - steady.mean()) * gains[:, None, None]
+    evened = averaged(restore(slices)).std((1, 2)) / steady.std((1, 2))
+    assert evened.std() < 0.4 * gains.std()
+    np.testing.assert_allclose(averaged(restore(slices, consistent=True)), slices, atol=0.01)
