@@ -53,7 +53,7 @@ from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pai
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, describes_volume
 from emdiffuse.models.backups import FILES as MODEL_FILES
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import DESCRIPTION_FILE, Description, model_link, read_description
@@ -215,9 +215,7 @@ def _adapt_to_volume(
 
 def _refuse_separate_images(source: Path | str, settings: Enhancement) -> None:
     """Refuse files of different fields, unless the user names a model or calls them a volume."""
-    size = settings.voxel_size
-    has_gaps = settings.instrument or settings.factor or (size and size[0] != size[1])
-    if not (has_gaps or settings.model_named) and holds_separate_images(str(source)):
+    if not (describes_volume(settings) or settings.model_named) and holds_separate_images(str(source)):
         raise DataError(
             f"{source}: these files show different fields, and are neither pairs nor a volume; {FOR_IMAGES}"
         )

@@ -14,7 +14,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import beside, has_output_suffix, is_result, output_name
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, describes_volume
 from emdiffuse.models.description import read_description
 from emdiffuse.readers import READABLE, open_source
 from emdiffuse.readers.continuity import holds_separate_images
@@ -56,7 +56,8 @@ def keeps_names(source: str, output: Path, settings: Enhancement, plain: bool) -
     stack, with a warning.
     """
     reading = settings.reading
-    if _is_stack(settings) or reading.without or (reading.crop and reading.crop.z):
+    selects_slices = reading.without or (reading.crop and reading.crop.z)
+    if _is_stack(settings) or selects_slices or describes_volume(settings):
         return False
     if not holds_separate_images(source):
         return False

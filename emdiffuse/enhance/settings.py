@@ -115,3 +115,11 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
             section, getattr(settings, key).model_dump(exclude_unset=True) | chosen, "settings"
         )
     return replace(settings, **updates)
+
+
+def describes_volume(settings: Enhancement) -> bool:
+    """Return whether the user has said something about the input that only holds for a volume."""
+    size = settings.voxel_size
+    anisotropic = size is not None and size[0] != size[1]
+    spacing = anisotropic or settings.factor or settings.reading.positions
+    return bool(spacing or settings.instrument or settings.align)

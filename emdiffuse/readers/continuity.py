@@ -15,6 +15,7 @@ from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.outputs import is_marked
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.wording import natural_key
 
@@ -39,7 +40,7 @@ def are_unrelated(stack: Source) -> bool:
 def are_separate_images(files: Sequence[Path]) -> bool:
     """Return whether files of any sizes hold one image each, and most differ entirely from the next."""
     ordered = sorted(files, key=lambda file: natural_key(file.name))
-    if len(ordered) < 2:
+    if len(ordered) < 2 or is_marked(ordered[0].parent):  # emdiffuse marks the stacks that it writes
         return False
     similarities = []
     for number in np.unique(np.linspace(0, len(ordered) - 2, COMPARED).astype(int)):
