@@ -136,6 +136,7 @@ def _adapt_to_pairs(
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
     recorded = _interrupted(out)
+    count: int | None
     if recorded is None:
         count = usable_pairs(limits["minutes"], target.size, settings.device)
     else:

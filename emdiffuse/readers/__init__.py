@@ -115,8 +115,11 @@ def open_stack(
 
     source = source_text(source)
     name = parse_source(source)
-    path, kind, file = name.path, name.kind, Path(name.path)
-    if not name.remote and file.exists() and not (file.is_file() or file.is_dir()):
+    path = name.path
+    kind = name.kind
+    file = Path(name.path)
+    is_local = not name.remote and file.exists()
+    if is_local and not (file.is_file() or file.is_dir()):
         raise DataError(
             f"{source}: not a file or a folder, but a pipe or a device; save the data to a file first"
         )

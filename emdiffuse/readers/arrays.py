@@ -47,7 +47,8 @@ class ArraySource(Source):
     def __init__(
         self, array: Any, name: str = "the array", reading: Reading | None = None, labels: bool = False
     ) -> None:
-        reading, axes = reading or Reading(), axes_of(array)
+        reading = reading or Reading()
+        axes = axes_of(array)
         if _is_xarray(array):
             name = str(array.name) if getattr(array, "name", None) is not None else name
             array = array.data if array.chunks else array
@@ -58,7 +59,8 @@ class ArraySource(Source):
             )
         with read_errors(name, "array"):
             layout = find_layout(array.shape, axes, reading)
-        self._array, self._layout = DaskBlocks(array) if hasattr(array, "dask") else array, layout
+        self._array = DaskBlocks(array) if hasattr(array, "dask") else array
+        self._layout = layout
         by_letter = dict(zip(layout.letters, axes, strict=True))
         stack = [by_letter.get(letter, Axis()) for letter in "zyx"]
         depth = layout.along(getattr(self._array, "chunks", None))[0]
@@ -66,8 +68,10 @@ class ArraySource(Source):
         if dtype is None:
             raise DataError(f"{name}: its values are of a type that numpy does not have; convert them")
         super().__init__(name, layout.shape, dtype, (depth, 1, 1), (), size_of(stack), labels=labels)
-        self.start, self.frames = position_of(stack), layout.frames
-        self.channel_count, self.flat = layout.channel_count, "z" not in layout.letters
+        self.start = position_of(stack)
+        self.frames = layout.frames
+        self.channel_count = layout.channel_count
+        self.flat = "z" not in layout.letters
         self.identify = lambda: self._checksum
 
     @cached_property
@@ -175,7 +179,10 @@ def _axis(name: str, coordinate: Any) -> Axis:
 def _location_of(array: Any) -> Location | None:
     """Return where a Zarr array is stored, if that is a folder."""
     store_path = getattr(array, "store_path", None)  # zarr-python
-    if store_path is None or not isinstance(root := getattr(store_path.store, "root", None), Path):
+    if store_path is None:
+        return None
+    root = getattr(store_path.store, "root", None)
+    if not isinstance(root, Path):
         return None
     path = str(root / store_path.path)
     return Location(path, path, "zarr")
@@ -185,7 +192,8 @@ class DaskBlocks:
     """A dask array with a least-recently-used cache of computed blocks; `chunks` is the largest of them."""
 
     def __init__(self, array: Any) -> None:
-        self.shape, self.dtype = array.shape, np.dtype(array.dtype)
+        self.shape = array.shape
+        self.dtype = np.dtype(array.dtype)
         self.chunks = tuple(max(lengths) for lengths in array.chunks)
         self._blocks = array.blocks
         self._edges = [np.cumsum((0, *lengths)) for lengths in array.chunks]

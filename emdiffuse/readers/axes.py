@@ -135,8 +135,9 @@ def find_layout(
     letters = _axis_letters(lengths, axes, reading)
     along = dict(zip(letters, lengths, strict=True))
     is_movie = along.get("t", 1) > 1 and along.get("z", 1) == 1
-    if frames := is_movie and reading.axes is None and reading.timepoint is None:
-        letters = ["?" if letter == "z" else "z" if letter == "t" else letter for letter in letters]
+    frames = is_movie and reading.axes is None and reading.timepoint is None
+    if frames:  # time takes the place of z
+        letters = [{"z": "?", "t": "z"}.get(letter, letter) for letter in letters]
     unnamed = [i for i, letter in enumerate(letters) if letter == "?" and lengths[i] > 1]
     if "z" not in letters and len(unnamed) == 1:
         letters[unnamed[0]] = "z"
@@ -233,7 +234,8 @@ def index_of(choice: int | str, names: Sequence[str], count: int) -> int | None:
 
     Names may be numeric, such as a wavelength; an integer below `count` is taken as an index.
     """
-    if choice not in names and (isinstance(choice, int) or choice.isdigit()) and int(choice) < count:
+    is_number = isinstance(choice, int) or choice.isdigit()
+    if choice not in names and is_number and int(choice) < count:
         return int(choice)
     return list(names).index(str(choice)) if str(choice) in names else None
 

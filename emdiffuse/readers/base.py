@@ -104,10 +104,18 @@ class Source(ABC):
         labels: bool = False,
     ) -> None:
         z, y, x = (int(n) for n in shape)
-        self.name, self.shape, self.block, self.files = name, (z, y, x), block, list(files)
-        self.voxel_size, self.missing, self.labels = voxel_size, tuple(missing), labels
+        self.name = name
+        self.shape = (z, y, x)
+        self.block = block
+        self.files = list(files)
+        self.voxel_size = voxel_size
+        self.missing = tuple(missing)
+        self.labels = labels
         self.separate = self.masked = self.frames = self.declared_labels = False
-        self.bar, self.chunks, self.choice, self.altered = 0, 1, (0, 0), ""
+        self.bar = 0
+        self.chunks = 1
+        self.choice = (0, 0)
+        self.altered = ""
         self.checksums: dict[Path, tuple[int, str]] = {}
         self.start = (0.0, 0.0, 0.0)
         self.display_range: tuple[float, float] | None = None
@@ -127,7 +135,8 @@ class Source(ABC):
         self.stored = dtype.newbyteorder("=")
         as_stored = labels and self.stored.kind in "iuf"
         self.dtype = self.stored if as_stored else np.dtype(CONVERSIONS.get(self.stored.name, self.stored))
-        self._origin, self._rows = (0, 0, 0), y
+        self._origin = (0, 0, 0)
+        self._rows = y
         if not as_stored and self.dtype.name not in DTYPES:
             raise DataError(
                 f"{name}: pixels of type {self.dtype.name} are not supported; convert them to "
@@ -167,7 +176,9 @@ class Source(ABC):
 
     def wrap(self, source: Source) -> None:
         """Wrap another source and inherit its metadata; subclasses transform its voxels."""
-        self._source, self._origin, self._rows = source, (0, 0, 0), source.shape[1]
+        self._source = source
+        self._origin = (0, 0, 0)
+        self._rows = source.shape[1]
         self.recorded = None
         for name in INHERITED:
             setattr(self, name, getattr(source, name))
@@ -177,7 +188,8 @@ class Source(ABC):
         """Where the voxels that are read lie in the file, and in the data that this was made from."""
         if self._placement is not None:
             return self._placement
-        size, origin = self.voxel_size or (None, None, None), np.nan_to_num(self.translation).tolist()
+        size = self.voxel_size or (None, None, None)
+        origin = np.nan_to_num(self.translation).tolist()
         grid = VoxelGrid(shape=self.shape, voxel_size=size, origin=origin, upright=self.upright)
         return Placement(raw=grid, earlier=self._recorded_placement())
 
@@ -273,9 +285,11 @@ class Source(ABC):
             return
         boxes = [zip("zyx", box, strict=True) for box in absent[:MAX_LISTED]]
         first = "; ".join(", ".join(f"{axis} {n.start}-{n.stop}" for axis, n in box) for box in boxes)
-        count, more = str(len(absent)), f" and {len(absent) - MAX_LISTED} more" if absent[MAX_LISTED:] else ""
+        count = str(len(absent))
+        more = f" and {len(absent) - MAX_LISTED} more" if absent[MAX_LISTED:] else ""
         if len(absent) > MAX_COUNTED:
-            count, more = f"more than {MAX_COUNTED}", " and so on"
+            count = f"more than {MAX_COUNTED}"
+            more = " and so on"
         problem = f"{self.name}: {count} of {self.chunks} chunks are missing ({first}{more})"
         if not fill:
             raise DataError(

@@ -49,7 +49,8 @@ class KeyedArray:
     """
 
     def __init__(self, path: str, chunks: Sequence[int], key: Key | None) -> None:
-        self.chunks, self.fill = chunks, False
+        self.chunks = chunks
+        self.fill = False
         self._path, self._key = path, key
         self._verified: set[str] = set()
 

@@ -173,8 +173,11 @@ class Planes:
         read: Callable[[tuple[int, ...], Index], NDArray[Any]],
         close: Callable[[], None] = lambda: None,
     ) -> None:
-        self.shape, self.dtype, self.close = (*loops, *shape), np.dtype(dtype), close
-        self._read, self._loops = read, len(loops)
+        self.shape = (*loops, *shape)
+        self.dtype = np.dtype(dtype)
+        self.close = close
+        self._read = read
+        self._loops = len(loops)
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         loops, part = index[: self._loops], index[self._loops :]

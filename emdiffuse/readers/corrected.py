@@ -102,7 +102,7 @@ class Upright(Source):
     def __init__(self, source: Source) -> None:
         self.wrap(source)
         self.upright, self.bar = True, 0
-        self.damage = source.damage and Upright(source.damage)
+        self.damage = Upright(source.damage) if source.damage else None
 
     def translation_at(self, voxel_size: Any) -> tuple[float, float, float]:
         """Return the position of the top row's first voxel; rows are counted from the top of the file."""

@@ -46,6 +46,7 @@ def images_below(location: Location, folder: Path | zipfile.Path, images: Images
 
 def images_at(location: Location, child: str, images: Images) -> list[Image]:
     """Return the images at a path below a group; labels accompany the others."""
-    address, auxiliary = f"{location.name.rstrip('/')}/{child}", "labels" in child.split("/")
+    address = f"{location.name.rstrip('/')}/{child}"
+    auxiliary = "labels" in child.split("/")
     matches = images(replace(location, path=f"{location.path}/{child}"))
     return [replace(image, name=child, address=address, auxiliary=auxiliary) for image in matches]

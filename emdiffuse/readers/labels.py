@@ -156,8 +156,11 @@ class Nearest(Source):
     def __init__(self, labels: Source, positions: Sequence[NDArray[np.float64]]) -> None:
         self.wrap(labels)
         self._indices = z, y, x = [nearest(side) for side in positions]
-        self.shape, self._rows = (len(z), len(y), len(x)), len(y)
-        self.voxel_size, self.start, self.placement = None, (0.0, 0.0, 0.0), None
+        self.shape = (len(z), len(y), len(x))
+        self._rows = len(y)
+        self.voxel_size = None
+        self.start = (0.0, 0.0, 0.0)
+        self.placement = None
         sides = zip(self.shape, labels.shape, labels.block, strict=True)
         depth, height, width = (new if block >= old else min(block, new) for new, old, block in sides)
         self.block = (min(depth, labels.block[0]), height, width)

@@ -136,7 +136,8 @@ def _numbers_at_placeholder(source: str, files: Sequence[Path]) -> Numbered:
 def _infer_numbers(source: str, files: Sequence[Path]) -> Numbered:
     names = {file: _parts(file) for file in files}
     _require_same_pattern(source, names)
-    parts, columns = list(zip(*names.values(), strict=True)), []
+    parts = list(zip(*names.values(), strict=True))
+    columns = []
     for texts, numbers in zip(parts[::2], parts[1::2], strict=False):  # the names end with a text
         minus = [text.endswith("-") for text in texts]
         signed = len(set(minus)) > 1  # -5deg.tif and 5deg.tif

@@ -62,11 +62,13 @@ def locate(
     if first.grid.has_pixel_size and volume.raw.has_pixel_size:
         stage, fit, rounded = _by_size(first.grid, stages, name, tissue, remedy)
     elif tissue and not first.grid.has_position:
-        stage, fit, rounded = *_stretched(first.grid, stages, name), True
+        stage, fit = _stretched(first.grid, stages, name)
+        rounded = True
     else:
         lacking = "it states"
         if first.grid.has_pixel_size:
-            lacking, remedy = "these state", "give it their shape" + ", or set `voxel_size`" * tissue
+            lacking = "these state"
+            remedy = "give it their shape, or set `voxel_size`" if tissue else "give it their shape"
         raise DataError(
             f"{name}: its {times(first.grid.shape)} voxels are not the {times(volume.raw.shape)} of the "
             f"data, and {lacking} no voxel size; {remedy}"

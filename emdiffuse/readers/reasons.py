@@ -97,7 +97,8 @@ def _diagnose(file: Path, format_name: str, text: str, unpacking: bool, truncate
         return f"its format is unknown; {EXPORT}, or state shape and type of bare pixels with `raw`"
     if not remedy:
         return f"not a readable {format_name} ({text}); export it again"
-    if supported or (remedy == UNPACK and file.name.lower().endswith(PACKED) and kind != "image"):
+    is_read_packed = remedy == UNPACK and file.name.lower().endswith(PACKED) and kind != "image"
+    if supported or is_read_packed:
         return f"this is {name}, but damaged or of an unsupported kind ({text}); copy or export it again"
     if remedy.startswith("."):
         return f"this is {name}, not a readable {format_name}; give it the extension {remedy}"

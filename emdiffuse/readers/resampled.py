@@ -42,7 +42,8 @@ class SquarePixels(Source):
         self._rows = self.shape[1]
         resampling = Step.resampling(shape, (1, step, 1) if axis == 1 else (1, 1, step))
         self.placement = source.placement.then(resampling)
-        self.damage = source.damage and placed(source.damage, Mapping(((resampling, True),)), shape)
+        if source.damage:
+            self.damage = placed(source.damage, Mapping(((resampling, True),)), shape)
 
     def _where(self, z: int) -> str:
         return self._source.where(z)

@@ -56,7 +56,8 @@ class Stack(Source):
             labels=location.labels,
         )
         self._array, self._format_name, self._layout = array, format_name, layout
-        self.start, self.declared_labels = position_of(axes), image.labels
+        self.start = position_of(axes)
+        self.declared_labels = image.labels
         self.frames, self.channel_count = layout.frames, layout.channel_count
         self.interval = seconds_of(axes[0]) if layout.frames else None
         self.upright, self.bar, self.shown = image.upright, level.bar, level.shown
@@ -126,7 +127,8 @@ def open_location(location: Location, reading: Reading) -> Stack:
         if isinstance(level.array, Chunked):
             level.array.fill = location.labels or reading.missing_chunks == "fill"
         stack = Stack(location, FORMAT_NAMES[kind], image, level, layout)
-        stack.choice, stack.recorded = (number, reading.level), image.placement
+        stack.choice = (number, reading.level)
+        stack.recorded = image.placement
         if level.window:
             stack.crop(Crop(**level.window))
             stack.placement = None  # the window is the whole image
@@ -146,7 +148,8 @@ def _images(location: Location, kind: str) -> Sequence[Image]:
 
 def _select_series(images: Sequence[Image], choice: int | str | None, kind: str, labels: bool) -> int:
     """Return the index of the selected image, or of the only main image; `labels` may be any image."""
-    names, indices = [image.name for image in images], range(len(images))
+    names = [image.name for image in images]
+    indices = range(len(images))
     if choice is not None:
         number = index_of(choice, names, len(images))
         if number is None:

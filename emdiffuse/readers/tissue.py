@@ -27,7 +27,8 @@ from emdiffuse.stores.provenance import Link, digest, made_by
 from emdiffuse.stores.tissue import Mask, TissueMask
 from emdiffuse.stores.volume import Volume
 
-SMALLEST_CELL, MAX_CELLS = 4, 2**26
+SMALLEST_CELL = 4
+MAX_CELLS = 2**26
 PART = (8, 2048, 2048)
 """Shape in which a mask is read, unless its format has larger chunks."""
 EPSILON, INSET = 1e-6, 1e-3
@@ -106,7 +107,8 @@ def read_tissue_mask(given: Any, volume: Placement) -> TissueMask:
 def _pooled(mask: Source, pool: Sequence[int]) -> tuple[Mask, str, bool]:
     """Return the blocks of the shape `pool` that hold a marked voxel, the checksum, and whether any is 0."""
     pooled = np.zeros([-(-n // side) for n, side in zip(mask.shape, pool, strict=True)], np.bool_)
-    checksum, has_zeros = hashlib.sha256(), False
+    checksum = hashlib.sha256()
+    has_zeros = False
     for box, values in _parts(mask):
         checksum.update(np.packbits(values).tobytes())
         has_zeros |= not values.all()
@@ -125,7 +127,8 @@ def _parts(mask: Source) -> Iterator[tuple[Box, Mask]]:
 
 
 def _links(mask: Source, checksum: str) -> tuple[Link, Link]:
-    name, voxels = Path(mask.name).name, {"shape": list(mask.shape), "sha256": checksum}
+    name = Path(mask.name).name
+    voxels = {"shape": list(mask.shape), "sha256": checksum}
     place = {"place": digest(mask.placement)}
     return made_by("tissue mask", name, voxels), made_by("tissue mask", name, voxels | place)
 
@@ -163,12 +166,14 @@ def _cells(
     """Return the cells of a volume that overlap a mask, which is pooled in blocks of the shape `pool`."""
     zs, ys, xs = (np.r_[0:n:side, n] - 0.5 for n, side in zip(shape, cell, strict=True))
     cells = np.zeros((len(zs) - 1, len(ys) - 1, len(xs) - 1), np.bool_)
-    depth, boxes = 1 if readings[0].aligns else cell[0], None
+    depth = 1 if readings[0].aligns else cell[0]
+    boxes = None
     for z in range(0, shape[0], depth):
         ends = (z - 0.5 + INSET, min(z + depth, shape[0]) - 0.5 - INSET)
         planes = np.array([reading(end, 0.0, 0.0)[0] for reading in readings for end in ends])
         first, last = _blocks(planes.min(), planes.max(), pool[0], pooled.shape[0])
-        if not (plane := pooled[first:last].any(0)).any():
+        plane = pooled[first:last].any(0)
+        if not plane.any():
             continue
         if boxes is None or readings[0].aligns:
             corners = [reading(z, ys[:, None], xs[None])[1:] for reading in readings]

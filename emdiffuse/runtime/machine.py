@@ -54,7 +54,8 @@ def memory_limits(root: Path = Path("/")) -> Iterator[int]:
         limit = "memory.limit_in_bytes" if controllers else "memory.max"
         group = Path(name.lstrip("/"))
         for folder in (group, *group.parents):  # in a container, only the topmost one may exist
-            if (text := _text_of(root / "sys/fs/cgroup" / controllers / folder / limit)).isdecimal():
+            text = _text_of(root / "sys/fs/cgroup" / controllers / folder / limit)
+            if text.isdecimal():
                 yield int(text)
 
 

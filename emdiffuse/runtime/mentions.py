@@ -49,8 +49,10 @@ def respell(message: str, spell: Callable[[Mention], str | None]) -> str:
 
 
 def _parse_value(text: str | None) -> Any:
+    if not text:
+        return text
     try:
-        return text and yaml.safe_load(text)
+        return yaml.safe_load(text)
     except (yaml.YAMLError, ValueError):
         return text
 
@@ -64,7 +66,8 @@ def rewritten(
     def log_filter(record: logging.LogRecord) -> bool:
         if record.name.partition(".")[0] != "emdiffuse":  # of the calling program, or of a library
             return True
-        record.msg, record.args = rewrite(record.getMessage()), ()
+        record.msg = rewrite(record.getMessage())
+        record.args = ()
         return keep(record)
 
     handlers = [*logger.handlers, *logging.getLogger().handlers]
@@ -95,7 +98,8 @@ def forwarded(show: Callable[[str], object]) -> Iterator[None]:
             if record.levelno > logging.INFO or hasattr(record, "announcement"):
                 show(record.getMessage())
 
-    handler, level = Forwarder(), logger.level
+    handler = Forwarder()
+    level = logger.level
     logger.setLevel(min(logger.getEffectiveLevel(), logging.INFO))  # which only the command line sets
     logger.addHandler(handler)
     try:

@@ -170,7 +170,8 @@ class Progress:
         self.start = self.last_line = time.monotonic()
         self._lock = threading.Lock()
         self._follower = getattr(_THREAD_STATE, "follower", None)
-        self.bar, self._finished = _Bar(label), False
+        self.bar = _Bar(label)
+        self._finished = False
 
     def advance(self, items: float = 1) -> None:
         """Count items that are done, or a fraction of one."""

@@ -19,8 +19,10 @@ SEPARATORS = "/\\" if WINDOWS else "/"
 NO_WORKFLOW = "the Snakemake workflow does not run on Windows; run it on Linux or macOS, or in WSL"
 MAX_PATH = 259
 """Characters of the longest path that Windows accepts, unless long paths are enabled."""
-AT_FDCWD, RENAME_EXCHANGE = -100, 2
-"""Linux constants: relative to the working directory, and exchange two paths (renameat2)."""
+AT_FDCWD = -100
+"""The constant of Linux for paths that are relative to the working directory."""
+RENAME_EXCHANGE = 2
+"""The flag of Linux with which renameat2 exchanges two paths."""
 
 
 def as_posix(path: str) -> str:

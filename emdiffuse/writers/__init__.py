@@ -139,7 +139,8 @@ def write(
         except InUseError:
             if not keep:
                 raise
-            move(result, spare := unused_name(path))
+            spare = unused_name(path)
+            move(result, spare)
             raise InUseError(path, f"the new result is kept as {spare}") from None
     return status
 

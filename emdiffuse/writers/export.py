@@ -39,8 +39,10 @@ from emdiffuse.writers.views import nearest_voxels, resample_voxels, rescale_int
 
 MAX_RESAMPLING = 64.0
 """Largest ratio between the sizes of a new and an old voxel, either way."""
-SAMPLES, CLIPPED = 2**20, 0.1
-"""Number of voxels from which percentiles are taken, and the percentage beyond each."""
+SAMPLES = 2**20
+"""Number of voxels from which percentiles are taken."""
+CLIPPED = 0.1
+"""Percentage of the voxels beyond each percentile."""
 OUTLYING = 3
 """Ratio of the full range to that between the percentiles above which the extremes are outliers."""
 
@@ -67,7 +69,8 @@ def export_volume(
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     require_writable(out, inputs, overwrite, format)
-    reading, input_stamp = reading or Reading(), stamp(source, out, reading, "export")
+    reading = reading or Reading()
+    input_stamp = stamp(source, out, reading, "export")
     if not overwrite:
         require_replaceable(out, input_stamp, evidence=lambda: unstamped_conversion(source, out))
     if like is not None:
@@ -77,13 +80,17 @@ def export_volume(
     elif drawn_on is not None:
         raise ConfigError("--drawn-on: this is for resampling labels; add `--like`, or omit it")
     else:
-        image = _image_of(source, reading, False if labels is None and span else labels)
+        if labels is None and span:  # a range is given only for intensities
+            labels = False
+        image = _image_of(source, reading, labels)
         if voxel_size is not None:
             image = resampled(image, voxel_size, source)
     if bits is not None:
-        image = _narrowed(image, bits, source) if image.objects and not span else with_bits(image, bits, span)
+        keeps_values = image.objects and not span
+        image = _narrowed(image, bits, source) if keeps_values else with_bits(image, bits, span)
     image = replace(image, history=f"{input_stamp}; {image.history}")
-    logger.info("%s: %s", out, write(out, image, format, overwrite, keep=True))
+    outcome = write(out, image, format, overwrite, keep=True)
+    logger.info("%s: %s", out, outcome)
 
 
 def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> OutputImage:
@@ -141,7 +148,9 @@ def _narrowed(labels: OutputImage, bits: int, source: Path | str) -> OutputImage
 
     def read(box: Any) -> NDArray[Any]:
         values = np.asarray(labels.voxels[box])
-        if (changed := (narrow := values.astype(dtype)) != values).any():
+        narrow = values.astype(dtype)
+        changed = narrow != values
+        if changed.any():
             raise DataError(
                 f"{source}: the label {values[changed][0]} does not fit {bits} bits; omit `--bits`"
             )
@@ -158,7 +167,9 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
     levels = [_level(group, image, number) for number in range(len(image.levels))]
     if len(levels[0].shape) != 3:
         raise DataError(f"{path}: expected three axes (z, y, x); export one channel")
-    display, placement, history = Display(), None, f"exported from {path.name}"
+    display = Display()
+    placement = None
+    history = f"exported from {path.name}"
     with contextlib.suppress(EmdiffuseError):
         source = open_source(str(group))
         display, placement = display_of(source), source.placement.of_copy()
@@ -213,28 +224,39 @@ def _level(group: Path, image: StoredImage, number: int) -> Voxels:
 
 def resampled(image: OutputImage, voxel_size: Sequence[float], source: Path | str) -> OutputImage:
     """Return an image resampled to another voxel size, covering the same region."""
-    old, new = image.voxel_size, [float(side) for side in voxel_size]
-    if image.display.frames or (image.voxels.shape[0] == 1 and old[0] is None):
-        old, new = (1.0, *old[1:]), [1.0, *new[1:]]
-    steps = [b / a if a else 0.0 for a, b in zip(old, new, strict=True)]
-    if not all(steps):
+    stated = list(image.voxel_size)
+    new = [float(side) for side in voxel_size]
+    single_image = image.voxels.shape[0] == 1 and stated[0] is None
+    if image.display.frames or single_image:  # which have no z to resample
+        stated[0] = new[0] = 1.0
+    old = [side for side in stated if side]
+    if len(old) < len(stated):
         raise DataError(f"{source}: does not state its voxel size, so it cannot be resampled to another one")
+    steps = [after / before for before, after in zip(old, new, strict=True)]
     if not all(1 / MAX_RESAMPLING <= step <= MAX_RESAMPLING for step in steps):
-        stated_size = " x ".join(f"{side:g}" for side in old if side is not None)
+        stated_size = " x ".join(f"{side:g}" for side in old)
         raise DataError(
             f"{source}: its voxels have {stated_size} nm; choose a `--voxel-size` that is closer to it"
         )
-    z, y, x = (position + (b - (a or b)) / 2 for position, a, b in zip(image.origin, old, new, strict=True))
-    voxels = (nearest_voxels if image.objects else resample_voxels)(image.voxels, steps)
+
+    resample = nearest_voxels if image.objects else resample_voxels
+    voxels = resample(image.voxels, steps)
+    # the origin is the centre of the first voxel, whose corner stays in place
+    axes = zip(image.origin, old, new, strict=True)
+    z, y, x = (centre + (after - before) / 2 for centre, before, after in axes)
+    spacing = image.voxel_size[0] if steps[0] == 1 else new[0]
+    placement = image.placement
+    if placement:
+        placement = placement.then(Step.resampling(voxels.shape, steps))
     return replace(
         image,
         voxels=voxels,
-        placement=image.placement and image.placement.then(Step.resampling(voxels.shape, steps)),
-        voxel_size=(new[0] if steps[0] != 1 else image.voxel_size[0], new[1], new[2]),
+        placement=placement,
+        voxel_size=(spacing, new[1], new[2]),
         origin=(z, y, x),
         coarser=(),
         labels=(),
-        tiff_metadata=image.tiff_metadata and image.tiff_metadata.on_new_pixels(),
+        tiff_metadata=image.tiff_metadata.on_new_pixels() if image.tiff_metadata else None,
     )
 
 
@@ -244,7 +266,8 @@ def with_bits(image: OutputImage, bits: int, span: tuple[float, float] | None) -
     if image.voxels.dtype == dtype and span is None:
         return image
     low, high = span or image.display.window or _intensity_range(image.voxels)
-    high = high if high > low else low + 1
+    if high <= low:  # a constant image
+        high = low + 1
     largest = int(np.iinfo(dtype).max)
     mapping = f"{bits} bits: 0 stands for {low:g}, {largest} for {high:g}"
     logger.info("%s; values beyond are clipped (`--range` sets others)", mapping)
@@ -254,20 +277,27 @@ def with_bits(image: OutputImage, bits: int, span: tuple[float, float] | None) -
         coarser=[rescale_intensity(level, low, high, dtype) for level in image.coarser],
         display=image.display.model_copy(update={"window": (0.0, float(largest))}),
         history=f"{image.history}; {mapping}",
-        tiff_metadata=image.tiff_metadata and without_calibration(image.tiff_metadata),
+        tiff_metadata=without_calibration(image.tiff_metadata) if image.tiff_metadata else None,
     )
 
 
 def _intensity_range(voxels: Voxels) -> tuple[float, float]:
     """Return the smallest and the largest value, or percentiles if dead or hot pixels set these."""
-    boxes, random = boxes_of(voxels.shape), np.random.default_rng(0)
-    lowest, highest, samples = np.inf, -np.inf, []
+    boxes = boxes_of(voxels.shape)
+    random = np.random.default_rng(0)
+    lowest, highest = np.inf, -np.inf
+    samples = []
     for box in progress(boxes, len(boxes), "range of intensities", "part"):
         values = np.asarray(voxels[box])
-        if (values := values[np.isfinite(values)]).size:
-            lowest, highest = min(lowest, float(values.min())), max(highest, float(values.max()))
-            samples.append(random.choice(values, 1 + SAMPLES * values.size // prod(voxels.shape)))
+        values = values[np.isfinite(values)]
+        if not values.size:
+            continue
+        lowest = min(lowest, float(values.min()))
+        highest = max(highest, float(values.max()))
+        count = 1 + SAMPLES * values.size // prod(voxels.shape)
+        samples.append(random.choice(values, count))
     if not samples:
         return 0.0, 1.0
     low, high = np.percentile(np.concatenate(samples).astype(float), (CLIPPED, 100 - CLIPPED)).tolist()
-    return (low, high) if 0 < OUTLYING * (high - low) < highest - lowest else (lowest, highest)
+    has_outliers = 0 < OUTLYING * (high - low) < highest - lowest
+    return (low, high) if has_outliers else (lowest, highest)

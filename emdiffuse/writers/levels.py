@@ -73,7 +73,8 @@ def write_levels(
     copy_levels = bool(image.coarser) and on_grid
     spacing, *sides = (side or 1.0 for side in image.voxel_size)
     size = [spacing if image.volume and not image.display.frames else inf, *sides]  # never average frames
-    source, scales = image.voxels, [(1, 1, 1)]
+    source = image.voxels
+    scales = [(1, 1, 1)]
     while True:
         number = len(scales) - 1
         target = create(number, source, scales[-1])

@@ -39,8 +39,11 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
             f"{destination}: MRC does not support {dtype}; convert to {', '.join(MODES)}, "
             "such as by `--bits 16`"
         )
-    count, total, squares = prod(shape), 0.0, 0.0
-    low, high = np.inf, -np.inf
+    count = prod(shape)
+    total = 0.0
+    squares = 0.0
+    low = np.inf
+    high = -np.inf
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
     placement = MRC_MARK + image.record.encode() if image.record else b""
     extended = np.frombuffer(b"".join(records) or placement + b" " * (-len(placement) % LINE), "V1")
@@ -56,7 +59,8 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
             file.set_volume()
         else:
             file.set_image_stack()
-        mean, header = total / count, file.header
+        mean = total / count
+        header = file.header
         header.dmin, header.dmax, header.dmean = low, high, mean
         header.rms = np.sqrt(max(squares / count - mean**2, 0))
         z_size, y_size, x_size = image.voxel_size
@@ -71,11 +75,14 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
 def _describe(header: Any, image: OutputImage, extended: bool) -> None:
     """Write the titles of the source and the history into a header, and the type of its extended header."""
     history, _ = split_methods(image.history)  # the header would cut that paragraph short
-    original, text = image.mrc_metadata, f"{PROGRAM}: {history}".encode()
+    original = image.mrc_metadata
+    text = f"{PROGRAM}: {history}".encode()
     lines = [*original.titles, *(text[start : start + LINE] for start in range(0, len(text), LINE))][:LINES]
-    header.label[: len(lines)], header.nlabl = lines, len(lines)
+    header.label[: len(lines)] = lines
+    header.nlabl = len(lines)
     if extended:
-        header.exttyp, start = original.kind, COUNTS - header.dtype.fields["extra2"][1]
+        header.exttyp = original.kind
+        start = COUNTS - header.dtype.fields["extra2"][1]
         header.extra2 = bytes(start) + original.counts + bytes(header.extra2.nbytes - start - 4)
     elif image.record:
         header.exttyp = b"MRCO"  # lines of text

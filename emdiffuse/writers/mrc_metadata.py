@@ -68,11 +68,13 @@ def read_mrc_metadata(path: Path) -> MrcMetadata:
         warnings.catch_warnings(action="ignore"),
         mrcfile.open(path, header_only=True, permissive=True) as file,
     ):
-        header, content = file.header, b"" if file.extended_header is None else file.extended_header.tobytes()
+        header = file.header
+        content = b"" if file.extended_header is None else file.extended_header.tobytes()
     labels = (bytes(label).rstrip() for label in header.label[: int(header.nlabl)])
     foreign = takewhile(lambda label: not label.startswith(PROGRAM.encode()), labels)
     titles = tuple(label for label in foreign if label)
-    kind, counts = bytes(header.exttyp), header.tobytes()[COUNTS : COUNTS + 4]
+    kind = bytes(header.exttyp)
+    counts = header.tobytes()[COUNTS : COUNTS + 4]
     if not any(content) or kind in SYMMETRY:
         return MrcMetadata(titles[:MAX_TITLES])
     size = _record_size(header, counts, content)

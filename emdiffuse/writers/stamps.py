@@ -58,12 +58,19 @@ def stamp(
 ) -> Stamp:
     """Return the stamp of the output of a path, an array or a tuple of frames."""
     first = source[0] if isinstance(source, list | tuple) else source
-    location, inside, reading = "", "", reading or Reading()
+    location = ""
+    inside = ""
+    reading = reading or Reading()
     if isinstance(first, str | Path):
         name = parse_source(str(first))
-        path, inside = Path(os.path.realpath(name.path)), name.inside
-        beside = path.parent == output.parent.resolve()
-        location = name.path.partition("?")[0] if name.remote else path.name if beside else str(path)
+        path = Path(os.path.realpath(name.path))
+        inside = name.inside
+        if name.remote:
+            location = name.path.partition("?")[0]
+        elif path.parent == output.parent.resolve():  # so that both can be moved together
+            location = path.name
+        else:
+            location = str(path)
     selection = [inside or None, reading.series, reading.channel, reading.timepoint]
     selected = any(choice is not None for choice in selection)
     return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "")

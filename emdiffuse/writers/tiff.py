@@ -78,7 +78,9 @@ def write_tiff(path: Path, image: OutputImage, destination: Path) -> None:
 
 def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
     """Write a folder of numbered TIFFs, each with the voxel size; the first holds the whole history."""
-    depth, (first, y, x), spacing = image.voxels.shape[0], image.origin, image.voxel_size[0]
+    depth = image.voxels.shape[0]
+    (first, y, x) = image.origin
+    spacing = image.voxel_size[0]
     original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
     if spacing:  # which a plain TIFF cannot state
         original = replace(original, kind="imagej")
@@ -101,7 +103,8 @@ def _kind(path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[A
     """Return the metadata convention to use: "imagej", "ome" or "plain"."""
     spacing = image.voxel_size[0]
     stack = image.voxels.shape[0] > 1
-    structured = original.kind != "plain" or (stack and (image.volume or image.display.frames or spacing))
+    has_third_axis = stack and bool(image.volume or image.display.frames or spacing)
+    structured = original.kind != "plain" or has_third_axis
     if dtype.name in OME_TYPES and (_is_named_ome(path) or original.kind == "ome"):
         return "ome"
     if not structured:

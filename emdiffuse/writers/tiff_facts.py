@@ -75,7 +75,10 @@ def facts_of(source: Source, reading: Reading | None = None) -> TiffFacts:
     """
     number = first_slice(reading) if source.separate and reading is not None else 0
     first = source.files[min(number, len(source.files) - 1)] if source.files else None
-    if first is None or (source.shown is None and not (source.separate and _is_tiff(first))):
+    if first is None:
+        return TiffFacts(stored=source.stored)
+    is_tiff = source.shown is not None or (source.separate and _is_tiff(first))
+    if not is_tiff:
         return TiffFacts(stored=source.stored)
     metadata = tiff_facts(first, source.choice)
     if source.separate and metadata.kind == "ome":
@@ -107,7 +110,7 @@ def tiff_facts(path: Path, choice: tuple[int, int] = (0, 0)) -> TiffFacts:
     with tifffile.TiffFile(path) as tif:
         number, level = choice
         page = tif.series[number].keyframe if number < len(tif.series) else tif.pages.first
-        kind = "ome" if tif.is_ome else "imagej" if tif.is_imagej else "plain"
+        kind = _kind_of(tif)
         spacing, _, pixel = voxel_size(tif, number, path)
         pixel = None if pixel is None else pixel * level_factors(tif, number, level)[2]
         imagej = tif.imagej_metadata or {}
@@ -130,6 +133,12 @@ def tiff_facts(path: Path, choice: tuple[int, int] = (0, 0)) -> TiffFacts:
         )
 
 
+def _kind_of(tif: tifffile.TiffFile) -> str:
+    if tif.is_ome:
+        return "ome"
+    return "imagej" if tif.is_imagej else "plain"
+
+
 def _is_kept(code: int) -> bool:
     return code in KEPT_TAGS or (code >= 32768 and code not in FORMAT_TAGS)
 
@@ -146,7 +155,9 @@ def _user_description(page: Any) -> str | None:
 
 def spread(labels: Sequence[str], real: Sequence[int | None]) -> tuple[str, ...]:
     """Return a label per output slice; `real` has each one's source index, or None if it is generated."""
-    return tuple("" if number is None else labels[number] for number in real) if labels else ()
+    if not labels:
+        return ()
+    return tuple("" if number is None else labels[number] for number in real)
 
 
 def history_of(path: Path) -> str:

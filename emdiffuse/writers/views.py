@@ -77,7 +77,8 @@ def _kernel(side: slice, step: float, length: int) -> tuple[NDArray[np.intp], ND
         positions = (indices + 0.5) * step - 0.5
         taps = np.clip(np.floor(positions).astype(int) + TAPS, 0, length - 1)
         return taps, keys_weights(positions[:, 0] % 1)
-    begin, end = indices * step, np.minimum((indices + 1) * step, length)
+    begin = indices * step
+    end = np.minimum((indices + 1) * step, length)
     pixels = begin.astype(int) + np.arange(ceil(step) + (step % 1 > 0))
     overlap = np.maximum(np.minimum(end, pixels + 1) - np.maximum(begin, pixels), 0)
     return np.minimum(pixels, np.ceil(end).astype(int) - 1), overlap / (end - begin)

@@ -80,7 +80,8 @@ def _unpacked(file: Path, start: int, compression: str, count: int) -> Iterator[
 
 def run_lengths(packed: bytes) -> bytes:
     """Decode Amira's run lengths: n and a byte repeated n times, or 128 + n and n literal bytes."""
-    parts, offset = [], 0
+    parts = []
+    offset = 0
     while offset + 1 < len(packed):
         count = packed[offset]
         if count & 128:

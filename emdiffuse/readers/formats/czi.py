@@ -30,7 +30,8 @@ def images(location: Location) -> list[Image]:
     """Return the scenes of a CZI file."""
     czi = require("pylibCZIrw.czi", "formats", f"{location.file}: reading CZI")
     file = czi.CziReader(str(location.file))
-    scenes, box = file.scenes_bounding_rectangle_no_pyramid, _ranges(file)
+    scenes = file.scenes_bounding_rectangle_no_pyramid
+    box = _ranges(file)
     extra_axes = [axis for axis, (first, last) in box.items() if axis not in "TCZSM" and last - first > 1]
     if extra_axes:
         raise Reason(f"it has an axis {extra_axes[0]} besides z, channels and time; export one part")
@@ -90,4 +91,6 @@ def _elements_at(metadata: Any, path: str) -> list[Any]:
     """Return the elements at a path of the metadata: one, several or none."""
     for key in path.split("/"):
         metadata = metadata.get(key) if isinstance(metadata, Mapping) else None
-    return metadata if isinstance(metadata, list) else [metadata] if isinstance(metadata, Mapping) else []
+    if isinstance(metadata, list):
+        return metadata
+    return [metadata] if isinstance(metadata, Mapping) else []

@@ -59,7 +59,8 @@ def names_of(file: Any) -> dict[str, str]:
     groups = (file[name] for name in NAMES if name in file and hasattr(file[name], "values"))
     for entry in (_read_json(dataset) for group in groups for dataset in group.values()):
         path = entry.get("dataPath")
-        if path is None and isinstance(reference := entry.get("data"), str) and reference in file:
+        reference = entry.get("data")
+        if path is None and isinstance(reference, str) and reference in file:
             path = _read_json(file[reference]).get("dataPath")
         fields = {**entry, **(entry.get("display") or {})}
         keys = (key for key in ("label", "id", "detector", "cameraName") if fields.get(key))

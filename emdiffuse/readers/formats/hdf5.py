@@ -55,7 +55,8 @@ class Dataset:
 
     def __init__(self, dataset: Any) -> None:
         _refuse_external_storage(dataset)
-        self.shape, self._dataset = dataset.shape, dataset
+        self.shape = dataset.shape
+        self._dataset = dataset
         unsigned = VIEW.search(dataset.name) is not None and dataset.dtype == np.int16
         self.dtype = np.dtype(np.uint16) if unsigned else dataset.dtype
         self.chunks: Sequence[int] = dataset.chunks or dataset.shape
@@ -130,11 +131,13 @@ def images(location: Location) -> list[Image]:
     if not numeric or (location.inside and inside is None):
         raise Reason(_explain_no_image(location, numeric, arrays))
     names, volumes = emd.names_of(file), any(node.ndim >= 3 for node in numeric.values())
-    images, is_own = [], "program" in file.attrs
+    images = []
+    is_own = "program" in file.attrs
     for path, node in numeric.items():
         name = names.get(node.name) or emd.detector(node)
         auxiliary = (volumes and node.ndim == 2) or "labels" in path.split("/")
-        level, address = partial(_level, node), f"{location.path}:/{path}"
+        level = partial(_level, node)
+        address = f"{location.path}:/{path}"
         channels = [Channel(name)] if name else []
         image = Image([level], name or path, describe_array(node), address, channels, auxiliary=auxiliary)
         images.append(replace(image, placement=node.attrs.get(RECORD) if is_own else None))
@@ -206,7 +209,8 @@ class StackedDatasets(Planes):
     def __init__(self, nodes: Sequence[Any], lengths: tuple[int, ...]) -> None:
         parts = np.empty(len(nodes), object)
         parts[:] = [Dataset(node) for node in nodes]
-        self._parts, first = parts.reshape(lengths), parts[0]
+        self._parts = parts.reshape(lengths)
+        first = parts[0]
         super().__init__(lengths, first.shape, first.dtype, lambda index, part: self._parts[index][part])
         self.chunks: Sequence[int] = (*(1 for _ in lengths), *first.chunks)
         self.fill = False
@@ -247,7 +251,8 @@ def _imaris(file: Any) -> Image:
         times, channels = len(group), len(group["TimePoint 0"])
         parts = [group[f"TimePoint {t}/Channel {c}"] for t in range(times) for c in range(channels)]
         shape = _imaris_shape(parts[0])
-        axes, unit = [Axis("t"), Axis("c")], info.get("Unit", "um")
+        axes = [Axis("t"), Axis("c")]
+        unit = info.get("Unit", "um")
         for i, (letter, full_length, count) in enumerate(zip("zyx", finest, shape, strict=True)):
             first, last = (float(info.get(f"Ext{end}{2 - i}", "nan")) for end in ("Min", "Max"))
             step = (last - first) / full_length

@@ -56,14 +56,19 @@ def images(location: Location) -> list[Image]:
 
 def _node_images(location: Location, min_rank: int = 0) -> list[Image]:
     """Return an array of at least `min_rank` axes, or the image whose levels are in a group."""
-    attributes, levels = read_json(location.path, "attributes.json") or {}, []
+    attributes = read_json(location.path, "attributes.json") or {}
+    levels = []
     if "dimensions" in attributes:
         parent, _, name = location.path.rpartition("/")
         group_attributes = _attributes(parent) if name.startswith("s") else {}
         levels = [(location.path, int(name[1:]) if name[1:].isdigit() else 0, attributes)]
     else:
         group_attributes = attributes
-        while "dimensions" in (level := _attributes(path := f"{location.path}/s{len(levels)}")):
+        while True:
+            path = f"{location.path}/s{len(levels)}"
+            level = _attributes(path)
+            if "dimensions" not in level:
+                break
             levels.append((path, len(levels), level))
     if not levels or len(levels[0][2]["dimensions"]) < min_rank:
         return []
@@ -124,10 +129,12 @@ def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: i
         sized = level_axes
         factors = _factors(attributes if "pixelResolution" in attributes else {}, {}, 0, rank)
     else:
-        sized, factors = group, _factors(attributes, group_attributes, number, rank)
+        sized = group
+        factors = _factors(attributes, group_attributes, number, rank)
     view = re.match(r"((.+\.n5)/setup(\d+))/", path)  # of BigDataViewer
     if view and not any(axis.unit for axis in sized) and (setup := setups(Path(view[2])).get(int(view[3]))):
-        sized, factors = setup[1], _factors(attributes, _attributes(view[1]), number, rank)
+        sized = setup[1]
+        factors = _factors(attributes, _attributes(view[1]), number, rank)
     return [
         axis._replace(name=name or axis.name, factor=factor)
         for axis, name, factor in zip(sized, names, factors, strict=True)
@@ -145,7 +152,8 @@ def _parse_axes(attributes: Metadata, rank: int) -> list[Axis]:
         unit = attributes.get("units")
         if isinstance(size, dict):
             size, unit = size.get("dimensions"), size.get("unit")
-        fields, slowest_first = [attributes.get("axes"), size, unit, attributes.get("offset")], False
+        fields = [attributes.get("axes"), size, unit, attributes.get("offset")]
+        slowest_first = False
     columns = []
     for values in fields:
         column = list(values) if isinstance(values, list) else [values] * rank
@@ -172,7 +180,9 @@ def unpacked(content: bytes) -> bytes:
     """Return the original content; raise an exception if it is truncated or damaged."""
     import imagecodecs
 
-    offset, parts, expected = 0, [], []
+    offset = 0
+    parts = []
+    expected = []
     while offset < len(content):
         magic, token, packed, size, checksum = PART.unpack_from(content, offset)
         part = content[offset + PART.size : offset + PART.size + packed]

@@ -71,9 +71,11 @@ def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis]
     directions = [_vector(direction) for direction in header.get("space directions", [None] * rank)]
     dominant = [None if direction is None else int(np.abs(direction).argmax()) for direction in directions]
     oriented = sorted(n for i in spatial if (n := dominant[i]) is not None) == list(range(len(spatial)))
-    units, space = header.get("units") or [None] * rank, list(header.get("space units") or [])
+    units = header.get("units") or [None] * rank
+    space = list(header.get("space units") or [])
     spacings, origin = header.get("spacings", [None] * rank), header.get("space origin", [0.0] * rank)
-    axes, view = [], [slice(None)] * rank
+    axes = []
+    view = [slice(None)] * rank
     for i, kind in enumerate(kinds):
         if i not in spatial:
             group = KINDS.get(kind)
@@ -84,7 +86,8 @@ def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis]
         step = float(np.linalg.norm(direction)) if direction is not None else spacings[i]
         start = origin[space_axis]
         if oriented and direction is not None and direction[space_axis] < 0:
-            start, view[i] = start + direction[space_axis] * (lengths[i] - 1), slice(None, None, -1)
+            start = start + direction[space_axis] * (lengths[i] - 1)
+            view[i] = slice(None, None, -1)
         unit = space[space_axis] if space_axis < len(space) else units[i]
         axes.append(Axis("xyz"[space_axis], step, unit, start))
     return axes[::-1], tuple(view[::-1]) if slice(None, None, -1) in view else ()

@@ -137,6 +137,7 @@ def _step(step: Metadata, rank: int) -> tuple[Any, Any]:
 
 
 def _channel(omero: Metadata) -> Channel:
-    window, label = omero.get("window") or {}, omero.get("label")
+    window = omero.get("window") or {}
+    label = omero.get("label")
     ends = (float(window["start"]), float(window["end"])) if {"start", "end"} <= window.keys() else None
     return Channel(None if label is None else str(label), ends)

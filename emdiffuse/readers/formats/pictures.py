@@ -39,8 +39,10 @@ LOSSY = ("JPEG", "WEBP", "JPEG2000")
 MODES = {"1": "uint8", "L": "uint8", "I;16": "uint16", "I;16B": "uint16", "I": "int32", "F": "float32"}
 SAMPLES = {"P": 3, "RGB": 3, "RGBA": 4, "LA": 2}
 ORIENTATION = 0x0112
-MAX_PIXELS_PER_BYTE, ALWAYS_DECODED = 40_000, 2**26
-"""More pixels per byte than a blank image in Zstandard has, and the size up to which this is not checked."""
+MAX_PIXELS_PER_BYTE = 40_000
+"""More pixels per byte than a blank image in Zstandard has."""
+ALWAYS_DECODED = 2**26
+"""Size up to which that ratio is not checked."""
 _PGM = re.compile(rb"P([25])(?:\s+|#[^\n]*\n)+(\d+)(?:\s+|#[^\n]*\n)+(\d+)(?:\s+|#[^\n]*\n)+(\d+)\s")
 Decode = Callable[[bytes], NDArray[Any]]
 
@@ -77,7 +79,9 @@ def images(location: Location) -> list[Image]:
         return _portable(location, header)
     Pillow.MAX_IMAGE_PIXELS = None  # a micrograph may be large
     with Pillow.open(location.file if location.content is None else io.BytesIO(location.content)) as picture:
-        mode, size, kind = picture.mode, picture.size[::-1], str(picture.format)
+        mode = picture.mode
+        size = picture.size[::-1]
+        kind = str(picture.format)
         require_plausible(size, location.file.stat().st_size)  # before `getexif`, which decodes a PNG
         stored = str(picture.tile[0][3]) if picture.tile else ""
         frames, orientation = getattr(picture, "n_frames", 1), picture.getexif().get(ORIENTATION, 1)
@@ -95,7 +99,8 @@ def images(location: Location) -> list[Image]:
     if mode not in MODES and mode not in SAMPLES:
         raise Reason(f"an image of mode {mode} is not a single grayscale channel; convert it")
     indices = location.labels and mode == "P"
-    decode, samples = partial(_decode_with_pillow, indices=indices), 1 if indices else SAMPLES.get(mode, 1)
+    decode = partial(_decode_with_pillow, indices=indices)
+    samples = 1 if indices else SAMPLES.get(mode, 1)
     return _single_image(location, decode, size, samples, MODES.get(mode, "uint8"), orientation, placement)
 
 

@@ -30,7 +30,9 @@ DRIVER = "neuroglancer_precomputed"
 
 def images(location: Location) -> list[Image]:
     """Return the image of a volume."""
-    path, scale_name, info = location.path, None, read_json(location.path, "info")
+    path = location.path
+    scale_name = None
+    info = read_json(location.path, "info")
     if info is None:
         path, _, scale_name = location.path.rpartition("/")
         info = read_json(path, "info") if path and not path.endswith("/") else None
@@ -65,8 +67,10 @@ def _level(path: str, info: Metadata, number: int, scale: Metadata) -> Level:
 
 
 def _open_scale(path: str, info: Metadata, number: int, key: Key) -> Any:
-    scale, spec = info["scales"][number], {"driver": DRIVER, "scale_index": number}
-    sharded, folder = "sharding" in scale, Path(path) / str(scale.get("key"))
+    scale = info["scales"][number]
+    spec = {"driver": DRIVER, "scale_index": number}
+    sharded = "sharding" in scale
+    folder = Path(path) / str(scale.get("key"))
     repacked = partial(RepackedArray, path, spec, slowest_first, key, {"info": info}, _unpacked)
     if "://" not in path and folder.is_dir() and any(file.suffix in DECODERS for file in folder.iterdir()):
         return repacked()

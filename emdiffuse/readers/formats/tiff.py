@@ -140,7 +140,8 @@ def _level(location: Location, tif: tifffile.TiffFile, number: int, level: int, 
             raise Reason("the file is truncated; copy or export it again")
         if transform.orientation != 1 or transform.palette is not None:
             raise Reason("a rotated or indexed stack with a single directory; save it again")
-        array, block = LazyVoxels(tuple(lengths), dtype, lambda part: transform.apply(pixels[part])), None
+        array = LazyVoxels(tuple(lengths), dtype, lambda part: transform.apply(pixels[part]))
+        block = None
     else:
         letters = "".join(names[len(names) - keyframe.ndim :])
         if not {"y", "x"} <= set(letters):
@@ -202,7 +203,8 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, planes: int) -> None:
         subject = "files beside it" if series.is_multifile else "file"
         raise Reason(f"the metadata name {planes} planes, but some are not in the {subject}; export it again")
     for index, frame in enumerate(series.pages):
-        page, size = frame.aspage(), frame.parent.filehandle.size
+        page = frame.aspage()
+        size = frame.parent.filehandle.size
         subject = f"page {index} (counted from 0): " if len(series.pages) > 1 else ""
         if page.imagelength * page.imagewidth == 0:
             raise Reason(f"{subject}the image has no height or width; export it again")
@@ -289,7 +291,8 @@ def _is_flat(page: Any) -> bool:
 
 def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> NDArray[Any]:
     """Return the stored pixels (y, x, and any samples) that are shown in a window of a page."""
-    page, file = frame.keyframe, Path(frame.parent.filehandle.path)
+    page = frame.keyframe
+    file = Path(frame.parent.filehandle.path)
     height, width = page.shape[1::-1] if orientation >= 5 else page.shape[:2]
     if orientation in (2, 3, 6, 7):
         columns = slice(width - columns.stop, width - columns.start)
@@ -306,12 +309,14 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
 
 def _decode(frame: Any, file: Path, rows: slice, columns: slice) -> NDArray[Any]:
     """Decode the strips or tiles under a stored window."""
-    page, box = frame.keyframe, (rows, columns)
+    page = frame.keyframe
+    box = (rows, columns)
     across = -(-page.imagewidth // page.chunks[1])
     window = np.empty((*shape_of(box), page.samplesperpixel), page.dtype)
     with file.open("rb") as content:
         for (row, column), cell in cells_in(box, page.chunks[:2], page.shape[:2]):
-            number, overlap = row * across + column, intersect(cell, box)
+            number = row * across + column
+            overlap = intersect(cell, box)
             content.seek(frame.dataoffsets[number])
             encoded = content.read(frame.databytecounts[number])
             segment = page.decode(encoded, number, jpegtables=frame.jpegtables, jpegheader=page.jpegheader)[0]

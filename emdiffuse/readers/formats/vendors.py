@@ -21,7 +21,12 @@ from xml.etree import ElementTree
 from emdiffuse.config.units import UNITS
 from emdiffuse.readers.sizes import plausible_size, unit_of
 
-FEI, THERMO, ZEISS, TESCAN, ATLAS, TVIPS = (34682, 34680), 34683, 34118, 50431, 51023, 37706
+FEI = (34682, 34680)
+THERMO = 34683
+ZEISS = 34118
+TESCAN = 50431
+ATLAS = 51023
+TVIPS = 37706
 OLYMPUS = (33560, 33471)
 DESCRIPTION = 270
 PROPERTY = re.compile(r"(?:^\$+(\w+)[ \t]+|(\w+)=)([^\r\n\0]+)", re.MULTILINE)
@@ -102,8 +107,9 @@ def _parse_properties(text: str, columns: int, rows: int) -> VendorMetadata:
             pixel = float(properties["PixelSize"]) if width in ("", str(columns)) else None
         else:
             length = re.fullmatch(r"([\d.]+)\s*(\D+)", properties["SM_MICRON_MARKER"])  # JEOL
-            pixel = length and float(length[1]) * (unit_of(length[2]) or 0)
-            pixel = pixel and pixel / float(properties["SM_MICRON_BAR"].split()[0])
+            pixel = float(length[1]) * (unit_of(length[2]) or 0) if length else None
+            if pixel:  # so far the length of the scale bar
+                pixel /= float(properties["SM_MICRON_BAR"].split()[0])
     return VendorMetadata(pixel, pixel, bar)
 
 
@@ -115,15 +121,19 @@ def _fei(page: Any) -> VendorMetadata:
     bar = page.imagelength - rows if rows else int(metadata.get("PrivateFei", {}).get("DatabarHeight") or 0)
     if "PixelWidth" not in scan:
         beam = metadata.get("IRBeam") or {}
-        width = float(beam["HFW"]) / int(image["ResolutionX"]) if "HFW" in beam else None
-        return VendorMetadata(width and width * 1e9, width and width * 1e9, bar)
+        pixel = float(beam["HFW"]) / int(image["ResolutionX"]) * 1e9 if "HFW" in beam else None
+        return VendorMetadata(pixel, pixel, bar)
     width = float(scan["PixelWidth"])
     return VendorMetadata(float(scan.get("PixelHeight") or width) * 1e9, width * 1e9, bar)
 
 
 def fei_of(page: Any) -> dict[str, Any]:
     """Return the metadata of FEI, by section; empty for other files."""
-    return next((value for code in FEI if isinstance(value := page.tags.valueof(code), dict) and value), {})
+    for code in FEI:
+        value = page.tags.valueof(code)
+        if isinstance(value, dict) and value:
+            return value
+    return {}
 
 
 def _thermo(page: Any) -> VendorMetadata:
@@ -163,7 +173,7 @@ def _zeiss(page: Any) -> VendorMetadata:
     }
     if "ap_image_pixel_size" in lengths:
         pixel = lengths["ap_image_pixel_size"]
-        exact = [side for side in (display, display and display * DISPLAY / page.imagewidth) if side]
+        exact = [display, display * DISPLAY / page.imagewidth] if display else []
         pixel = next((side for side in exact if abs(side - pixel) <= ZEISS_ROUNDED * pixel), pixel)
     elif "ap_width" in lengths:
         pixel = lengths["ap_width"] / page.imagewidth

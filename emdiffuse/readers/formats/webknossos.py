@@ -118,7 +118,8 @@ def _path(dataset: str, layer: Metadata, mag: Metadata) -> str:
             return posixpath.normpath(posixpath.join(dataset, path)).replace(":/", "://")
         return as_posix(os.path.normpath(Path(dataset, path)))
     factors = _factors(mag)
-    folder, long = f"{dataset}/{layer['name']}", "-".join(map(str, factors))
+    folder = f"{dataset}/{layer['name']}"
+    long = "-".join(map(str, factors))
     short = str(factors[0]) if len(set(factors)) == 1 else long
     return f"{folder}/{short if '://' in dataset or Path(folder, short).is_dir() else long}"
 
@@ -216,7 +217,8 @@ class WkwArray(KeyedArray):
 
     def __init__(self, folder: str, shape: Sequence[int]) -> None:
         self._header = header = read_header(Path(folder) / "header.wkw")
-        self.shape, self.dtype = (header.channels, *shape), header.dtype
+        self.shape = (header.channels, *shape)
+        self.dtype = header.dtype
         self.block = (header.channels, *(header.block,) * 3)
         super().__init__(folder, (header.channels, *(header.cube,) * 3), self._names)
 
@@ -226,7 +228,8 @@ class WkwArray(KeyedArray):
         return [f"z{z}/y{y}/x{x}.wkw"]
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
-        side, channel = self._header.block, index[0]
+        side = self._header.block
+        channel = index[0]
         region = tuple(part for part in index[1:] if isinstance(part, slice))
         values = np.zeros(shape_of(region), self.dtype.newbyteorder("="))
         for box in boxes_of(region, (side,) * 3):

@@ -82,7 +82,8 @@ def _nested_images(location: Location, attributes: Metadata) -> list[Image]:
         numbers = series.get("ome", series).get("series") or ["0"]
         return [image for number in numbers for image in images_at(location, str(number), images)]
     archive, inside = archive_of(location.path)
-    root = Path(location.path) if archive is None else zipfile.Path(archive, f"{inside}/" if inside else "")
+    folder = f"{inside}/" if inside else ""
+    root = Path(location.path) if archive is None else zipfile.Path(archive, folder)
     if matches := images_below(location, root, _child_images):
         return matches
     if archive is None:
@@ -150,7 +151,9 @@ def open_array(path: str, metadata: Metadata) -> Any:
 def chunk_keys(metadata: Metadata, first: Sequence[int]) -> list[str]:
     """Return the key of the chunk, or shard, that begins at a voxel."""
     if metadata.get("zarr_format") != 3:
-        steps, separator, prefix = metadata["chunks"], metadata.get("dimension_separator", "."), []
+        steps = metadata["chunks"]
+        separator = metadata.get("dimension_separator", ".")
+        prefix = []
     else:
         steps = metadata["chunk_grid"]["configuration"]["chunk_shape"]
         encoding = metadata.get("chunk_key_encoding") or {"name": "default"}
@@ -166,7 +169,8 @@ def node_at(path: str, required: bool = True) -> tuple[dict[str, Any], dict[str,
         try:
             node = read_json(path, key)
         except ForbiddenError as error:  # a bucket that forbids listing answers 403 for missing files
-            forbidden, node = error, None
+            forbidden = error
+            node = None
         if node is not None:
             break
     else:

@@ -32,7 +32,10 @@ class ZarrPythonArray(KeyedArray):
         _require_codecs(metadata)
         array = zarr.Array.from_dict(_store_path(path), dict(metadata))
         super().__init__(path, array.shards or array.chunks, key)
-        self.shape, self.dtype, self.block, self._array = array.shape, array.dtype, array.chunks, array
+        self.shape = array.shape
+        self.dtype = array.dtype
+        self.block = array.chunks
+        self._array = array
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         self.require(index)

@@ -69,5 +69,6 @@ def unused_name(path: Path, tag: str = "", first: int = 2) -> Path:
 
 def set_aside(path: Path, how: Callable[[Path, Path], None] = move) -> None:
     """Keep an output of other inputs under an unused name, and say where."""
-    how(path, aside := unused_name(path if path.name else path.resolve(), "-earlier", 1))
+    aside = unused_name(path if path.name else path.resolve(), "-earlier", 1)
+    how(path, aside)
     announce("%s: the earlier one was made from something else, and is kept as %s", path, aside)

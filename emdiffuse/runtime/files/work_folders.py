@@ -98,7 +98,8 @@ def _create(work: Path) -> None:
     with suppress(FileNotFoundError, NotADirectoryError):
         names = {path.name for path in work.iterdir()}
     broken_link = work.is_symlink() and not work.exists()
-    if work.is_file() or broken_link or (names - {LOCK} and MARKER not in names):
+    has_foreign_files = bool(names - {LOCK}) and MARKER not in names
+    if work.is_file() or broken_link or has_foreign_files:
         require_own_folder(work)
     work.parent.mkdir(parents=True, exist_ok=True)
     with suppress(FileExistsError):  # `exist_ok` would fail if the folder is removed before its second look
