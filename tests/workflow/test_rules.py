@@ -109,13 +109,13 @@ def test_profiles_do_not_override_planned_memory():
 def test_names_with_braces_spaces_lines_and_accents_run_through_snakemake(tmp_path, specimen, commands):
     """Snakemake takes braces for wildcards, in the paths of inputs and in parameters."""
     folder = tmp_path / "run {x} é"
-    (folder / "raw {1}\n2").mkdir(parents=True)
+    (folder / "raw {1}<db>\n2").mkdir(parents=True)
     for i in range(3):
-        tifffile.imwrite(folder / f"raw {{1}}\n2/-5deg {{z}} {i}.tif", specimen[6 * i, :40, :40])
+        tifffile.imwrite(folder / f"raw {{1}}<db>\n2/-5deg {{z}} {i}.tif", specimen[6 * i, :40, :40])
     shutil.copytree(SHIPPED_FOLDER / "vemdiffuse", folder / "denoise v1.2 {m}")
     size = {"z": 60, "y": 10, "x": 10}
     config = {
-        "datasets": {"-5deg modèle.v1": {"source": "raw {1}\n2", "voxel_size": size}},
+        "datasets": {"-5deg modèle.v1": {"source": "raw {1}<db>\n2", "voxel_size": size}},
         "models": {"denoise v1.2 é": {"task": "vemdiffuse-i", "weights": "denoise v1.2 {m}"}},
         "restorations": [{"dataset": "-5deg modèle.v1", "model": "denoise v1.2 é"}],
         "title": "{a} title",
