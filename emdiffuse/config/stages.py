@@ -5,7 +5,7 @@ STAGES = {
     "Alignment": ("motion", "displacements", "align", "register", "split_pairs"),
     "Patches": ("patches",),
     "Models": ("import_weights", "train"),
-    "Restoration": ("plan", "restore", "stitch", "pyramid"),
+    "Restoration": ("decide", "plan", "restore", "stitch", "pyramid"),
     "Calibration": ("calibrate",),
     "Evaluation": ("check", "baselines", "evaluate"),
     "Report": ("report",),

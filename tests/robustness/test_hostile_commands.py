@@ -46,6 +46,7 @@ GOOD = {
         "plan", "thin.ome.zarr", "gaps", "plans/plan.json", "--settings", RESTORATION,
         "--calibration", "no.json",
     ],
+    "decide": "decide no.ome.zarr run steps.json --settings {}",
     "restore": "restore plan/plan.json --worker 1-of-1 --done done --device cpu --batch auto "
     "--precision auto",
     "stitch": "stitch plan/plan.json --worker 1-of-1 --done done",

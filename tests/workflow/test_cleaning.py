@@ -58,6 +58,10 @@ def test_cleaned_project_runs_only_new_work(project):
     pending = project.pending()
     assert {"register -5deg", "restore -5deg mean"} <= pending
     assert not [job for job in pending if "gap v1.2" in job]
+    on_cluster = project.run(
+        "--dry-run", "--executor", "slurm", "--jobs", "4", "--default-resources", "mem_mb=1000"
+    )
+    assert "Short jobs are grouped" in on_cluster.stdout
 
     project.config["restorations"].pop()
     raw = project.editable("train.tif")

@@ -31,6 +31,20 @@ class ShortJob(NamedTuple):
     seconds: float
 
 
+def needs_of_run(needs: Mapping[int, Collection[int]], running: Collection[int]) -> dict[int, list[int]]:
+    """Return the dependencies among the jobs that are `running`, and the finished ones between them.
+
+    A finished job lies behind a running one if a deleted store is made again. Snakemake refuses a group that
+    has such a job between two of its members, so it must count like a long job.
+    """
+    relevant: dict[int, list[int]] = {}
+    for job in TopologicalSorter(needs).static_order():
+        earlier = sorted(each for each in needs[job] if each in relevant)
+        if earlier or job in running:
+            relevant[job] = earlier
+    return dict(sorted(relevant.items()))
+
+
 def form_groups(
     needs: Mapping[int, Collection[int]], short: Mapping[int, ShortJob], max_seconds: float
 ) -> list[list[int]]:

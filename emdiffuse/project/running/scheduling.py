@@ -19,7 +19,7 @@ from snakemake_interface_common.exceptions import WorkflowError
 from emdiffuse.project.estimation import workload
 from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.destinations import GPU_RULES, Destinations
-from emdiffuse.project.running.groups import SHORT_SECONDS, ShortJob, form_groups
+from emdiffuse.project.running.groups import SHORT_SECONDS, ShortJob, form_groups, needs_of_run
 from emdiffuse.project.running.invocation import minutes_of
 from emdiffuse.project.running.jobs import Job
 from emdiffuse.project.running.run import Run
@@ -222,9 +222,7 @@ class Scheduling:
         limits = [self.time_limit(rule) or math.inf for rule in run.rules if rule != "train"]
         max_seconds = 60 * min(minutes, min(limits, default=math.inf) / workload.MARGIN)
         running = {number for number, job in run.planned.items() if job.runs}
-        needs = {
-            number: sorted(running.intersection(run.planned[number].needs)) for number in sorted(running)
-        }
+        needs = needs_of_run({number: job.needs for number, job in run.planned.items()}, running)
         short = self._short_jobs(new)
         for number, job in short.items():  # a failure stops its whole group, and a check is optional
             if any(run.jobs[each].rule == "check" for each in (number, *needs.get(number, ()))):

@@ -58,10 +58,10 @@ def test_details_are_folded_and_warnings_and_models_are_named(browser, tmp_path)
         "check": True,
     }
     text = report(tmp_path, config)
-    assert "1 denoised with a warning" in text and "restorer" not in text
+    assert "1 has a warning about the denoising" in text
     with opened(browser, tmp_path / "report.html", 1280) as page:
         named = page.locator(".gallery, .overview, details.restoration > summary").all_inner_texts()
-        assert all("emdiffuse-n" in text for text in named)
+        assert all("emdiffuse-n" in text and "restorer" not in text for text in named)
         assert not page.locator("details.restoration[open]").count()
         assert "b, restored by emdiffuse-n. Invents detail" in page.get_by_role("alert").inner_text()
         assert page.locator(".overview .alarm").all_inner_texts() == ["Invents detail in pure noise"]
@@ -100,6 +100,7 @@ def test_long_report_has_all_rows_few_sections_and_a_filter(browser, tmp_path, m
 def page(browser, made):
     with opened(browser, made[0] / "report.html") as page:
         page.locator(".viewer").scroll_into_view_if_needed()  # it starts only near the screen
+        page.locator('.viewer[aria-busy="false"]').wait_for()  # or its start would undo a test's choices
         yield page
 
 
