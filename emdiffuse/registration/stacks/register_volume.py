@@ -184,7 +184,9 @@ class AlignmentJob:
 
         def inputs_of(box: Box) -> object:
             sources = [pixels[z] for z in transforms.order[box[0]]]
-            moves = (transforms.order[box[0]], transforms.matrices[box[0]], transforms.bends[box[0]])
+            # The grid of the bends depends on all slices, and matters only to those that are bent.
+            bends = [bend if bend.any() else None for bend in transforms.bends[box[0]]]
+            moves = (transforms.order[box[0]], transforms.matrices[box[0]], bends)
             return "aligned", box, transforms.size, array.dtype.name, stack.masked, sources, moves
 
         write_shards(array, stack.voxels.read, journal, inputs_of)
