@@ -16,7 +16,7 @@ from emdiffuse.runtime.progress import duration
 def describe_time(forecasts: Sequence[Forecast]) -> str:
     """Return a sentence on how long this machine would take for some restorations."""
     speeds: dict[Hashable, Speed] = {}
-    seconds = 0.0
+    seconds = RULES["restore"].rate.job  # to load the libraries and the models
     if_displaced = 0.0
     for forecast in forecasts:
         plan, cost = forecast.plan, _cost_of(forecast)
