@@ -39,7 +39,7 @@ SIDE, SEARCH_RADIUS = 32, 10
 """Side of a patch and radius of its search area, in binned pixels."""
 SIGMA = 1.0
 """Sigma of the Gaussian that suppresses noise, in binned pixels."""
-CONTRAST_WINDOW = 17
+CONTRAST_WINDOW = 25
 """Side of the window in which brightness and contrast are made even, in binned pixels."""
 MAX_OVERLAPPING, MAX_PATCHES = 16, 32
 """Maximum number of patches along a side if they overlap, and if they do not."""
@@ -116,11 +116,11 @@ class PatchGrid:
             images = _previews(stack, zs, np.unique(rows), np.unique(columns), self.binning)
             rows, columns = (np.searchsorted(np.unique(lines), lines) for lines in (rows, columns))
         corners = list(product(rows[:, 0], columns[:, 0]))
-        textures = (_texture(images.pop(0)) for _ in zs)
+        textures = (texture_of(images.pop(0)) for _ in zs)
         return [np.stack([image[y : y + side, x : x + side] for y, x in corners]) for image in textures]
 
 
-def _texture(image: NDArray[np.float32]) -> NDArray[np.float32]:
+def texture_of(image: NDArray[np.float32]) -> NDArray[np.float32]:
     """Return the detail of an image with the same contrast everywhere, and 0 where the image is uniform.
 
     A strong edge, such as the outline of the specimen, would otherwise decide the match of all patches that

@@ -24,7 +24,7 @@ from emdiffuse.imaging.phase_correlation import Spectrum, integer_peak, phase_co
 from emdiffuse.imaging.warping import Image, about_centre, binning_for, smoothed
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.motion_modes import rotation_matrix
-from emdiffuse.registration.stacks.patch_motion import read_ahead, thumbnails
+from emdiffuse.registration.stacks.patch_motion import read_ahead, texture_of, thumbnails
 from emdiffuse.registration.stacks.trajectory import (
     MAX_LAG,
     STRETCH,
@@ -199,7 +199,7 @@ def link_slices(stack: Aligned, zs: range) -> list[Link]:
     for z, image in zip(needed, images, strict=True):
         if image is None:
             continue
-        thumbnail = _Thumbnail(image)
+        thumbnail = _Thumbnail(texture_of(image))
         if not recent:
             recent.append(_Linked(z, thumbnail, np.eye(2)))
             continue
