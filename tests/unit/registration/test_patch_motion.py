@@ -38,6 +38,7 @@ def test_origins_of_a_region_are_those_of_its_pixels(stack):
 def test_areas_of_a_large_slice_equal_those_of_the_warped_slice(stack, monkeypatch, binning):
     monkeypatch.setattr(patch_motion, "MAX_OVERLAPPING", 3)  # so that there are gaps between the areas
     monkeypatch.setattr(patch_motion, "MAX_PATCHES", 3)
+    monkeypatch.setattr(patch_motion, "texture_of", lambda image: image)  # it reaches across those gaps
     grid = PatchGrid(SIZE, binning)
     expected = np.array(grid.extract(stack, [0, 1]))
     monkeypatch.setattr(patch_motion, "SMALL_SLICE", 0)
