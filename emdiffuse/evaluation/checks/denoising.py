@@ -116,6 +116,11 @@ class NoiseCheck(Answer):
         return float(np.clip(low, 0, 1)), float(np.clip(high, 0, 1))
 
     @property
+    def worst(self) -> Removal:
+        """The region from which the model takes the most fine structure."""
+        return max(self.removals, key=_lost_structure)
+
+    @property
     def gaussian_sigma(self) -> float:
         """Sigma in pixels of the Gaussian filter that removes as much noise, but at most the best one.
 
@@ -289,6 +294,8 @@ class NoiseCheck(Answer):
                 f"Lost: fine structure loses {percent(self.weakening)} of its contrast ({low} to {high} %). "
                 f"Some loss is unavoidable; {self._gaussian} costs {percent(self.gaussian_weakening)}."
             ]
+        if self.measurable and len(self.removals) > 1:
+            remarks[0] += f" Look at the region that loses most ({self._place(self.worst)})."
         if self.measurable and self.doubt > DOUBTS[0]:
             remarks.append("The test cannot tell this grain from fine tissue, so the gains may be far lower.")
         if self.lattice is not None:
@@ -316,18 +323,20 @@ class NoiseCheck(Answer):
         return remarks
 
     def save(self, path: str | Path) -> None:
-        """Write a PNG of the most telling region and of the test for invented detail, beside a Gaussian."""
-        by_change = sorted(self.removals, key=lambda removal: removal.model.change)
-        with_lattice = [removal for removal in by_change if self.lattice and removal.lattice == self.lattice]
-        shown = (with_lattice or by_change[len(by_change) // 2 :])[0]
-        place = position(shown.window, in_stack=any(removal.window.z for removal in self.removals))
+        """Write a PNG of the region that lost most and of the test for invented detail, beside a Gaussian."""
+        shown = self.worst
+        if self.lattice is not None:
+            shown = next(removal for removal in self.removals if removal.lattice == self.lattice)
         sigma = self.better_gaussian or self.gaussian_sigma
-        rows = [denoised_row(f"Scan ({place})", shown.scan, shown.restored, sigma, self.model)]
+        rows = [denoised_row(f"Scan ({self._place(shown)})", shown.scan, shown.restored, sigma, self.model)]
         if inventions := [removal.invention for removal in self.removals if removal.invention]:
             worst = max(inventions, key=lambda invention: invention.fraction)
             title = "Pure noise: shapes in its result are invented"
             rows.append(denoised_row(title, worst.field, worst.restored, sigma, self.model))
         draw(path, self.conclusion, rows, self.pixel_size)
+
+    def _place(self, removal: Removal) -> str:
+        return position(removal.window, in_stack=any(each.window.z for each in self.removals))
 
     def as_json(self) -> dict[str, Any]:
         """Return the figures and sentences as JSON data."""
@@ -348,6 +357,7 @@ class NoiseCheck(Answer):
             "gains": self.gains,
             "resolutions": self.resolutions,
             "places": [removal.window.as_json() for removal in self.removals],
+            "worst_place": self.worst.window.as_json(),
         }
 
 
@@ -374,6 +384,13 @@ def _structure(removals: Sequence[Removal], responses: Sequence[Response], stron
     """
     pairs = zip(removals, responses, strict=True)
     return sum(r.kept - r.kept_noise / (removal.removable if strong_noise else 1) for removal, r in pairs)
+
+
+def _lost_structure(removal: Removal) -> float:
+    """Return the power of the fine structure that the model removes; unlike a share, it is small in resin."""
+    before = _structure([removal], [removal.unchanged], strong_noise=False)
+    after = _structure([removal], [removal.model], strong_noise=False)
+    return before - after
 
 
 def _weakening_ends(removals: Sequence[Removal], sigma: float | None = None) -> list[float]:

@@ -149,6 +149,19 @@ def test_removed_structure_is_measured_without_a_clean_image(specimen):
     assert actual[-1].verdict == "worse" and actual[-1].better_gaussian < 2.5
 
 
+def test_region_that_loses_most_is_named(specimen):
+    random = np.random.default_rng(0)
+    granules = gaussian_filter(random.normal(size=(96, 96)), 0.7)
+    regions = [specimen[20, :96, :96], 90 + 25 * granules / granules.std(), np.full((96, 96), 100)]
+    removals = tuple(
+        measure_removal(Window(z, slice(0, 96), slice(0, 96)), random.normal(region, 12), blur, blur)
+        for z, region in enumerate(regions)
+    )
+    result = NoiseCheck("a", "b", removals)
+    assert result.as_json()["worst_place"]["z"] == 1
+    assert "loses most (slice 1," in str(result)
+
+
 def test_second_scan_separates_noise_from_tissue(specimen):
     clean = gaussian_filter(specimen[20].astype(float), 0.7)
     random = np.random.default_rng(0)
