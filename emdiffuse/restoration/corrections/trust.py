@@ -73,9 +73,15 @@ VolumeAt = Callable[[int], Volume]
 
 
 class Measurement(NamedTuple):
-    """The relative noise of a slice, and its `membrane_darkness`; both are 0 if it is blank."""
+    """What is measured of a slice; all is 0 if it is blank.
+
+    * noise: its noise, relative to the contrast.
+    * grain: the same, but including the detail that it shares with its neighbours.
+    * darkness: its `membrane_darkness`.
+    """
 
     noise: float = 0.0
+    grain: float = 0.0
     darkness: float = 0.0
 
 
@@ -117,11 +123,15 @@ class SliceTrust:
 
         It is that of the slices around it, so that they are treated alike, unless it clearly differs.
         """
-        own = self._measurement(z).noise
-        if not own:
+        own = self._measurement(z)
+        if not own.noise:
             return 0.0
-        usual = np.median([each.noise for each in self._nearby(z) if each.noise])
-        return float(usual + firm_threshold(own - usual, SCATTER * min(own, usual)))
+        usual = Measurement(*np.median([each for each in self._nearby(z) if each.noise], 0))
+        is_smoother = (1 + SCATTER) * own.grain < usual.grain
+        if own.noise < usual.noise and not is_smoother:  # it only happens to resemble its neighbours more
+            return float(usual.noise)
+        tolerance = SCATTER * min(own.noise, usual.noise)
+        return float(usual.noise + firm_threshold(np.array(own.noise - usual.noise), tolerance))
 
     def _denoised(self, noise: float) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
@@ -186,8 +196,9 @@ class SliceTrust:
             stack = read_with_neighbours(self.volume_at(z), z, window)
             tissue = tissue_pixels(stack[0])
             noise = tissue_noise_ratio(stack, tissue)
-            if noise is not None:
-                measurements.append(Measurement(noise, membrane_darkness(stack[0], tissue)))
+            grain = tissue_noise_ratio(stack[:1], tissue)
+            if noise is not None and grain is not None:
+                measurements.append(Measurement(noise, grain, membrane_darkness(stack[0], tissue)))
         return measurements
 
 

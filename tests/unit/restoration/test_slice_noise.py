@@ -127,6 +127,11 @@ def test_slices_of_one_scan_are_treated_alike():
     assert 0 < np.mean(shares) < 1 and np.ptp(shares) <= 0.125
 
 
+def test_one_clean_slice_among_noisy_ones_is_kept():
+    plan = judged(partly_noisy(7, [0, 1, 2, 4, 5, 6]))
+    assert [z for z in range(7) if not plan.replaces(z)] == [3]
+
+
 def test_large_slices_share_the_search_for_tissue(monkeypatch):
     searched = []
 
