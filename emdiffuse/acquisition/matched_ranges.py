@@ -40,9 +40,6 @@ SMALLEST_ERROR, SMALLEST_JUMP = 0.005, 0.08
 """Lower limits for changes of the contrast, and of the brightness relative to it. Tissue itself changes."""
 CONTRAST = 0.2
 """Standard deviation of a slice, as a fraction of its range."""
-PLAIN, TEXTURED, PLAIN_WIDENING = 0.0, 0.15, 4.0
-"""The range of a slice is widened by up to this factor as its `Cells.texture` falls to that of plain resin,
-whose noise would otherwise get the contrast of tissue."""
 Values = NDArray[np.float64]
 
 
@@ -92,7 +89,7 @@ def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] =
     if not numbers:
         return None
     usable = [slices[z] for z in numbers]
-    own = np.array([_own_range(plane) for plane in usable]).T
+    own = np.array([(plane.low, plane.high) for plane in usable]).T
     contrast = CONTRAST * np.array([plane.width for plane in usable])
     rows = [_no_change(usable[0]), *(_change(*pair) for pair in pairwise(usable))]
     changes = _Changes(*np.array(rows).T)
@@ -107,16 +104,6 @@ def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] =
         return np.array([[float(f"{end:.9g}") for end in side] for side in sides])
 
     return MatchedRanges(for_all_slices(matched), for_all_slices(steady))
-
-
-def _own_range(plane: SliceStatistics) -> tuple[float, float]:
-    """Return the range that the content of a slice needs."""
-    texture = Cells(*plane.cells).texture
-    if np.isnan(texture):
-        return plane.low, plane.high
-    widening = float(np.interp(texture, (PLAIN, TEXTURED), (PLAIN_WIDENING, 1)))
-    margin = (widening - 1) * plane.width / 2
-    return plane.low - margin, plane.high + margin
 
 
 def _no_change(plane: SliceStatistics) -> Change:

@@ -62,7 +62,7 @@ class SliceStatistics:
     * clipped: the fraction of pixels at the more frequent extreme.
     * digest: a fingerprint of the values.
     * median: that of the pixels that show specimen; NaN in a small field.
-    * cells: the fields of `same_tissue.Cells`, (4, cells).
+    * cells: the fields of `same_tissue.Cells`, (3, cells).
     """
 
     low: float
@@ -74,7 +74,7 @@ class SliceStatistics:
     tissue: tuple[float, float]
     extent: tuple[float, float]
     median: float = np.nan
-    cells: NDArray[np.float64] = field(default_factory=lambda: np.empty((4, 0)), compare=False)
+    cells: NDArray[np.float64] = field(default_factory=lambda: np.empty((3, 0)), compare=False)
 
     @property
     def width(self) -> float:

@@ -30,13 +30,12 @@ Values = NDArray[np.float64]
 class Cells(NamedTuple):
     """Statistics of the blocks in each cell of a slice; NaN in cells with padding.
 
-    `variance` includes the variance of the `noise`. `covariance` is that of adjacent blocks, which does not.
+    `variance` includes the variance of the `noise`.
     """
 
     mean: Values
     variance: Values
     noise: Values
-    covariance: Values
 
     def where(self, chosen: NDArray[np.bool_]) -> Cells:
         """Return some of the cells."""
@@ -52,14 +51,6 @@ class Cells(NamedTuple):
         """The standard deviation of the blocks within their cells; NaN if no cell is usable."""
         usable = self.usable
         return float(np.sqrt(self.variance[usable].mean())) if usable.any() else np.nan
-
-    @property
-    def texture(self) -> float:
-        """The correlation of adjacent blocks: near 0 in plain resin, 0.3 or more in tissue, or NaN."""
-        cells = self.where(self.usable)
-        if len(cells.mean) < FEWEST_CELLS:
-            return np.nan
-        return float(cells.covariance.sum() / cells.variance.sum())
 
 
 class Change(NamedTuple):
@@ -77,7 +68,7 @@ class Change(NamedTuple):
 
 
 def measure_cells(plane: NDArray[Any], padding: NDArray[np.bool_], step: int) -> Values:
-    """Return the fields of `Cells` (4, cells) of an image (y, x), from every `step`-th row of blocks."""
+    """Return the fields of `Cells` (3, cells) of an image (y, x), from every `step`-th row of blocks."""
     side = BLOCK * BLOCKS * step
     rows, columns = (length // side for length in plane.shape)
 
@@ -91,13 +82,11 @@ def measure_cells(plane: NDArray[Any], padding: NDArray[np.bool_], step: int) ->
     with np.errstate(all="ignore"):
         pixels = sampled(plane).astype(np.float64, "C")
         blocks = pixels.mean((0, 1))
-        mean = blocks.mean(within, keepdims=True)
-        centred = blocks - mean
+        mean = blocks.mean(within)
+        variance = blocks.var(within)
         diagonal = pixels[0, 0] - pixels[0, 1] - pixels[1, 0] + pixels[1, 1]
-        variance = np.mean(centred**2, within)
         noise = np.mean(diagonal**2, within) / (4 * BLOCK**2)
-        covariance = np.mean(centred[..., 1:] * centred[..., :-1], within)
-    cells = np.stack([mean[..., 0, 0], variance, noise, covariance])
+    cells = np.stack([mean, variance, noise])
     if padding.any():
         cells[:, sampled(padding).any((0, 1, 4, 5))] = np.nan
     return cells.reshape(len(cells), -1)

@@ -69,12 +69,13 @@ def test_other_changes_are_no_flicker(tissue, change):
 
 
 @pytest.mark.parametrize("slope", [15, 200], ids=["gradually", "at once"])
-def test_resin_hardly_changes_its_value_where_the_specimen_begins(tissue, slope):
+def test_resin_changes_its_value_smoothly_where_the_specimen_begins(tissue, slope):
     z, _, x = np.indices(tissue.shape)
     stack = noisy(np.where(x < slope * (z - 9), tissue, RESIN))
     matched, _ = ranges_of(stack)
     resin = in_units(np.full((len(stack), 1, 1), RESIN), matched).ravel()
-    assert np.abs(np.diff(resin, 2)).max() < 0.05
+    bends = np.diff(resin, 2) * np.ptp(matched, axis=0)[1:-1] / 2
+    assert np.abs(bends).max() < 3  # grey levels
     assert np.abs(in_units(stack, matched)[14:]).mean() < 0.7
 
 
