@@ -33,6 +33,8 @@ FAILED = {
 """States of an ended job, and what they mean if it left no result."""
 CONNECTION = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
 """Environment variables by which SLURM's commands find the controller."""
+CLUSTER_RESOURCES = ("cluster", "clusters", "slurm_cluster")
+"""The names under which Snakemake's plugin for SLURM accepts a cluster."""
 IGNORED_RESOURCES = ("tasks", "tasks_per_node", "tasks_per_gpu", "mpi")
 """Resources of Snakemake's plugin for SLURM that do not apply to a training, which has one task per GPU."""
 IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_report")
@@ -67,7 +69,7 @@ def gpu_model(resources: Mapping[str, Any]) -> str:
 
 def cluster_of(resources: Mapping[str, Any]) -> str:
     """Return the cluster that the resources of a rule name, if any."""
-    return str(resources.get("cluster") or resources.get("clusters") or resources.get("slurm_cluster") or "")
+    return next((str(resources[name]) for name in CLUSTER_RESOURCES if resources.get(name)), "")
 
 
 def training_request(

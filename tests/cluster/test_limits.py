@@ -62,6 +62,24 @@ def test_limits_of_the_real_cluster_are_read(cluster):
     assert site.accesses("few", "lab7")[0].total("queued") == 1
 
 
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ("--default-resources slurm_partition=owner", "not open to you: set `slurm_partition` to cpu, "),
+        ("--default-resources slurm_account=owner", "set `slurm_account` to lab7"),
+        ("--default-resources qos=long", "set `qos` to normal"),
+        ("--default-resources constraint=amd", "remove `constraint`"),
+        ("--default-resources clusters=annex", "set `clusters` to emdiffuse"),
+        ("--slurm-reservation course", "remove `slurm-reservation`"),
+        ("--set-threads acquire=3", "set `acquire` to at most 2"),
+        ("--set-resources acquire:slurm_partition=gpu acquire:runtime=300", "set `runtime` to at most 240"),
+    ],
+)
+def test_dry_run_refuses_what_cannot_work(start, log, options, advice):
+    assert start("--dry-run", *options.split()).wait(180) != 0
+    assert advice in log().splitlines()[-1]
+
+
 def test_full_queue_means_waiting(start, log, tmp_path):
     other = submit("true", tmp_path, "--partition=few", "--hold")
     try:

@@ -58,14 +58,17 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
         account = plain.account
     cluster = Cluster(plain.partition, account=account, gpu=False, minutes=_time_limit(site, plain))
     if not with_gpu.partition:
+        if any(partition.gpu_models for partition in site.partitions.values()):
+            logger.warning("on SLURM, no partition with GPUs is open to this account; see `emdiffuse doctor`")
         return cluster
     first = site.partitions[with_gpu.partition.split(",")[0]]
+    cores = [first.cores_per_gpu, *(access.most("cpu") for access in granted(site, with_gpu))]
     return replace(
         cluster,
         gpu_partition=with_gpu.partition,
         gpu=True,
         gpu_minutes=_time_limit(site, with_gpu),
-        cores_per_gpu=first.cores_per_gpu,
+        cores_per_gpu=min(filter(None, cores), default=None),
     )
 
 

@@ -23,7 +23,7 @@ from emdiffuse.runtime.slurm.requests import (
     suitable_partitions,
     with_login_defaults,
 )
-from emdiffuse.runtime.slurm.site import Access, Site, ask_site
+from emdiffuse.runtime.slurm.site import Access, Site, ask_clusters, ask_reservations, ask_site
 from emdiffuse.training import slurm
 
 GPU_RULES = ("train", "restore")
@@ -33,6 +33,7 @@ RESOURCES: dict[Key, str] = {
     "partition": "slurm_partition",
     "account": "slurm_account",
     "qos": "qos",
+    "constraint": "constraint",
     "gpu_model": "gpu_model",
     "gpus": "gpu",
     "nodes": "nodes",
@@ -113,6 +114,8 @@ class Destinations:
         refusals: dict[tuple[str, object], str] = {}
         for rule, resources in planned.items():
             site = self._site(slurm.cluster_of(resources))
+            if not site.partitions:
+                self._require_known_cluster(resources)
             request = self._as_request(resources)
             if self._plugin_chooses() and not request.partition:
                 continue
@@ -128,6 +131,8 @@ class Destinations:
                 refusals.setdefault(mistake, f"the rule {rule} cannot run, as {obstacle.reason}: {advice}")
         if refusals:
             raise ConfigError("; ".join(refusals.values()))
+        for cluster in set(map(slurm.cluster_of, planned.values())):
+            self._require_reservation(cluster)
 
     def remarks(self, rule: str) -> Iterator[str]:
         """Yield what the user should know about our choice for a rule, and about GPUs that stay unused."""
@@ -151,6 +156,28 @@ class Destinations:
                     f"`--set-resources {settings}`"
                 )
                 return
+        if any(partition.gpu_models for partition in site.partitions.values()):
+            yield f"The rule {rule} runs without a GPU, as no partition with GPUs is open to you."
+
+    def _require_known_cluster(self, resources: Mapping[str, Any]) -> None:
+        cluster = slurm.cluster_of(resources)
+        if not (cluster and self._site("").has_accounting):
+            return
+        known = ask_clusters()
+        if known and not {*known, "all"}.issuperset(cluster.split(",")):
+            key = next(key for key in slurm.CLUSTER_RESOURCES if resources.get(key))
+            advice = f"set `{key}` to {either(known)}{self._lines(key, cluster)}"
+            raise ConfigError(f"this site has no cluster {cluster}: {advice}")
+
+    def _require_reservation(self, cluster: str) -> None:
+        wanted = str(self.invocation.slurm_settings.get("reservation") or "")
+        if not (wanted and self._site(cluster).settings):
+            return
+        known = ask_reservations(cluster)
+        if known is not None and not set(known).issuperset(wanted.split(",")):
+            advice = f"set `slurm-reservation` to {either(known)}" if known else "remove `slurm-reservation`"
+            lines = self._lines("slurm-reservation", wanted)
+            raise ConfigError(f"this cluster has no reservation {wanted}: {advice}{lines}")
 
     def _require_followed_clusters(self) -> None:
         """Refuse clusters whose jobs the plugin would not find."""
@@ -205,6 +232,7 @@ class Destinations:
             partition=str(resources.get("slurm_partition", "")),
             account=next(iter(accounts), ""),
             qos=str(settings.get("qos") or resources.get("qos", "")),
+            constraint=str(resources.get("constraint", "")),
             gpu_model=slurm.gpu_model(resources),
             gpus=gpus,
             nodes=number("nodes") or 1,
@@ -216,9 +244,11 @@ class Destinations:
 
     def _advice(self, rule: str, resources: Mapping[str, Any], obstacle: Obstacle) -> str:
         """Return the setting to change, with the values that would work and its lines in the profile."""
+        name = self.run.name_of(rule)
+        if not obstacle.values and obstacle.key in ("constraint", "gpu_model"):
+            return f"remove `{obstacle.key}`{self._lines(obstacle.key, resources.get(obstacle.key))}"
         if not obstacle.values:
             return "ask your administrator"
-        name = self.run.name_of(rule)
         if obstacle.key == "cores":
             lines = self._lines(name, resources.get("_cores"))
             shared = ", divided by its GPUs" if slurm.gpu_count(resources) > 1 else ""

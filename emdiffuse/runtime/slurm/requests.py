@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from math import ceil, inf
@@ -11,7 +12,9 @@ from typing import Literal, NamedTuple
 from emdiffuse.runtime.slurm.site import GPU, Access, Site
 from emdiffuse.runtime.wording import plural
 
-Key = Literal["partition", "account", "qos", "gpu_model", "gpus", "nodes", "cores", "megabytes", "minutes"]
+Key = Literal[
+    "partition", "account", "qos", "constraint", "gpu_model", "gpus", "nodes", "cores", "megabytes", "minutes"
+]
 
 
 @dataclass(frozen=True)
@@ -21,6 +24,7 @@ class Request:
     partition: str = ""
     account: str = ""
     qos: str = ""
+    constraint: str = ""
     gpu_model: str = ""
     gpus: int = 0
     nodes: int = 1
@@ -55,7 +59,8 @@ def suitable_partitions(site: Site, request: Request) -> list[str]:
         preferred = (is_usual, partition.is_default) if request.gpus else (partition.is_default, is_usual)
         wastes_gpus = not request.gpus and bool(partition.gpu_models)
         unpreferred = [not is_preferred for is_preferred in preferred]
-        return access.is_doubtful, unpreferred, wastes_gpus, partition.preempts, -(access.minutes or inf)
+        drawbacks = [wastes_gpus, partition.is_down, partition.preempts]
+        return access.is_doubtful, unpreferred, drawbacks, -(access.minutes or inf)
 
     accesses = _suitable(site, replace(request, partition=""))
     ordinary = [access for access in accesses if not access.partition.is_special]
@@ -153,6 +158,10 @@ def _excesses(site: Site, request: Request, access: Access) -> Iterator[Obstacle
             yield Obstacle("gpus", reason, "0")
         else:
             yield _other_partition(site, request, reason)
+    features = access.partition.features
+    named = re.findall(r"[^][&|,*()]+", request.constraint)  # whichever way they are combined
+    if named and features is not None and set(named).isdisjoint(features):
+        yield Obstacle("constraint", f"{where} has no node with {request.constraint}", either(features))
     gpu = GPU
     if request.gpus and request.gpu_model:
         gpu = f"{GPU}:{request.gpu_model}"

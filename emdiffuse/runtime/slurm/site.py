@@ -51,7 +51,7 @@ QOS_LIMITS: dict[str, tuple[Scope, str]] = {
 ASSOCIATION_COLUMNS = (
     "Cluster", "Account", "DefaultAccount", "Partition", "QOS", "DefaultQOS", *ASSOCIATION_LIMITS,
 )  # fmt: skip
-SINFO_FORMAT = "%P|%l|%G|%c|%m"
+SINFO_FORMAT = "%P|%l|%G|%c|%m|%f"
 QOS_COLUMNS = ("Name", "Flags", *QOS_LIMITS)
 NESTED_ACCOUNTS_SINCE = 23
 """The version of SLURM from which a partition that admits an account also admits those below it."""
@@ -63,6 +63,7 @@ class Nodes(NamedTuple):
     cores: int
     megabytes: int
     gpus: Mapping[str, int]
+    features: tuple[str, ...] | None = None
 
 
 class Admission(NamedTuple):
@@ -83,7 +84,7 @@ class Admission(NamedTuple):
 class Partition:
     """A partition, whose time limit is None if there is none.
 
-    One that `is_special` is hidden, closed or reserved, so it is used only if the user names it.
+    One that `is_special` is hidden or reserved, so it is used only if the user names it.
     """
 
     name: str
@@ -95,7 +96,10 @@ class Partition:
     groups: tuple[str, ...] = ()
     qos: str = ""
     max_nodes: int | None = None
+    max_cores: int | None = None
+    max_megabytes: int | None = None
     accepts_jobs: bool = True
+    is_down: bool = False
     is_special: bool = False
     preempts: bool = False
     cancels_preempted: bool = False
@@ -104,6 +108,13 @@ class Partition:
     def gpu_models(self) -> list[str]:
         """The types of its GPUs."""
         return sorted({model for nodes in self.nodes for model in nodes.gpus})
+
+    @property
+    def features(self) -> list[str] | None:
+        """The features of its nodes, which a constraint can name, if they are known."""
+        if any(nodes.features is None for nodes in self.nodes):
+            return None
+        return sorted({feature for nodes in self.nodes for feature in nodes.features or ()})
 
     @property
     def cores_per_gpu(self) -> int | None:
@@ -118,9 +129,9 @@ class Partition:
     def largest(self, resource: str) -> int | None:
         """Return the most that one of its nodes has of a resource, if that is known."""
         if resource == "cpu":
-            return max(nodes.cores for nodes in self.nodes) or None
+            return _lowest([max(nodes.cores for nodes in self.nodes) or None, self.max_cores])
         if resource == "mem":
-            return max(nodes.megabytes for nodes in self.nodes) or None
+            return _lowest([max(nodes.megabytes for nodes in self.nodes) or None, self.max_megabytes])
         if resource == GPU:
             return max(sum(nodes.gpus.values()) for nodes in self.nodes)
         model = resource.removeprefix(f"{GPU}:")
@@ -321,6 +332,20 @@ def ask_site(cluster: str = "") -> Site:
     return replace(site, associations=_with_lineages(associations, site, inquiry), qualities=qualities)
 
 
+def ask_clusters() -> list[str]:
+    """Return the names of all clusters of a site with accounting."""
+    return _Inquiry("").ask_database(("Cluster",), "cluster").split()
+
+
+def ask_reservations(cluster: str = "") -> list[str] | None:
+    """Return the names of the reservations that the user can see, or None if SLURM does not answer."""
+    listed = commands.output("scontrol", "--oneliner", "show", "reservation", cluster=cluster)
+    if listed is None:
+        return None
+    records = map(commands.parse_record, listed.splitlines())
+    return [record["ReservationName"] for record in records if "ReservationName" in record]
+
+
 class _Inquiry:
     """A series of queries that share their patience."""
 
@@ -346,9 +371,11 @@ def parse_partitions(text: str) -> dict[str, Partition]:
     for line in text.splitlines():
         if line.count("|") < 2:  # it names a cluster
             continue
-        label, limit, resources, cores, megabytes = (*line.strip().split("|"), "", "")[:5]
+        label, limit, resources, cores, megabytes, features = (*line.strip().split("|"), "", "", "")[:6]
         name = label.removesuffix("*")
         nodes = Nodes(_size(cores), _size(megabytes), commands.parse_gpus(resources))
+        if features:
+            nodes = nodes._replace(features=parse_names(features))
         known = partitions.get(name, Partition(name, label.endswith("*"), parse_minutes(limit), ()))
         partitions[name] = replace(known, nodes=(*known.nodes, nodes))
     return partitions
@@ -380,7 +407,6 @@ def with_details(partition: Partition, record: Mapping[str, str]) -> Partition:
         return parse_names(record.get(key, ""))
 
     state = record.get("State", "UP")
-    is_reserved = "YES" in (record.get("Hidden"), record.get("RootOnly"), record.get("ReqResv"))
     preemption = set(names("PreemptMode"))
     max_nodes = [_size(record.get(key, "")) or None for key in ("MaxNodes", "TotalNodes")]
     return replace(
@@ -390,8 +416,11 @@ def with_details(partition: Partition, record: Mapping[str, str]) -> Partition:
         groups=names("AllowGroups"),
         qos="".join(names("QoS")),
         max_nodes=_lowest(max_nodes),
+        max_cores=_size(record.get("MaxCPUsPerNode", "")) or None,
+        max_megabytes=_size(record.get("MaxMemPerNode", "")) or None,
         accepts_jobs=state not in ("DRAIN", "INACTIVE") or bool(names("Alternate")),
-        is_special=is_reserved or state != "UP",
+        is_down=state != "UP",
+        is_special="YES" in (record.get("Hidden"), record.get("RootOnly"), record.get("ReqResv")),
         preempts=not preemption.isdisjoint({"CANCEL", "REQUEUE"}),
         cancels_preempted="CANCEL" in preemption and record.get("GraceTime") == "0",
     )

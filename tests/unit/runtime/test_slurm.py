@@ -58,7 +58,7 @@ def university(monkeypatch):
         listed, records = "CLUSTER: hpc\n", ""
         for name, (gres, access, qos) in PARTITIONS.items():
             label = "main*" if name == "main" else name
-            listed += f"{label}|7-00:00:00|{gres}|16|64000\n"
+            listed += f"{label}|7-00:00:00|{gres}|16|64000|intel,avx2\n"
             records += RECORDS[version].format(name=name, access=access, qos=qos) + "\n"
         answers = {
             "sinfo": listed,
@@ -108,6 +108,7 @@ def test_the_obvious_choice_is_made(university, version):
         (Request("accel", qos="gpu", gpus=2, nodes=2), "gpus", "at most 1"),
         (Request("accel", qos="gpu", gpus=1, cores=9), "cores", "at most 8"),
         (Request("accel", qos="gpu", gpus=1, megabytes=40000), "megabytes", "at most 32768"),
+        (Request("main", constraint="amd|[arm*2]"), "constraint", "avx2 or intel"),
         (Request("main", minutes=3000), "minutes", "at most 2880"),
         (Request("main", nodes=5), "nodes", "at most 4"),
         (Request("main", cores=17), "cores", "at most 16"),
@@ -116,6 +117,15 @@ def test_the_obvious_choice_is_made(university, version):
 def test_obstacle_names_what_to_change_and_the_values_that_work(university, request_, key, values):
     obstacle = find_obstacle(university(), request_)
     assert (obstacle.key, obstacle.values) == (key, values)
+
+
+def test_constraint_with_a_known_feature_is_left_to_slurm(university):
+    assert find_obstacle(university(), Request("main", constraint="amd|intel")) is None
+
+
+def test_partition_that_is_down_for_a_while_is_still_chosen(university, monkeypatch):
+    monkeypatch.setitem(RECORDS, "22.05", RECORDS["22.05"].replace("State=UP", "State=DOWN"))
+    assert completed(university(), Request(gpus=1)).partition == "accel"
 
 
 def test_one_working_partition_of_several_is_enough(university):
