@@ -37,7 +37,6 @@ RESOURCES: dict[Key, str] = {
     "gpu_model": "gpu_model",
     "gpus": "gpu",
     "nodes": "nodes",
-    "cores": "set-threads",
     "megabytes": "mem_mb",
     "minutes": "runtime",
 }
@@ -250,9 +249,7 @@ class Destinations:
         if not obstacle.values:
             return "ask your administrator"
         if obstacle.key == "cores":
-            lines = self._lines(name, resources.get("_cores"))
-            shared = ", divided by its GPUs" if slurm.gpu_count(resources) > 1 else ""
-            return f"under `set-threads`, set `{name}` to {obstacle.values}{shared}{lines}"
+            return self._advice_on_cores(name, resources, obstacle.values)
         key = RESOURCES[obstacle.key]
         value = resources.get(key)
         if key == "qos" and self.invocation.slurm_settings.get("qos"):
@@ -264,6 +261,14 @@ class Destinations:
         if key == "slurm_account" and value is None:
             place = " (under `default-resources`)"
         return f"set `{key}` to {obstacle.values}{place}"
+
+    def _advice_on_cores(self, name: str, resources: Mapping[str, Any], values: str) -> str:
+        if slurm.gpu_count(resources) > 1:
+            values += ", divided by the number of GPUs"
+        for key in ("cpus_per_task", "cpus_per_gpu"):
+            if resources.get(key):
+                return f"set `{key}` to {values}{self._lines(key, resources[key])}"
+        return f"under `set-threads`, set `{name}` to {values}{self._lines(name, resources.get('_cores'))}"
 
     def _lines(self, key: str, value: object) -> str:
         """Return the lines of a profile that give a key this value, in parentheses; "" if none does."""

@@ -188,6 +188,11 @@ class Invocation:
         rules = self._workflow.resource_settings.overwrite_resources
         return {rule: _as_text(resources) for rule, resources in rules.items()}
 
+    @cached_property
+    def set_threads(self) -> dict[str, str]:
+        """The values of ``--set-threads``, by rule."""
+        return _as_text(self._workflow.resource_settings.overwrite_threads)
+
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
         return self.site_resources | self.default_resources | self.set_resources.get(rule, {})

@@ -154,7 +154,7 @@ class Scheduling:
         if self.invocation.is_for_slurm:
             submitted = [rule for rule in examples if not self._is_local(rule)]
             yield from self.destinations.check(
-                {rule: self._planned_resources(examples[rule]) for rule in submitted}
+                {rule: self._planned_resources(rule, examples[rule]) for rule in submitted}
             )
         for rule, number in examples.items():
             if self.invocation.uses_slurm:
@@ -167,9 +167,12 @@ class Scheduling:
             if job.rule == "train" and job.state != "done":
                 yield from self._check_training(job.name, self.run.planned[number].resources())
 
-    def _planned_resources(self, number: int) -> dict[str, Any]:
+    def _planned_resources(self, rule: str, number: int) -> dict[str, Any]:
         """Return the resources with which a job is submitted."""
         resources = dict(self.run.planned[number].resources().items())
+        threads = self.invocation.set_threads.get(self.run.name_of(rule), "")
+        if self.invocation.is_dry_run and threads.isdecimal():  # it plans for a single core
+            resources["_cores"] = int(threads)
         if resources.get("launcher") == "submitit":
             resources["runtime"] = self.training_request(resources, 1)["minutes"]
         return resources

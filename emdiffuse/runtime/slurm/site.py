@@ -248,7 +248,7 @@ class Site:
 
     def accesses(self, partition: str = "", account: str = "", qos: str = "") -> list[Access]:
         """Return all that the user may combine with the given names. A partition's default QOS is first."""
-        found = []
+        found: list[Access] = []
         for candidate in self.partitions.values():
             if partition in ("", candidate.name) and self._is_open(candidate):
                 for association in self._associations_in(candidate, account.lower()):
@@ -457,7 +457,7 @@ def parse_qualities(text: str) -> dict[str, Quality]:
 
 
 def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[Scope, str]]) -> Limits:
-    limits = {}
+    limits: dict[tuple[Scope, str], int] = {}
     for column, (scope, resource) in columns.items():
         text = row[column]
         if not resource:
