@@ -1,5 +1,6 @@
 """Runs that meet the rules of a site: a full queue, jobs that never start, and no accounting."""
 
+import shlex
 import subprocess
 import sys
 
@@ -7,7 +8,7 @@ import pytest
 import tifffile
 import yaml
 from helpers import ROOT
-from jobs import finished, run, state, submit, wait_until
+from jobs import finished, run, submit, wait_until
 
 from emdiffuse.runtime.slurm.site import ask_site
 
@@ -109,25 +110,22 @@ def test_cancelled_snakemake_job_cancels_its_jobs_and_a_new_run_those_of_a_kille
         return run("squeue", "--noheader", "--partition=idle", "--states=PENDING", "--format=%i")
 
     options = ("--default-resources", "slurm_partition=idle", "slurm_extra='--hold'")
-    # A forked Snakemake would be no process of the job, and would get none of its signals.
-    (tmp_path / "job.sh").write_text(f'#!/bin/sh\nexec {sys.executable} -m snakemake "$@"\n')
-    as_job = ("sbatch", "--parsable", "--output=%j.log", "job.sh")
-    jobs = []
+    program = (sys.executable, "-m", "snakemake")  # a forked one would get none of the signals
+    (tmp_path / "job.sh").write_text(f'#!/bin/sh\nexec {shlex.join(program)} "$@"\n')
     try:
-        start(*options, program=as_job).wait(60)
-        jobs.append(log().strip())
-        jobs.append(wait_until(held, 300, "the first job is submitted"))
-        wait_until(lambda: "JobHeldUser" in (tmp_path / f"{jobs[0]}.log").read_text(), 180, "the reason")
-        run("scancel", "--signal=KILL", "--full", jobs[0])
-        finished(jobs[0])
-        assert state(jobs[1]) == "PENDING"
+        killed = start(*options, program=program)
+        wait_until(lambda: killed.poll() is not None or "JobHeldUser" in log(), 300, "the reason is shown")
+        killed.kill()
+        left_behind = held()
+        assert left_behind, log()
 
-        start(*options, program=as_job).wait(60)
-        jobs.append(log().strip())
-        assert finished(jobs[1], 300) == "CANCELLED"
-        jobs.append(wait_until(held, 180, "the second job is submitted"))
-        wait_until(lambda: "SLURM jobid" in (tmp_path / f"{jobs[2]}.log").read_text(), 180, "the message")
-        run("scancel", jobs[2])
-        assert finished(jobs[3]) == "CANCELLED"
+        start(*options, program=("sbatch", "--parsable", "--output=job.log", "job.sh")).wait(60)
+        snakemake = log().strip()
+        assert finished(left_behind, 300) == "CANCELLED"
+        wait_until(lambda: "SLURM jobid" in (tmp_path / "job.log").read_text(), 180, "a job is submitted")
+        submitted = held()
+        run("scancel", snakemake)
+        assert finished(submitted) == "CANCELLED"
     finally:
-        subprocess.run(["scancel", *jobs], capture_output=True)
+        run("scancel", "--partition=idle")
+        run("scancel", "--name=job.sh")
