@@ -70,10 +70,9 @@ def init(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Ask no questions; use the defaults.")] = False,
 ) -> None:
     """Write a workflow folder for your data: configuration, Snakefile, and profiles."""
-    from emdiffuse.project.creation.cluster import Cluster
+    from emdiffuse.project.creation.cluster import Cluster, names_a_partition
     from emdiffuse.project.creation.initialise import InitOptions, initialise
     from emdiffuse.project.creation.proposal import named_model
-    from emdiffuse.runtime.slurm.site import ask_site
 
     request = InitOptions(
         raw=tuple(raw),
@@ -91,7 +90,8 @@ def init(
     )
     initialise(folder, request, _ask if not yes and sys.stdin and sys.stdin.isatty() else None)
     print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")
-    profile = "slurm" if partition or gpu_partition or account or ask_site().partitions else "local"
+    is_for_slurm = gpu_partition or account or names_a_partition(folder / "profiles/slurm/profile.yaml")
+    profile = "slurm" if is_for_slurm else "local"
     print(f"  cd {shlex.quote(str(folder))}")
     print(f"  snakemake --profile profiles/{profile} --dry-run   # what would run")
     print(f"  snakemake --profile profiles/{profile}")

@@ -264,23 +264,27 @@ def _chosen_partitions(site: Site) -> Check:
 def _partitions(site: Site) -> Iterator[Check]:
     """Say what each partition allows, for every account and QOS."""
     for name, partition in site.partitions.items():
-        holders: dict[str, list[Access]] = defaultdict(list)
+        by_allowance: dict[str, list[Access]] = defaultdict(list)
         for access in site.accesses(name):
-            holders[_allowance(access)].append(access)
-        if not (holders or partition.is_special):
+            by_allowance[_allowance(access)].append(access)
+        if not (by_allowance or partition.is_special):
             yield Check("partition", f"{name}: not open to you")
-        for allowance, accesses in holders.items():
-            conditions = []
-            if accounts := sorted({access.account for access in accesses} - {""}):
-                conditions.append(f"account {either(accounts)}")
-            if qualities := sorted({access.qos for access in accesses} - {""}):
-                conditions.append(f"QOS {either(qualities)}")
-            condition = f" ({'; '.join(conditions)})" if conditions else ""
-            yield Check("partition", f"{name}: {allowance}{condition}")
+        for allowance, accesses in by_allowance.items():
+            yield Check("partition", f"{name}: {allowance}{_holders(accesses)}")
+
+
+def _holders(accesses: list[Access]) -> str:
+    """Return the accounts and QOS of some accesses in parentheses, or "" if they are unknown."""
+    parts = []
+    if accounts := sorted({access.account for access in accesses} - {""}):
+        parts.append(f"account {either(accounts)}")
+    if qualities := sorted({access.qos for access in accesses} - {""}):
+        parts.append(f"QOS {either(qualities)}")
+    return f" ({'; '.join(parts)})" if parts else ""
 
 
 def _allowance(access: Access) -> str:
-    parts = ["no time limit" if access.minutes is None else f"up to {access.minutes / 60:.3g} h"]
+    parts = ["no time limit" if access.minutes is None else f"up to {round(access.minutes / 60, 1):g} h"]
     if gpus := access.most(GPU):
         parts.append(f"{plural(gpus, 'GPU')} per node")
     if queued := access.total("queued"):

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from pathlib import Path
+
+import yaml
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
@@ -70,6 +73,11 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
         gpu_minutes=_time_limit(site, with_gpu),
         cores_per_gpu=min(filter(None, cores), default=None),
     )
+
+
+def names_a_partition(profile: Path) -> bool:
+    """Return whether a profile that `init` wrote has a partition, which was given or found."""
+    return "slurm_partition" in yaml.safe_load(profile.read_bytes())["default-resources"]
 
 
 def _require_usable(site: Site, request: Request, option: str) -> None:

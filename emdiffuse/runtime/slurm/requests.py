@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from math import ceil, inf
 from typing import Literal, NamedTuple
 
@@ -110,7 +111,7 @@ def find_obstacle(site: Site, request: Request) -> Obstacle | None:
     accesses = granted(site, request)
     if not accesses:
         return _refusal(site, request)
-    obstacles = [next(_excesses(site, request, access), None) for access in accesses]
+    obstacles = [_misfit(site, request, access) for access in accesses]
     return obstacles[0] if all(obstacles) else None
 
 
@@ -146,30 +147,41 @@ def _refusal(site: Site, request: Request) -> Obstacle:
     return _other_partition(site, request, f"the partition {partition} is not open to you")
 
 
-def _excesses(site: Site, request: Request, access: Access) -> Iterator[Obstacle]:
-    """Yield the ways in which a request does not fit into the limits of an access."""
-    where = f"the partition {access.partition.name}"
+def _misfit(site: Site, request: Request, access: Access) -> Obstacle | None:
+    """Return the first way in which a request does not fit an access that admits it."""
     if not access.suits(bool(request.gpus)):
-        reason = f"{where} offers you no GPU" if request.gpus else f"{where} is only for jobs with a GPU"
-        others = _suitable(site, replace(request, partition=access.partition.name, qos=""))
-        if others:
-            yield Obstacle("qos", f"{reason} with the QOS {access.qos}", _names(one.qos for one in others))
-        elif request.gpus and not suitable_partitions(site, request):
-            yield Obstacle("gpus", reason, "0")
-        else:
-            yield _other_partition(site, request, reason)
-    features = access.partition.features
+        return _unsuited(site, request, access)
+    return next(chain(_missing_hardware(request, access), _excesses(request, access)), None)
+
+
+def _unsuited(site: Site, request: Request, access: Access) -> Obstacle:
+    """Return the way out for a job with a GPU where it gets none, or without one where it needs one."""
+    name = access.partition.name
+    lack = "offers you no GPU" if request.gpus else "is only for jobs with a GPU"
+    reason = f"the partition {name} {lack}"
+    if others := _suitable(site, replace(request, partition=name, qos="")):
+        return Obstacle("qos", f"{reason} with the QOS {access.qos}", _names(other.qos for other in others))
+    if request.gpus and not suitable_partitions(site, request):
+        return Obstacle("gpus", reason, "0")
+    return _other_partition(site, request, reason)
+
+
+def _missing_hardware(request: Request, access: Access) -> Iterator[Obstacle]:
+    partition = access.partition
+    features = partition.features
     named = re.findall(r"[^][&|,*()]+", request.constraint)  # whichever way they are combined
     if named and features is not None and set(named).isdisjoint(features):
-        yield Obstacle("constraint", f"{where} has no node with {request.constraint}", either(features))
-    gpu = GPU
-    if request.gpus and request.gpu_model:
-        gpu = f"{GPU}:{request.gpu_model}"
-        models = [model for model in access.partition.gpu_models if model and access.most(f"{GPU}:{model}")]
-        if request.gpu_model not in models:
-            yield Obstacle(
-                "gpu_model", f"{where} offers you no GPU of the type {request.gpu_model}", either(models)
-            )
+        reason = f"the partition {partition.name} has no node with {request.constraint}"
+        yield Obstacle("constraint", reason, either(features))
+    models = [model for model in partition.gpu_models if model and access.most(f"{GPU}:{model}")]
+    if request.gpus and request.gpu_model and request.gpu_model not in models:
+        reason = f"the partition {partition.name} offers you no GPU of the type {request.gpu_model}"
+        yield Obstacle("gpu_model", reason, either(models))
+
+
+def _excesses(request: Request, access: Access) -> Iterator[Obstacle]:
+    """Yield the sizes of a request that lie outside the limits."""
+    where = f"the partition {access.partition.name}"
     if access.most_nodes is not None and request.nodes > access.most_nodes:
         reason = f"{where} allows you {plural(access.most_nodes, 'node')}"
         yield Obstacle("nodes", reason, f"at most {access.most_nodes}")
@@ -178,10 +190,11 @@ def _excesses(site: Site, request: Request, access: Access) -> Iterator[Obstacle
         yield Obstacle("minutes", reason, f"at most {access.minutes}")
     sizes: list[tuple[Key, str, int, str]] = [
         ("gpus", GPU, request.gpus, "GPU"),
-        ("gpus", gpu, request.gpus, "GPU"),
         ("cores", "cpu", request.cores, "core"),
         ("megabytes", "mem", request.megabytes, "megabyte"),
     ]
+    if request.gpu_model:
+        sizes.append(("gpus", f"{GPU}:{request.gpu_model}", request.gpus, "GPU"))
     for key, resource, amount, unit in sizes:
         most = access.most(resource, request.nodes)
         least = ceil(access.least(resource) / request.nodes)

@@ -10,9 +10,7 @@ Conventions
 from __future__ import annotations
 
 import getpass
-import os
 import re
-import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -20,6 +18,7 @@ from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.commands import parse_minutes, parse_names
+from emdiffuse.runtime.system import own_groups
 
 GPU = "gres/gpu"
 Scope = Literal["job", "node", "user", "account", "group", "minimum"]
@@ -323,7 +322,7 @@ def ask_site(cluster: str = "") -> Site:
         return Site(partitions)  # the two commands have answered for different clusters
     partitions = {name: with_details(entry, details.get(name, {})) for name, entry in partitions.items()}
     settings = commands.parse_settings(inquiry.ask("scontrol", "show", "config"))
-    site = Site(partitions, settings, groups=_own_groups())
+    site = Site(partitions, settings, groups=own_groups())
     if not (site.has_accounting and site.enforces("associations")):
         return site  # without accounting, sacctmgr would wait for a database
     listed = inquiry.ask_database(ASSOCIATION_COLUMNS, "user", getpass.getuser(), "withassoc")
@@ -508,20 +507,6 @@ def _lineage(account: str, parents: Mapping[str, str]) -> tuple[str, ...]:
             return ()
         lineage.append(parent)
     return tuple(lineage)
-
-
-def _own_groups() -> frozenset[str] | None:
-    if sys.platform == "win32" or os.getuid() == 0:
-        return None
-    import grp
-
-    names = set()
-    for number in {os.getgid(), *os.getgroups()}:
-        try:
-            names.add(grp.getgrgid(number).gr_name)
-        except KeyError:
-            names.add(str(number))
-    return frozenset(names)
 
 
 def _lowest(bounds: Iterable[int | None]) -> int | None:

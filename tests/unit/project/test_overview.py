@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from restoring import plan_in_small_shards, run, shard_files
+from slurm_answers import answer
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
@@ -19,7 +20,6 @@ from emdiffuse.project.running.jobs import Job, JobRecord
 from emdiffuse.project.running.progress import stages_of
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
-from emdiffuse.runtime import machine
 from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
 
 
@@ -40,9 +40,9 @@ def folder(tmp_path, monkeypatch):
 
 
 def test_progress_shows_each_state_with_its_reason(monkeypatch):
-    queue = ["CLUSTER: hpc", f"1|RUNNING|None|{Path.cwd()}|rule_short-1_acquire"]
-    queue += [f"2|PENDING|PartitionTimeLimit|{Path.cwd()}|of_c", "3|RUNNING|None|/another/run|of_d"]
-    monkeypatch.setattr(machine, "command_output", lambda *_: "\n".join(queue))
+    queue = ["CLUSTER: hpc", f"1|RUNNING|cpu|None|{Path.cwd()}|rule_short-1_acquire"]
+    queue += [f"2|PENDING|cpu|PartitionTimeLimit|{Path.cwd()}|of_c", "3|RUNNING|cpu|None|/another/run|of_d"]
+    answer(monkeypatch, {"squeue": "\n".join(queue)})
     jobs = {
         name: Job("acquire", {"dataset": name}, [f"results/{name}"], f"logs/{name}.log", comment=f"of_{name}")
         for name in "abcde"

@@ -52,7 +52,7 @@ def table(columns, rows):
 @pytest.fixture
 def university(monkeypatch):
     """A function that simulates a cluster with accounting, and returns what its user finds."""
-    monkeypatch.setattr(site, "_own_groups", lambda: frozenset(["users"]))
+    monkeypatch.setattr(site, "own_groups", lambda: frozenset(["users"]))
 
     def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, config="", parents=""):
         listed, records = "CLUSTER: hpc\n", ""
