@@ -1,0 +1,159 @@
+"""The cost of running a project on SLURM again after a local change, relative to its first run.
+
+    tests/cluster/cluster.sh start
+    python -m benchmarks local_changes FOLDER --slices 2000 --side 512
+
+The slices are simulated, noisy and four pixels thick. Block-face images need no alignment, whereas serial
+sections are shifted. `emdiffuse init` sets up a project for each, and `snakemake --profile profiles/slurm`
+runs it to the report. The changes are then made one after the other, each followed by the same command.
+
+The CPU time includes every process of every job, and Snakemake's main process. At the end, all levels of the
+result are compared with those of a new project, which takes as long as the first run.
+"""
+
+import resource
+import shutil
+import subprocess
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import numpy as np
+import tifffile
+import yaml
+
+from benchmarks.speed.throughput import tissue
+from benchmarks.support.data import simulated_volume, to_uint8
+from benchmarks.support.slurm_jobs import Monitor
+from benchmarks.support.tables import Table
+from emdiffuse.restoration.planning.plan import kept_slabs, read_plan
+from emdiffuse.stores.array import Array
+
+FACTOR, NOISE, SHIFT = 4, 8, 6
+"""Thickness of the slices, standard deviation of their noise, and the largest shift of a section."""
+APPENDED = 0.05
+"""Share by which the stack grows."""
+SAMPLE_SECONDS = 1.0
+Instrument = Literal["sbf-sem", "serial-sections"]
+Change = Literal["left-out", "replaced", "masked", "appended"]
+
+
+class Project:
+    """A stack in the folder ``raw``, and its project in the folder ``run`` beside it."""
+
+    def __init__(self, folder: Path, instrument: Instrument, slices: int, side: int) -> None:
+        self.folder, self.instrument, self.slices, self.side = folder, instrument, slices, side
+        self.run = folder / "run"
+        (folder / "raw").mkdir(parents=True)
+        for number in range(slices):
+            self.scan(number)
+        command = ["emdiffuse", "init", "run", "--raw", "raw", "--instrument", instrument, "--yes"]
+        command += ["--voxel-size", f"{10 * FACTOR},10,10", "--partition", "cpu"]
+        subprocess.run(command, cwd=folder, check=True, capture_output=True)
+        (profile,) = self.run.glob("profiles/slurm/*.yaml")
+        without_gpus = profile.read_text(encoding="utf-8").replace("gpu: 1", "gpu: 0")
+        profile.write_text(without_gpus, encoding="utf-8")  # those of the test cluster are only names
+
+    def scan(self, number: int, attempt: int = 0) -> None:
+        """Write a slice; another attempt has other noise."""
+        zs = range(FACTOR * number, FACTOR * (number + 1))
+        image = np.pad(tissue(zs, *simulated_volume().shape[1:]).mean(0), (0, self.side), "reflect")
+        if self.instrument == "serial-sections":
+            y, x = np.random.default_rng(number).integers(SHIFT + 1, size=2)
+            image = image[y:, x:]
+        noisy = np.random.default_rng([number, attempt]).normal(image[: self.side, : self.side], NOISE)
+        tifffile.imwrite(self.folder / "raw" / f"slice_{number:05}.tif", to_uint8(noisy))
+
+    def change(self, change: Change) -> None:
+        """Make one change, each at another position in the stack."""
+        if change == "left-out":
+            self._configure(without=[self.slices // 2])
+        elif change == "replaced":
+            self.scan(self.slices // 4, attempt=1)
+        elif change == "masked":
+            mask = np.zeros((self.slices, self.side, self.side), np.uint8)
+            mask[3 * self.slices // 4, :, self.side // 2 : self.side // 2 + 8] = 1
+            self._set_mask(mask)
+        else:
+            self._append(round(APPENDED * self.slices))
+
+    def _append(self, count: int) -> None:
+        for number in range(self.slices, self.slices + count):
+            self.scan(number)
+        self.slices += count
+        if (self.folder / "damage.tif").exists():
+            self._set_mask(np.pad(tifffile.imread(self.folder / "damage.tif"), ((0, count), (0, 0), (0, 0))))
+
+    def _set_mask(self, mask: np.ndarray[Any, Any]) -> None:
+        tifffile.imwrite(self.folder / "damage.tif", mask, photometric="minisblack", compression="zlib")
+        self._configure(damage_mask=str(self.folder / "damage.tif"))
+
+    def _configure(self, **keys: object) -> None:
+        file = self.run / "config.yaml"
+        configuration = yaml.safe_load(file.read_text(encoding="utf-8"))
+        (dataset,) = configuration["datasets"].values()
+        dataset.update(keys)
+        file.write_text(yaml.safe_dump(configuration), encoding="utf-8")
+
+
+def run_workflow(run: Path) -> tuple[float, float]:
+    """Run a project; return the CPU seconds of all processes, and of those that restore."""
+    monitor, log = Monitor(run), run.parent / "snakemake.log"
+    before = _seconds_of_children()
+    command = ["snakemake", "--profile", "profiles/slurm"]
+    with log.open("ab") as file, subprocess.Popen(command, cwd=run, stdout=file, stderr=file) as workflow:
+        while workflow.poll() is None:
+            monitor.sample()
+            time.sleep(SAMPLE_SECONDS)
+    if workflow.returncode:
+        raise RuntimeError(f"the run failed; see {log}")
+    stages = {stage: sum(usage.seconds.values()) for stage, usage in monitor.stages.items()}
+    return sum(stages.values()) + _seconds_of_children() - before, stages.get("restore", 0.0)
+
+
+def _seconds_of_children() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def kept_percent(run: Path) -> int:
+    """Return the percentage of the slabs that the latest run has kept."""
+    (plan,) = map(read_plan, run.glob("results/restored/*/*/plan.json"))
+    return 100 * len(kept_slabs(plan)) // Array(plan.finest_level).grid[0]
+
+
+def differing_shards(run: Path) -> int:
+    """Run a copy of a project from the beginning, and count the shards of the result that differ."""
+    new = run.with_name("new")
+    shutil.copytree(run, new, ignore=shutil.ignore_patterns("results", "experiments", "logs", ".snakemake"))
+    run_workflow(new)
+    shards = "results/restored/*/*/restored.ome.zarr/*/*/c/*/*/*"
+    ours, theirs = ({file.relative_to(folder) for file in folder.glob(shards)} for folder in (run, new))
+    different = [name for name in ours & theirs if (run / name).read_bytes() != (new / name).read_bytes()]
+    return len(ours ^ theirs) + len(different)
+
+
+def main(
+    folder: Path,
+    *,
+    slices: Annotated[int, "number of slices before the changes"] = 2000,
+    side: Annotated[int, "height and width of a slice"] = 512,
+    instruments: Annotated[Sequence[Instrument], "one project each"] = ("sbf-sem", "serial-sections"),
+    changes: Annotated[Sequence[Change], "in this order"] = ("left-out", "replaced", "masked", "appended"),
+    no_comparison: Annotated[bool, "omit the comparison with a new project"] = False,
+) -> None:
+    for instrument in instruments:
+        project = Project(folder.resolve() / instrument, instrument, slices, side)
+        title = f"{instrument}, {slices} x {side} x {side}"
+        table = Table(title, "CPU (s)", "of which restore", "% of the first run", "% of the slabs kept")
+        first, restoring = run_workflow(project.run)
+        table.row("first run", round(first), round(restoring))
+        for change in changes:
+            project.change(change)
+            seconds, restoring = run_workflow(project.run)
+            share = round(100 * seconds / first)
+            table.row(change, round(seconds), round(restoring), share, kept_percent(project.run))
+        if not no_comparison:
+            print(f"\nShards that differ from those of a new project: {differing_shards(project.run)}")
+        shutil.rmtree(project.folder)
