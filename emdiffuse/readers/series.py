@@ -86,7 +86,7 @@ class NumberedSlices(Source):
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         planes = []
         for file in self._file_of[z0:z1]:
-            with _perhaps_unfinished(file, self.files[-1]), read_errors(str(file), "image"):
+            with _perhaps_unfinished(file, self._file_of[-1]), read_errors(str(file), "image"):
                 content = None
                 if kind_of(file.name) == "image" and not self._in_bands:
                     content = file.read_bytes()

@@ -4,8 +4,8 @@ Level 0 of the image ``restored`` records the digests of the slabs (`dependencie
 shard of the store, in any output and level, was computed from what these digests state. So a kill is harmless
 after any of these steps:
 
-1. The groups lose their metadata, so that the store counts as unfinished.
-2. The arrays lose their hash, so that late workers of the earlier plan stop.
+1. The arrays lose their hash, so that late jobs of the earlier plan stop.
+2. The groups lose their metadata, so that the store counts as unfinished.
 3. All is removed that the new plan does not keep, and that users did not add.
 4. The arrays get the new shape and hash, and last of all the new digests are recorded.
 """
@@ -62,10 +62,11 @@ def renew_store(plan: Plan, volume: Volume) -> None:
 
     unchanged = _unchanged_slabs(earlier, digests)
     earlier_hash = _hash_of(plan.finest_level)
-    _unfinish(plan)
+    _remove_hash(plan.finest_level)
     kept = _withdraw(plan, unchanged, digests.depth) if unchanged else []
     if grid is earlier_grid:
-        kept += _withdraw_description(plan)
+        kept += _description(plan)
+    _unfinish(plan)
     prepare_output_folder(plan.restored, inputs, grid, kept)
     _renew_work_folder(plan, earlier_hash, unchanged)
     for stage in MARKS:
@@ -132,9 +133,8 @@ def _withdraw(plan: Plan, unchanged: Collection[int], depth: int) -> list[Path]:
     return kept
 
 
-def _withdraw_description(plan: Plan) -> list[Path]:
+def _description(plan: Plan) -> list[Path]:
     """Return the files that state the grid and users' attributes, which must outlast an unfinished run."""
-    _remove_hash(plan.finest_level)
     groups = [plan.restored, *(plan.restored / name for name in plan.outputs)]
     return [plan.finest_level / "zarr.json", *(kept_copy(group / "zarr.json") for group in groups)]
 
