@@ -108,7 +108,7 @@ def _type(schema: dict[str, Any], paths: dict[str, str]) -> str:
 
 def _default(schema: dict[str, Any]) -> str:
     default = schema.get("default")
-    if default in (None, "") or isinstance(default, dict):
+    if default is None or isinstance(default, dict):
         return ""
     return f"`{str(default).lower() if isinstance(default, bool) else default}`"
 

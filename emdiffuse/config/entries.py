@@ -6,21 +6,23 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
 from emdiffuse.config import layout
 from emdiffuse.config.datasets import Alignment, Dataset, Degrade, KeepEvery
 from emdiffuse.config.models import Model
 from emdiffuse.config.names import Name
 from emdiffuse.config.restorations import Restoration
-from emdiffuse.config.settings import PathText, Section, added_field
+from emdiffuse.config.settings import PathText, Section, added_field, may_be_omitted
 from emdiffuse.config.tasks import TASKS
 
 
 class Entries(Section):
     """All sections of a configuration, and queries that span several of them."""
+
+    model_config = may_be_omitted("models")
 
     datasets: dict[Name, Dataset] = Field(
         default_factory=dict,
@@ -33,7 +35,6 @@ class Entries(Section):
         'restoration with the dataset "*" stands for one per row.',
     )
     models: dict[Name, Model] = Field(
-        default_factory=dict,
         description="The models, by name. Shipped ones need not be listed; the `weights` of an entry "
         "named `vemdiffuse` or `emdiffuse-n` are used wherever the workflow chooses that model.",
     )
@@ -63,6 +64,11 @@ class Entries(Section):
         pattern=r"^[^\x00-\x1f\x7f]*$",
         description="Title of the report, one line.",
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _without_models(cls, values: Any) -> Any:
+        return {"models": {}, **values} if isinstance(values, dict) else values
 
     @property
     def decides(self) -> bool:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Literal
+from typing import Any, Literal
 
-from pydantic import Field, model_validator
+from pydantic import Field, ValidatorFunctionWrapHandler, field_validator, model_validator
 
 from emdiffuse.config.names import Name
-from emdiffuse.config.settings import Section, added_field
+from emdiffuse.config.settings import Section, added_field, may_be_omitted
 
 DEFAULT_LABEL = "restorer"
 """The name of a restoration that names no model."""
@@ -206,9 +206,10 @@ class Calibration(Section):
 class Restoration(Section):
     """One dataset restored by one model."""
 
+    model_config = may_be_omitted("model")
+
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(
-        "",
         description="The model that restores it: an entry of `models`, or a shipped model such as "
         "`vemdiffuse@5`. Without it, the data decide, as in `emdiffuse enhance`.",
     )
@@ -255,6 +256,17 @@ class Restoration(Section):
         description="Largest score of a reliable image; the score is the 99th percentile of its uncertainty, "
         "as a fraction of the robust intensity range.",
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _without_model(cls, values: Any) -> Any:
+        return {"model": "", **values} if isinstance(values, dict) else values
+
+    @field_validator("model", mode="wrap")
+    @classmethod
+    def _empty_or_name(cls, name: Any, validate: ValidatorFunctionWrapHandler) -> Any:
+        """Keep the model empty until the workflow has chosen one."""
+        return "" if name in ("", None) else validate(name)
 
     @property
     def label(self) -> str:

@@ -81,6 +81,15 @@ def added_field(default: Any, **options: Any) -> Any:
     return Field(default, exclude_if=lambda value: bool(value == default), **options)
 
 
+def may_be_omitted(key: str) -> ConfigDict:
+    """Return the `model_config` of a section whose validator fills in a key that has no default."""
+
+    def make_optional(schema: dict[str, Any]) -> None:
+        schema["required"].remove(key)
+
+    return ConfigDict(json_schema_extra=make_optional)
+
+
 _PATH_AS_TEXT = BeforeValidator(lambda value: os.fspath(value) if isinstance(value, os.PathLike) else value)
 PathText = Annotated[str, _PATH_AS_TEXT]
 """The type of a key that names a file or a folder; `config.paths` finds it."""

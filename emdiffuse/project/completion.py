@@ -77,7 +77,7 @@ def _unlisted_restorations(config: Config) -> list[Restoration]:
     for name, dataset in config.datasets.items():
         named_for_restoring = dataset.instrument and not config.restorations
         if dataset.source and (named_for_restoring or name not in used):
-            restorations.append(Restoration(dataset=name))
+            restorations.append(Restoration(dataset=name, model=""))
     return restorations
 
 
