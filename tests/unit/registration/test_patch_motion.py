@@ -6,7 +6,7 @@ import pytest
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.imaging.phase_correlation import peaks
-from emdiffuse.imaging.warping import identity
+from emdiffuse.imaging.warping import identity, smoothed
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import patch_motion
 from emdiffuse.registration.stacks.aligned_source import Aligned
@@ -38,7 +38,7 @@ def test_origins_of_a_region_are_those_of_its_pixels(stack):
 def test_areas_of_a_large_slice_equal_those_of_the_warped_slice(stack, monkeypatch, binning):
     monkeypatch.setattr(patch_motion, "MAX_OVERLAPPING", 3)  # so that there are gaps between the areas
     monkeypatch.setattr(patch_motion, "MAX_PATCHES", 3)
-    monkeypatch.setattr(patch_motion, "texture_of", lambda image: image)  # it reaches across those gaps
+    monkeypatch.setattr(patch_motion, "texture_of", lambda image: smoothed(image, 1))  # it reaches far
     grid = PatchGrid(SIZE, binning)
     expected = np.array(grid.extract(stack, [0, 1]))
     monkeypatch.setattr(patch_motion, "SMALL_SLICE", 0)
