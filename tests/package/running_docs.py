@@ -34,8 +34,10 @@ SHOWN = {
     "napari",
     "pip",
     "python3",
+    "sbatch",
     "snakemake",
     "source",
+    "squeue",
     "ssh",
     "tensorboard",
 }
