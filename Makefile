@@ -113,7 +113,7 @@ lint: env $(SAMPLES)
 lock:  ## Record the installed versions, once the tests pass with them.
 	$(BIN)/python tests/package/locking.py
 
-slurm-start:  ## A real two-node cluster on loopback (needs slurm-wlm and munge, and root).
+slurm-start:  ## A real two-node cluster on loopback (needs root, and the packages in CONTRIBUTING.md).
 	tests/cluster/cluster.sh start
 
 slurm-stop:
