@@ -128,7 +128,8 @@ def test_slices_of_one_scan_are_treated_alike():
 
 
 def test_one_clean_slice_among_noisy_ones_is_kept():
-    plan = judged(partly_noisy(7, [0, 1, 2, 4, 5, 6]))
+    sigma = np.array([20, 20, 20, 2, 20, 20, 20])[:, None, None]
+    plan = judged(np.random.default_rng(0).normal(sections()[:7], sigma).astype(np.float32))
     assert [z for z in range(7) if not plan.replaces(z)] == [3]
 
 
