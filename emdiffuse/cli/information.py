@@ -96,7 +96,9 @@ def provenance(
     else:
         steps = chain_of(path, everything)
         methods = methods or paragraph_of(path)
-    print(f"{methods}\n\n{steps}" if methods else steps)
+    if methods:
+        print(f"For a methods section:\n{methods}\n")
+    print(steps)
 
 
 @app.command(rich_help_panel=TOOLS)

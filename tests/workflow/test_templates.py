@@ -41,7 +41,7 @@ def test_template_for_volumes_runs_and_ends_with_its_results(tmp_path, specimen,
         return subprocess.check_output(command, cwd=tmp_path, env=commands, text=True).splitlines()
 
     lines = provenance()
-    assert lines[0].startswith("The SBF-SEM stack (10 x 10 x 60 nm) was") and len(lines) < 20
+    assert lines[1].startswith("The SBF-SEM stack (10 x 10 x 60 nm) was") and len(lines) < 20
     subprocess.check_output(["emdiffuse", "clean", "--yes"], cwd=tmp_path, env=commands)
     assert not list(tmp_path.glob("results/*/*.zarr"))
     assert provenance() == lines

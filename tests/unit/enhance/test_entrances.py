@@ -99,7 +99,7 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
     edited = by_hand(tmp_path / "by hand", source=str(path), instrument=instrument)
     np.testing.assert_array_equal(edited, written)
-    paragraph = run("provenance", tmp_path / "out.tif").splitlines()[0]
+    paragraph = run("provenance", tmp_path / "out.tif").splitlines()[1]
     assert "inverted" in paragraph and "left out" in paragraph and ("aligned" in paragraph) == (step > 1)
 
 
@@ -193,7 +193,7 @@ def test_only_the_weights_that_ran_are_credited(model, runs, specimen, tmp_path)
     assert "with emdiffuse-n@3" in listed and list(tmp_path.iterdir()) == [path]
     run(*command)
     record = run("provenance", tmp_path / "a_restored.tif")
-    assert weights_hash(model_folder("emdiffuse-n@3"))[:12] in record.splitlines()[0]
+    assert weights_hash(model_folder("emdiffuse-n@3"))[:12] in record.splitlines()[1]
     assert (weights_hash(model_folder(model))[:12] in record) == runs
 
 

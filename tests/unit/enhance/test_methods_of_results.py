@@ -31,7 +31,7 @@ def run(tmp_path, samples, monkeypatch):
 def test_provenance_prints_the_paragraph_of_every_format(run, extension):
     log = run(f"enhance scan.tif out.{extension} --strength 0.7 --voxel-size 10,10,10")
     assert f"emdiffuse provenance out.{extension}" in log
-    paragraph = run(f"provenance out.{extension}").splitlines()[0]
+    paragraph = run(f"provenance out.{extension}").splitlines()[1]
     model = versions("emdiffuse-n")[0]
     assert paragraph.startswith(f"The image (10 nm pixels) was denoised by a neural network ({model}), using")
     assert "(strength 0.7)." in paragraph and paragraph.endswith(f"({model}).")
@@ -48,6 +48,6 @@ def test_paragraph_states_the_alignment_and_the_version(run, samples):
     stack[4] = np.roll(stack[4], 9, axis=1)
     tifffile.imwrite("stack.tif", stack, photometric="minisblack")
     run("enhance stack.tif out.tif --instrument serial-sections --voxel-size 20,10,10")
-    paragraph = run("provenance out.tif").splitlines()[0]
+    paragraph = run("provenance out.tif").splitlines()[1]
     assert paragraph.startswith("The serial-section stack (10 x 10 x 20 nm) was aligned")
     assert f"to isotropic 10 nm voxels by a neural network ({versions('vemdiffuse')[0]})," in paragraph
