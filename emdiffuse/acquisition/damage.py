@@ -168,7 +168,7 @@ def damaged_region(slices: Sequence[Appearance]) -> Mask | None:
     excess = (image - np.clip(image, darkest, brightest)) * compared
     covered = [inside(identity(image.shape) + shift[:, None, None], image.shape) for shift in shifts]
     unit = max(usual, USUAL[0])
-    neighbours = [other / unit for other in (first, second, *measured)]
+    neighbours = [np.asarray(other / unit, np.float32) for other in (first, second, *measured)]
     damaged = _bands(excess * np.all(covered, axis=0) / unit, image / unit, neighbours)  # a margin is no band
     for sign, limit in ((1, max(before.high, after.high)), (-1, -min(before.low, after.low))):
         nearby = cv2.dilate(np.maximum(sign * darkest, sign * brightest), np.ones((2 * MOTION + 1,) * 2))
