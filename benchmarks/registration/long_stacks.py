@@ -71,7 +71,8 @@ def recorded(
     slices = []
     for z, pose in enumerate(poses):
         section = volume[zs[z * spacing : (z + 1) * spacing]].mean(0, np.float32)
-        positions = mapped(np.linalg.inv(matrix_of((side, side), pose[:2], pose[2])), identity((side, side)))
+        inverse = np.linalg.inv(matrix_of((side, side), pose[:2], pose[2])).astype(np.float64)
+        positions = mapped(inverse, identity((side, side)))
         slices.append(to_uint8(warp(section, positions + corner) + rng.normal(0, NOISE, (side, side))))
     return np.stack(slices)
 

@@ -162,6 +162,10 @@ def _estimate(
 ) -> StackAlignment:
     """Estimate the alignment of a stack from the whole area of its slices."""
     depth, size = source.shape[0], source.shape[1:]
+    if (
+        len(PatchGrid(size).centres) == 1
+    ):  # only the disagreement of patches shows how far they can be trusted
+        return StackAlignment(Transforms.still(depth, size), [STAGES[0]] * depth, [TOO_SMALL])
     tissue = tissue_limits(size, spacing, tolerance)
     found = measure_stack(source, method, tissue, journal)
     trajectory = _trajectory(found, size, tissue)
@@ -245,7 +249,7 @@ def _exceeding(transforms: Transforms, tolerance: float) -> list[int]:
 
 def _confirmed_order(order: tuple[int, ...], trajectory: Trajectory) -> tuple[int, ...]:
     """Return an order without the swaps among aligned slices, which were most likely recorded in order."""
-    has_jitter = trajectory.jitter.any(1)
+    has_jitter = np.count_nonzero(trajectory.jitter, axis=1) > 0
     return tuple(stored if has_jitter[z] or has_jitter[stored] else z for z, stored in enumerate(order))
 
 

@@ -95,7 +95,7 @@ def _robust_fit(motions: Values, weights: Values, basis: Values, start: Values) 
         robust_weights = weights / (1 + squares / scale)
         normal = np.tensordot(robust_weights, products, 1) + 1e-6 * np.eye(basis.shape[-1])
         right_side = np.tensordot(robust_weights[..., None] * motions, basis, 2)
-        coefficients = np.linalg.solve(normal, right_side[..., None])[..., 0]
+        coefficients = np.linalg.solve(normal, right_side[..., None])[..., 0].astype(np.float64)
     variances = squared_lengths(motions - motions_of(coefficients, basis)) / 2
     inverse = np.linalg.inv(normal)
     covariance = inverse @ np.tensordot(robust_weights**2 * variances, products, 1) @ inverse
@@ -137,7 +137,7 @@ def transforms_of(
             )
         matrices[z] = about_centre(size, linear, linear @ row[1::-1])
 
-    bent = np.flatnonzero(coefficients[:, AFFINE:].any(1))
+    bent = np.flatnonzero(coefficients[:, AFFINE:].any(1)).tolist()
     side = GRID if len(bent) else 2
     bends = np.zeros((depth, 2, side, side), np.float32)
     rows, columns = (np.linspace(-1, 1, GRID) * (n - 1) / 2 / half for n in size)

@@ -294,7 +294,7 @@ def _held_out_gains(offsets: _Matches, basis: Values, stages: tuple[int, ...]) -
     The offsets of half of the patches at lag 1 predict those of the other half at lag 2. A displaced slice
     has the same offset at both lags; tissue does not.
     """
-    usable = (offsets.weights[:2] > 0).all(0)
+    usable = (offsets.weights[0] > 0) & (offsets.weights[1] > 0)
     even = np.arange(len(basis)) % 2 == 0
     gains = np.zeros((len(usable), len(stages)))
     zs = np.flatnonzero(np.minimum(usable[:, even].sum(1), usable[:, ~even].sum(1)) >= MIN_MATCHES / 2)

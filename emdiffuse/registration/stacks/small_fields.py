@@ -33,7 +33,7 @@ def confirmed(trajectory: Trajectory, moved: Callable[[Values], Aligned]) -> Tra
     plain = _neighbour_correlations(unmoved)
 
     jumps = trajectory.jumps.copy()
-    for pairs in _runs(jumps[1:].any(1)):
+    for pairs in _runs(np.count_nonzero(jumps[1:], axis=1) > 0):
         if _z_score((every - plain)[pairs], size) < SIGNIFICANCE_FEW:
             jumps[1:][pairs] = 0
     lasting = jumps.cumsum(0)

@@ -63,3 +63,9 @@ def test_surface_of_the_specimen_moves_no_slice(specimen, tilt):
     values = 230 + share * (specimen[:28:2] - 230.0) + np.random.default_rng(0).normal(0, 4, share.shape)
     transforms = estimate(ArraySource(values.astype(np.float32)), 2, "rigid").transforms
     assert not any(map(transforms.moves, range(len(values))))
+
+
+def test_field_of_a_single_patch_is_left_as_it_is(specimen):
+    alignment = estimate(ArraySource(specimen[:24:6, 50:98, 50:98]), 6)
+    assert not any(map(alignment.transforms.moves, range(4)))
+    assert "too small" in alignment.sentence
