@@ -77,7 +77,7 @@ def create_project(folder: Path) -> Path:
     subprocess.run(command, cwd=folder, check=True, capture_output=True)
     (profile,) = folder.glob("run/profiles/slurm/*.yaml")
     for file, old, new in (
-        (folder / "run" / "config.yaml", "uncertainty: false", "uncertainty: true"),
+        (folder / "run" / "config.yaml", "# sampler: {uncertainty", "sampler: {uncertainty"),
         (profile, "gpu: 1", "gpu: 0"),  # those of the test cluster are only names
     ):
         file.write_text(file.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")
