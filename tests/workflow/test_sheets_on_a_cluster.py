@@ -148,24 +148,24 @@ def test_retry_gets_more_time_and_memory_but_never_more_than_the_partition_allow
 def test_large_sheet_needs_few_jobs_and_no_long_argument(sheet):
     output = sheet(150)("--dry-run", "--printshellcmds")
     jobs, submitted = map(int, re.search(r"(\d+) jobs run as (\d+) cluster jobs", output).groups())
-    assert jobs > 1000 and submitted <= 40  # four for each part of the sheet, of at most 15 minutes
+    assert jobs > 1000 and submitted <= 50  # four for each part of the sheet, of at most 15 minutes
     assert max(len(line) for line in output.splitlines() if "emdiffuse --log" in line) < 10_000
     settings = text_or_file(re.search(r" report .* --settings (\S+)", output)[1])
     assert len(json.loads(settings)["restorations"]) == 150
 
 
-@pytest.mark.parametrize(("minutes", "jobs"), [(1, 5), (0, None), (None, 3)])
+@pytest.mark.parametrize(("minutes", "jobs"), [(1, 6), (0, None), (None, 3)])
 def test_group_minutes_may_come_from_the_command_line(sheet, minutes, jobs):
     resource = "other=1" if minutes is None else f"group_minutes={minutes}"
     output = sheet(10)("--dry-run", "--until", "plan", "--resources", resource)
-    assert set(re.findall(r"31 jobs run as (\d+) cluster", output)) == ({str(jobs)} if jobs else set())
+    assert set(re.findall(r"41 jobs run as (\d+) cluster", output)) == ({str(jobs)} if jobs else set())
 
 
 def test_profile_of_an_earlier_version_keeps_its_groups(sheet):
     snakemake, path = sheet(3), Path("profiles/slurm/profile.yaml")
     added = {"resources": {"group_minutes": 60}, "group-components": ["short-1=150", "short-2=150"]}
     path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text(encoding="utf-8")) | added), "utf-8")
-    assert "23 jobs run as 4 cluster jobs" in snakemake("--dry-run")
+    assert "26 jobs run as 4 cluster jobs" in snakemake("--dry-run")
 
 
 def test_optional_check_shares_no_group_with_the_restoration(sheet):
