@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-BRIGHT = -0.03
+BRIGHT = -0.05
 """The `membrane_darkness` below which membranes count as bright; in doubt, they are taken for dark."""
 SIGMAS = (1.2, 2.0)
 """Scales at which lines are looked for, in pixels."""

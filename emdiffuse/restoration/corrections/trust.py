@@ -127,11 +127,11 @@ class SliceTrust:
         if not own.noise:
             return 0.0
         usual = Measurement(*np.median([each for each in self._nearby(z) if each.noise], 0))
-        is_smoother = (1 + SCATTER) * own.grain < usual.grain
-        if own.noise < usual.noise and not is_smoother:  # it only happens to resemble its neighbours more
-            return float(usual.noise)
-        tolerance = SCATTER * min(own.noise, usual.noise)
-        return float(usual.noise + firm_threshold(np.array(own.noise - usual.noise), tolerance))
+        # A slice is cleaner only as far as it is smoother, and not if it just resembles its neighbours more.
+        least = usual.noise * min(own.grain / usual.grain, 1)
+        noise = max(own.noise, least)
+        tolerance = SCATTER * min(noise, usual.noise)
+        return float(usual.noise + firm_threshold(np.array(noise - usual.noise), tolerance))
 
     def _denoised(self, noise: float) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
