@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from math import ceil, prod
+from math import ceil, prod, sqrt
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -55,6 +55,8 @@ REACH = 2
 """Slices on each side whose measurements are pooled with those of a slice."""
 SCATTER = 0.2
 """Relative difference from the noise of these slices that is put down to the tissue."""
+SMALL_FIELD, CAUTION = (100, 128), 2.5
+"""Sides of a slice, in pixels, over which the evidence needed for bright membranes falls by this factor."""
 
 WINDOWS, SIDE = 3, 128
 """Number and side of the windows in which a slice is measured."""
@@ -161,7 +163,9 @@ class SliceTrust:
         set_by_user = self.volume_at(z).intensity.invert
         if set_by_user or not self.description.prefers_dark_membranes:
             return False
-        return bool(np.mean([each.darkness for each in self._nearby(z)]) < BRIGHT)
+        # In a small field, one organelle can outweigh the membranes.
+        caution = np.interp(sqrt(prod(self.plan.shape[1:])), SMALL_FIELD, (CAUTION, 1))
+        return bool(np.mean([each.darkness for each in self._nearby(z)]) < caution * BRIGHT)
 
     def _nearby(self, z: int) -> list[Measurement]:
         slices = range(max(z - REACH, 0), min(z + REACH + 1, self.plan.slices))

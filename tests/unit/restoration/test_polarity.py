@@ -30,7 +30,7 @@ def test_noise_edges_and_blank_images_do_not_count_as_bright():
 
 @pytest.mark.parametrize("options", [{}, {"thickness": 1}, {"uncertainty": True}])
 def test_bright_membranes_give_the_negative_of_dark_ones(options):
-    slices = sections()[:4, :64, :64]
+    slices = sections()[8:, :64, :64]
     dark, bright = restore(slices, **options), restore(255 - slices, **options)
     assert np.std(255 - np.asarray(bright) - dark) < 0.1
     if "uncertainty" in options:
@@ -38,15 +38,15 @@ def test_bright_membranes_give_the_negative_of_dark_ones(options):
 
 
 def test_earlier_versions_see_the_contrast_as_it_is():
-    slices = sections()[:4, :64, :64]
+    slices = sections()[8:, :64, :64]
     dark, bright = (np.asarray(restore(each, "vemdiffuse@5")) for each in (slices, 255 - slices))
     assert np.std(255 - bright - dark) > 0.5
 
 
 @pytest.mark.slow
 def test_each_part_of_a_stack_is_judged_by_itself_and_lazy_slices_equal_written_ones(tmp_path, caplog):
-    slices = np.concatenate([sections()[:8], 255 - sections()[8:][::-1], 255 - sections()[4:8][::-1]])
-    slices = slices[:, :64, :64]
+    slices = sections()[8 + np.abs(np.arange(16) % 6 - 3), :64, :64]
+    slices[8:] = 255 - slices[8:]
     restored = restore(slices, odd_slices="keep")
     plan = restored.volume.around(0, len(restored))[0]
     assert not any(map(plan.inverts, range(6))) and all(map(plan.inverts, range(10, 16)))
