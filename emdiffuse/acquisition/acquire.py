@@ -142,7 +142,9 @@ def acquire(
         paths = [parse_source(source).path]
         within = source.replace(paths[0], "")
     else:
-        slices, paths, within = source, [], ""
+        slices = source
+        paths = []
+        within = ""
     slices.repair = repair
     if float32:
         slices.dtype = slices.stored = np.dtype(np.float32)
@@ -189,7 +191,8 @@ def acquire(
 
 def _origin(source: Source, size: Sequence[float], reading: Reading) -> tuple[float, float, float]:
     """Return the position of the first voxel; the positions of slices that were cropped off count too."""
-    spacing, skipped = size[0], reading.crop.z[0] if reading.crop and reading.crop.z else 0
+    spacing = size[0]
+    skipped = reading.crop.z[0] if reading.crop and reading.crop.z else 0
     if skipped and len(reading.positions) > source.shape[0]:
         spacing = mean_spacing(reading.positions[: skipped + 1])
     return source.translation_at((spacing, *size[1:]))
@@ -341,7 +344,8 @@ def keep_every(
     with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
         array = shared_array(store.path / "0", (kept, height, width), original.array.dtype, store.journal)
         read = partial(_read_thinned, original, factor, weights, disturbances)
-        threads, block = default_workers(), (1, height, width) if disturbances else (1, 1, 1)
+        threads = default_workers()
+        block = (1, height, width) if disturbances else (1, 1, 1)
         statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
         if share:
             return

@@ -99,7 +99,8 @@ class Evened(SourceView):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         """Return evened slices; padding, blank slices and the data bar are unchanged."""
-        planes, band = [], max(BAND_PIXELS // max(x.stop - x.start, 1), 1)
+        planes = []
+        band = max(BAND_PIXELS // max(x.stop - x.start, 1), 1)
         for z in range(z0, z1):
             plane, unchanged = self._read_with_fill(z, (y, x))
             change = self.changes.get(z)
@@ -135,7 +136,8 @@ def changes(measured: Levels) -> list[Adjustment]:
     """Return the adjustment of each slice, given all levels (slices, 2, rows, columns)."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", RuntimeWarning)  # slices and parts that are empty
-        mean, contrast = measured[:, 0], np.maximum(measured[:, 1], np.finfo(np.float32).tiny)
+        mean = measured[:, 0]
+        contrast = np.maximum(measured[:, 1], np.finfo(np.float32).tiny)
         per_slice = np.nanmedian(measured, (2, 3), keepdims=True)
         typical_mean, typical_contrast = np.nanmedian(per_slice, 0)
         shading = np.stack(

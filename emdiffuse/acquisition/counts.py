@@ -19,9 +19,11 @@ def has_few_counts(source: Source) -> bool:
     """Return whether integer data span only a few values, in windows spread over them."""
     if source.dtype.kind == "f":
         return False
-    depth, (height, width) = source.shape[0], (side.stop for side in source.valid)
+    depth = source.shape[0]
+    (height, width) = (side.stop for side in source.valid)
     tops, lefts = (dict.fromkeys(max(n - WINDOW, 0) * k // 2 for k in (1, 0, 2)) for n in (height, width))
-    low, high = np.inf, -np.inf
+    low = np.inf
+    high = -np.inf
     for z, top, left in product(dict.fromkeys((0, depth // 2, depth - 1)), tops, lefts):
         window = source.read(z, z + 1, slice(top, min(top + WINDOW, height)), slice(left, left + WINDOW))
         darkest, brightest = np.percentile(window, (0.05, 99.95))  # without hot pixels

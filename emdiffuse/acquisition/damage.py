@@ -149,7 +149,8 @@ def damaged_region(slices: Sequence[Appearance]) -> Mask | None:
     if min(tissue.shape) < MIN_SIDE or tissue.sum() < MIN_SIDE**2:
         return None
     before, current, after = (_scaled(s.image, tissue, o) for s, o in zip(slices, outside, strict=True))
-    image, contrasts = current.image, (before.contrast, current.contrast, after.contrast)
+    image = current.image
+    contrasts = (before.contrast, current.contrast, after.contrast)
     if not max(contrasts) < MAX_CONTRAST_RATIO * min(contrasts):
         return None
     shifts = [matching_shift(image, other.image) for other in (before, after)]
@@ -207,7 +208,8 @@ def _is_new_line(line: Image, image: Image, neighbours: Sequence[Image]) -> Mask
 @cache
 def _lines(length: int) -> Image:
     """Return kernels (angle, y, x) that average along a line."""
-    kernels, steps = np.zeros((ANGLES, length, length), np.float32), np.arange(length) - length // 2
+    kernels = np.zeros((ANGLES, length, length), np.float32)
+    steps = np.arange(length) - length // 2
     for kernel, angle in zip(kernels, np.arange(ANGLES) * np.pi / ANGLES, strict=True):
         rows, columns = np.rint(length // 2 + np.outer((np.sin(angle), np.cos(angle)), steps)).astype(int)
         np.add.at(kernel, (rows, columns), 1 / length)

@@ -22,7 +22,8 @@ MAX_MARKED, MAX_PERSISTENT = 0.5, 0.01
 """Largest plausible fractions of a stack that are marked, and that are marked through `RUN` slices."""
 RUN = 2 * REACH + 1
 """Number of consecutive damaged slices whose middle one has no intact pixel within reach."""
-MAX_READ, SIDE = 2**28, 256
+MAX_READ = 2**28
+SIDE = 256
 """Number of voxels above which only a sample of a mask is read, and the side of the sample's regions."""
 
 
@@ -51,7 +52,8 @@ def marked_share(mask: Source, z: int) -> float:
 
 def _coverage(mask: Source) -> tuple[float, float, bool]:
     """Return the fractions that are marked, and marked through `RUN` slices, and whether they are exact."""
-    cell, exact = list(map(ceil_to, (RUN, SIDE, SIDE), mask.block)), prod(mask.shape) <= MAX_READ
+    cell = list(map(ceil_to, (RUN, SIDE, SIDE), mask.block))
+    exact = prod(mask.shape) <= MAX_READ
     most = MAX_READ if exact else max(MAX_READ // prod(cell), 3)
     regions = sorted(random_cells(mask.shape, cell, most))  # in the order of the file
     marked = persistent = 0

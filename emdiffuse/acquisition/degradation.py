@@ -116,7 +116,8 @@ def _write_images(
         return np.stack(images)
 
     rows, columns = (slice(0, side.stop // settings.bin) for side in origin.valid)
-    label, block = f"degrade {name}", (1, height, width)
+    label = f"degrade {name}"
+    block = (1, height, width)
     statistics = stream(array, read, (rows, columns), label, store.journal, default_workers(), block)
     if store.journal.share:
         return

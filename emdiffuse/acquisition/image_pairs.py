@@ -113,7 +113,8 @@ def acquire_pairs(
     log_partners(folder, listing.pairs)
     check_sides(folder, listing, reading)
     typical = typical_pair(listing, reading, scale)
-    whole, dtype = scale or typical.scale, typical.moving.dtype
+    whole = scale or typical.scale
+    dtype = typical.moving.dtype
     if typical.ratio != whole:
         announce(
             "%s: the pixel sizes differ by %.3g, so the targets are resampled to a ratio of %d",
@@ -216,7 +217,8 @@ def _field(pair: Pair, group: str, target: NDArray[Any], first_groups: dict[str 
 def typical_pair(listing: PairListing, reading: Reading = AS_STORED, scale: int | None = None) -> PairImages:
     """Return a pair with the scale and the type of most, preferably one of the given `scale`."""
     counts: Counter[tuple[int, np.dtype[Any]]] = Counter()
-    examples, errors = {}, []
+    examples = {}
+    errors = []
     for pair in listing.sample(MEASURED):
         try:
             images = PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)

@@ -44,7 +44,9 @@ class Repaired(Corrected):
         self, source: Source, corrections: Corrections, detect: Callable[[int], Mask | None], region: Box
     ) -> None:
         super().__init__(source, corrections)
-        self._mask, self._detect, self._region = source.damage, lru_cache(64)(detect), region
+        self._mask = source.damage
+        self._detect = lru_cache(64)(detect)
+        self._region = region
         self._tiles: Memo[NDArray[Any]] = Memo(64)
         self.altered += "filled in "
 
@@ -94,7 +96,8 @@ class Repaired(Corrected):
             for side in (range(z - 1, -1, -1), range(z + 1, self.shape[0]))
         )
         estimate = _best_estimate(_interpolations(before, after), image)
-        values, filled = super()._read(z, z + 1, *box)[0], damaged & np.isfinite(estimate)
+        values = super()._read(z, z + 1, *box)[0]
+        filled = damaged & np.isfinite(estimate)
         values[filled] = cast_to(estimate[filled], self.dtype)
         return values[relative_to(tile, box)]
 
@@ -112,7 +115,8 @@ def _nearest_intact(image: Image, damaged: Mask, slices: Iterable[tuple[int, Ima
     for distance, other in islice(slices, REACH):
         aligned = _aligned(other, image)
         usable = np.isfinite(aligned) & (side.weight == 0)
-        side.image[usable], side.weight[usable] = aligned[usable], 1 / distance
+        side.image[usable] = aligned[usable]
+        side.weight[usable] = 1 / distance
         if side.weight[damaged].all():
             break
     return side

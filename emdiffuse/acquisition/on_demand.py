@@ -130,7 +130,8 @@ class SourceVolume:
         return [self._measured[z] for z in requested]
 
     def _measure(self, slices: Sequence[int]) -> list[SliceStatistics]:
-        zs, chosen = range(slices[0], slices[-1] + 1), [z - slices[0] for z in slices]
+        zs = range(slices[0], slices[-1] + 1)
+        chosen = [z - slices[0] for z in slices]
         return measure(lambda y, x: self.read(zs, y, x)[chosen], self.source.shape, self.source.valid)
 
     @cached_property
@@ -155,7 +156,9 @@ class SourceVolume:
 
     def _measured_around(self, first: int, last: int) -> Volume:
         """Return a volume whose facts are valid for slices `first` to `last` and their neighbours."""
-        count, margin, typical = self.source.shape[0], MARGIN, self.typical
+        count = self.source.shape[0]
+        margin = MARGIN
+        typical = self.typical
         if typical is None:
             judged = range(first, last + 1)
             images = with_particles(

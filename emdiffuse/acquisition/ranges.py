@@ -205,7 +205,8 @@ def locally_changed(
     levels = np.array([(s.low, s.median, s.high) for s in slices]).T
     levels[:, ~_has_contrast(slices, typical, missing)] = np.nan
     padded = np.pad(levels, ((0, 0), (COMPARED, COMPARED)), constant_values=np.nan)
-    own, others = levels[..., None], sliding_window_view(padded, 2 * COMPARED + 1, axis=1)
+    own = levels[..., None]
+    others = sliding_window_view(padded, 2 * COMPARED + 1, axis=1)
     with np.errstate(all="ignore"):
         growth = np.diff(own, axis=0) / np.diff(others, axis=0)
     moved = np.abs(own - others)[::2]
@@ -231,7 +232,8 @@ def smoothed(ranges: NDArray[np.float64]) -> NDArray[np.float64]:
     total, weights = ranges.copy(), np.ones(ranges.shape[1])
     for reach in range(1, min(REACH, (ranges.shape[1] - 1) // 2) + 1):
         inner = slice(reach, -reach)
-        pairs, centre = (ranges[:, : -2 * reach] + ranges[:, 2 * reach :]) / 2, ranges[:, inner]
+        pairs = (ranges[:, : -2 * reach] + ranges[:, 2 * reach :]) / 2
+        centre = ranges[:, inner]
         distance = np.abs(pairs - centre).max(0) / (JUMP * (centre[1] - centre[0]))
         weight = 2 * np.exp(-((reach / WIDTH) ** 2 + distance**2) / 2)
         total[:, inner] += weight * pairs

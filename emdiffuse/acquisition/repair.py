@@ -33,7 +33,8 @@ REASONS = {
     "repeated": "slices identical to the previous one",
     "saturated": "slices that are mostly black or white",
 }
-MAX_SLICES, MAX_VOXELS = 512, 2**28
+MAX_SLICES = 512
+MAX_VOXELS = 2**28
 """Size up to which a stack is screened as a whole even for a viewer."""
 CORRECTIONS = "corrections"
 """Key of the settings in a store's provenance that lists what was corrected."""
@@ -45,7 +46,8 @@ def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> l
     Two other slices must show an image.
     """
     left_out = {reason: zs for reason, zs in doubtful.items() if source.auto_correct and reason != ENDS}
-    untrusted, ends = sorted(set(source.missing).union(*left_out.values())), {ENDS: doubtful[ENDS]}
+    untrusted = sorted(set(source.missing).union(*left_out.values()))
+    ends = {ENDS: doubtful[ENDS]}
     unusable = len(untrusted) + len(doubtful[ENDS])
     if unusable and source.shape[0] - unusable < 2:
         reason = _describe(source, ends | left_out) or f"{unusable} of {source.shape[0]} slices are missing"

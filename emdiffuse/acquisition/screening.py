@@ -192,7 +192,8 @@ def classify(
     if len(present := sorted(set(zs) - set(source.missing))) < 2:
         return OddSlices(), {}
     region = region or Region.of(source)
-    label, compare = f"compare the slices of {source.name}", partial(_compare, source, region, journal)
+    label = f"compare the slices of {source.name}"
+    compare = partial(_compare, source, region, journal)
     if among:
         rows = list(compare(zs))
     else:
@@ -334,7 +335,8 @@ def _previews(source: Source, region: Region, zs: range) -> list[Preview]:
     thumbnails = np.empty((len(zs), height // binning, width // binning), np.float32)
     rows, columns = (ceil(max(side, READ_SIDE) / binning) for side in source.block[1:])
     tops, lefts = range(0, height // binning, rows), range(0, width // binning, columns)
-    centres, largest = list(thumbnails), 0
+    centres = list(thumbnails)
+    largest = 0
     for y, x in product(tops, lefts):
         tile = thumbnails[:, y : y + rows, x : x + columns]
         sides = zip(region.box, (y, x), tile.shape[1:], strict=True)

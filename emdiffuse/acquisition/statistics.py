@@ -161,7 +161,8 @@ def _measured(samples: Sequence[_Sample]) -> SliceStatistics:
     *arrays, digests = zip(*samples, strict=True)
     values, fill, edge, structure, cells = (np.concatenate(parts, -1) for parts in arrays)
     tissue = extent = low, high = np.nan, np.nan
-    clipped, ends = 1.0, (0.0, 0.0)
+    clipped = 1.0
+    ends = (0.0, 0.0)
     specimen = _specimen(values, fill, edge)
     if len(specimen) > MIN_SPECIMEN * len(values) or _is_small_specimen(specimen):
         low, high = np.percentile(specimen, [LOW, HIGH], method="inverted_cdf").astype(float)

@@ -104,7 +104,8 @@ def _copy_slab(
     threads: int,
 ) -> list[tuple[float, float]]:
     """Read a slab layer by layer into a buffer, and return the results of writing it shard by shard."""
-    shards, itemsize = [box for _, box in cells_in(slab, array.chunk, array.shape)], array.dtype.itemsize
+    shards = [box for _, box in cells_in(slab, array.chunk, array.shape)]
+    itemsize = array.dtype.itemsize
     shapes = list(map(shape_of, shards))
     offsets = np.cumsum([0, *(prod(shape) * itemsize for shape in shapes)]).tolist()
     starts = range(slab[0].start, slab[0].stop, block[0])

@@ -64,7 +64,8 @@ def section_options(section: type[Section], keys: Sequence[Key], panel: str) -> 
         parsed = {name: parsers[name](values[name]) for name in values if name in parsers}
         return parse_options(section, values | parsed)
 
-    fields, paths = section.model_fields, path_keys(section)
+    fields = section.model_fields
+    paths = path_keys(section)
     return _with_signature(
         build, [_parameter(key, fields[key.name], panel, key.name in paths) for key in keys]
     )
@@ -108,7 +109,8 @@ def _parameter(key: Key, field: FieldInfo, panel: str, is_path: bool) -> Paramet
     if get_origin(kind) is Literal:
         kind, metavar = type(default), "|".join(map(str, get_args(kind)))
     elif not set(get_args(kind) or [kind]) <= {bool, int, float, type(None)}:
-        kind, default = str | None, default or None
+        kind = str | None
+        default = default or None
     names = [option_name(key.name)] if default is False else []  # a plain flag, without a --no- form
     parser = source_text if is_path else None
     option = typer.Option(

@@ -42,7 +42,8 @@ def list_models(context: typer.Context) -> None:
 
     if context.invoked_subcommand is None:
         for name in SHIPPED:
-            folder, (purpose, example) = model_folder(name), PURPOSES[name]
+            folder = model_folder(name)
+            (purpose, example) = PURPOSES[name]
             print(f"{name}\n  {purpose}\n  emdiffuse enhance {example}")
             licence, of_data = licences(folder)
             named = ", ".join(each for each in of_data if " " not in each)

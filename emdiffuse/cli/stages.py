@@ -80,7 +80,8 @@ def acquire(
         raise ConfigError(f"datasets.{name}: only raw data can be acquired; see `keep-every` and `degrade`")
     size = dataset.voxel_size.nanometers if dataset.voxel_size is not None else None
     override = dataset.voxel_size is not None and dataset.voxel_size.override
-    pairs, share = dataset.pairs, _share(worker)
+    pairs = dataset.pairs
+    share = _share(worker)
     if pairs is not None and share is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
     if pairs is not None and size is not None:

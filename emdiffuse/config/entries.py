@@ -249,7 +249,8 @@ class Entries(Section):
 
         For pairs it is that of the clean images.
         """
-        settings, size = self.datasets[dataset], self.datasets[self.origin(dataset)].voxel_size
+        settings = self.datasets[dataset]
+        size = self.datasets[self.origin(dataset)].voxel_size
         if size is None:
             return None
         z, y, x = size.nanometers

@@ -90,7 +90,8 @@ DROPPED = (("report", "percentiles"), ("report", "width"))
 
 def configuration(content: Content) -> Content:
     """Move the keys of the former sections `report` and `evaluation`, with a warning."""
-    content, changes = dict(content), []
+    content = dict(content)
+    changes = []
     for (section, key), new_key in {**MOVED, **dict.fromkeys(DROPPED)}.items():
         entries = content.get(section)
         if not isinstance(entries, dict) or key not in entries:

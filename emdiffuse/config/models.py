@@ -241,7 +241,8 @@ class Training(Section):
 
     def part(self, share: float) -> Training:
         """Return the settings for a share of the steps and of the minutes; it has at least one step."""
-        steps, minutes = max(round(share * self.steps), 1), share * (self.minutes or 0) or None
+        steps = max(round(share * self.steps), 1)
+        minutes = share * (self.minutes or 0) or None
         return self.model_copy(update={"steps": steps, "minutes": minutes, "uncertainty_share": 0.0})
 
     @field_validator("extra_steps")
@@ -383,7 +384,8 @@ class Model(Section):
                 raise ValueError(f"`{key}`: {registry.missing(value)}")
         kinds = {**ARCHITECTURES, "plug-ins": PLUGIN}
         for key in sorted({key for other in kinds.values() for key in other.keys} - kind.keys):
-            section, field = getattr(self, key.partition(".")[0]), key.partition(".")[2]
+            section = getattr(self, key.partition(".")[0])
+            field = key.partition(".")[2]
             if getattr(section, field) != type(section).model_fields[field].default:
                 users = " and ".join(user for user, other in kinds.items() if key in other.keys)
                 raise ValueError(f"`{key}` is for {users}, not for the architecture {name}; remove it")

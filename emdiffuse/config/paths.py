@@ -99,7 +99,9 @@ def missing_raw_data(name: str, dataset: Dataset, folders: Folders, where: str) 
     """Return the error message if the raw data of a dataset are neither present nor converted."""
     if converted(name, folders):
         return None
-    key, source, pairs = f"{where}: datasets.{name}", dataset.source, dataset.pairs
+    key = f"{where}: datasets.{name}"
+    source = dataset.source
+    pairs = dataset.pairs
     if source is not None and not parse_source(source).exists:
         return f"{key}.source: there is no '{source}'{searched(source, folders)}; check the path"
     if pairs is not None and not Path(pairs.folder).is_dir():
@@ -116,7 +118,9 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
             f"{key}.plugins: there is no file '{file}'{searched(file, folders)}; check the path"
         )
     model = model.model_copy(update={"plugins": tuple(plugins)})
-    weights, init_from, shipped = model.weights, model.training.init_from, ", ".join(SHIPPED)
+    weights = model.weights
+    init_from = model.training.init_from
+    shipped = ", ".join(SHIPPED)
     if weights is not None:
         path = existing_path(source_text(weights), folders, lambda text: model_folder(text).exists())
         if path is None:

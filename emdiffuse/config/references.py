@@ -59,7 +59,8 @@ def require_model_fits(config: Entries, name: str) -> None:
 
 def require_request_fits(config: Entries, index: int) -> None:
     """Refuse what can be seen in a restoration before its models are filled in."""
-    item, key = config.restorations[index], f"restorations.{index}"
+    item = config.restorations[index]
+    key = f"restorations.{index}"
     _require_known(f"{key}.dataset", item.dataset, config.datasets)
     for role in ("model", "denoiser", "real_slices"):
         name = getattr(item, role)
@@ -76,7 +77,8 @@ def require_request_fits(config: Entries, index: int) -> None:
 
 def require_restoration_fits(config: Entries, index: int) -> None:
     """Refuse a restoration that its model cannot perform, or that could not be evaluated fairly."""
-    item, key = config.restorations[index], f"restorations.{index}"
+    item = config.restorations[index]
+    key = f"restorations.{index}"
     _require_known(f"{key}.dataset", item.dataset, config.datasets)
     _require_known(f"{key}.model", item.model, config.models)
     _check_restorable(config, key, item)
@@ -100,7 +102,8 @@ def require_restoration_fits(config: Entries, index: int) -> None:
 
 def _check_restorable(config: Entries, key: str, item: Restoration) -> None:
     """Refuse a dataset of the wrong kind, and samples of a model that draws none."""
-    dataset, task = config.datasets[item.dataset], config.models[item.model].task
+    dataset = config.datasets[item.dataset]
+    task = config.models[item.model].task
     if dataset.holds_pairs and dataset.degrade:
         raise ValueError(
             f"{key}.dataset: '{item.dataset}' contains image pairs; set `images: true` beside `degrade`"
@@ -155,7 +158,8 @@ def _check_noisy_training(config: Entries, name: str) -> None:
 
 def _check_init_from(config: Entries, name: str) -> None:
     """Refuse a model that starts from itself, directly or indirectly, or from a different network."""
-    ancestor, chain = name, [name]
+    ancestor = name
+    chain = [name]
     while (ancestor := config.models[ancestor].training.init_from or "") in config.models:
         if ancestor in chain:
             raise ValueError(f"models.{name}.training.init_from: '{ancestor}' would start from itself")

@@ -218,7 +218,8 @@ def _first_problem(
 
 def _location(values: Any, location: tuple[int | str, ...]) -> list[int | str]:
     """Return the keys that lead to a value, without the tags that pydantic adds for union types."""
-    keys, node = [], values
+    keys = []
+    node = values
     for number, part in enumerate(location, 1):
         if part == "[key]":  # marks an error in the key itself, which precedes it
             continue

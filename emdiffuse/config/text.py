@@ -188,7 +188,8 @@ def _require_within_limits(events: Iterable[yaml.Event]) -> None:
         elif isinstance(event, yaml.CollectionEndEvent):
             sizes[anchors.pop()] = count - counts.pop()
         elif isinstance(event, yaml.ScalarEvent):
-            sizes[event.anchor], count = 1, count + 1
+            sizes[event.anchor] = 1
+            count = count + 1
         elif isinstance(event, yaml.AliasEvent):
             if event.anchor not in sizes:
                 raise _error(event, f"no value is marked `&{event.anchor}` before this")

@@ -38,7 +38,8 @@ class Config(Entries):
         for name, dataset in datasets.items():
             if dataset.derived is None:
                 continue
-            key, origin = "keep_every" if dataset.keep_every else "degrade", dataset.derived.dataset
+            key = "keep_every" if dataset.keep_every else "degrade"
+            origin = dataset.derived.dataset
             if origin not in datasets or datasets[origin].source is None:
                 raise ValueError(f"{name}.{key}.dataset: there is no raw dataset named '{origin}'")
         return datasets

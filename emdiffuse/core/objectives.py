@@ -79,7 +79,8 @@ def split_difficulty(output: Tensor) -> tuple[Tensor, Tensor]:
 
 def masked_mse(output: Tensor, target: Tensor) -> Tensor:
     """Return the mean over examples of the mean squared error where `target` (N, ...) is not NaN."""
-    valid, axes = ~target.isnan(), tuple(range(1, target.ndim))
+    valid = ~target.isnan()
+    axes = tuple(range(1, target.ndim))
     # replace NaN before the difference, because masking it afterwards leaves a NaN gradient
     errors = (output.float() - target.nan_to_num(0.0)).square() * valid
     return (errors.sum(axes) / valid.sum(axes).clamp(min=1)).mean()

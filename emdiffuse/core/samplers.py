@@ -110,7 +110,8 @@ def _multistep(denoise: Denoiser, x: Tensor, gammas: Gammas, corrected: bool) ->
     """Step with x0 extrapolated linearly in log-SNR to the middle of each step, optionally corrected."""
     levels = _validate_levels(gammas)
     distances = np.diff(0.5 * log_snr(levels)).tolist()
-    previous, x0 = None, denoise(x, _batch(levels[0], x))
+    previous = None
+    x0 = denoise(x, _batch(levels[0], x))
     for step, (level, next_level) in enumerate(pairwise(levels)):
         extrapolated = (
             x0 if previous is None else x0 + 0.5 * distances[step] / distances[step - 1] * (x0 - previous)

@@ -112,7 +112,8 @@ def try_models(device: str = "auto") -> Iterator[Check]:
             reason = str(error).partition("\n")[0]
             yield Check(name, f"fails on {device}: {type(error).__name__}: {reason}", advice, fatal=True)
             continue
-        finding, wrong = f"{rate / 1e6:.3g} Mvoxel/s on {device}", False
+        finding = f"{rate / 1e6:.3g} Mvoxel/s on {device}"
+        wrong = False
         if differences is not None:
             largest, wrong = differences.max(), bool(differences.max() > TOLERANCE)
             finding += f"; {(differences > 0).mean():.1%} of the voxels differ from the CPU's"
@@ -168,7 +169,8 @@ def _gpus(driver_gpus: list[str]) -> Iterator[Check]:
         yield Check("GPU", "an Apple GPU; emdiffuse was tested with simulated ones only")
         return
     if not torch.cuda.is_available():
-        cuda, advice = torch.version.cuda, ""
+        cuda = torch.version.cuda
+        advice = ""
         if driver_gpus and not cuda:
             advice = "this PyTorch has no CUDA support; install one for your driver, as pytorch.org describes"
         elif driver_gpus:

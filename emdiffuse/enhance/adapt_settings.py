@@ -61,7 +61,8 @@ def settings_for_pairs(task: str, settings: Enhancement, side: int, limits: Limi
 def settings_for_planes(volume: Voxels, factor: Fraction, settings: Enhancement, limits: Limits) -> Model:
     """Return the recipe for fine-tuning a native model on the restored lateral planes of a volume."""
     keys = _fine_tuning("vemdiffuse-a", settings, min(volume.shape[1:]), limits)
-    patches, factors = keys["patches"], training_factors([factor])
+    patches = keys["patches"]
+    factors = training_factors([factor])
     held_out = patches.get("validation", Patches().validation)
     patches["size"] = min(
         patches["size"], _patch_size(volume.shape, max(factors), settings.thickness, held_out)
@@ -126,7 +127,8 @@ def distils(description: Description) -> bool:
 
 def _fine_tuning(task: str, settings: Enhancement, side: int, limits: Limits) -> dict[str, Any]:
     """Return the keys that `init` proposes for fine-tuning a native model, with a limit on the time alone."""
-    spec, gpu = read_description(settings.model).network, resolve_device(settings.device).startswith("cuda")
+    spec = read_description(settings.model).network
+    gpu = resolve_device(settings.device).startswith("cuda")
     assert isinstance(spec, NativeSpec)
     sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
     sections["training"] |= limits

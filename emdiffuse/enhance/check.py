@@ -162,7 +162,8 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
         with _quiet():
             measured = on_all_cores(partial(_measure, volume, second, settings), windows)
             removals = tuple(progress(measured, len(windows), "check", "region"))
-        neighbours, strength = bool(settings.sampler.neighbours), settings.sampler.strength
+        neighbours = bool(settings.sampler.neighbours)
+        strength = settings.sampler.strength
         return NoiseCheck(name, _name(settings), removals, None, neighbours, strength, volume.voxel_size[2])
 
     result = test(settings)
@@ -179,7 +180,9 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
 
 def _measure(volume: Volume, second: Volume | None, settings: Enhancement, window: Window) -> Removal:
     """Measure what is removed from a window, with the neighbouring slices that its restoration uses."""
-    count, missing, slices = volume.array.shape[0], volume.facts.missing, [window.z]
+    count = volume.array.shape[0]
+    missing = volume.facts.missing
+    slices = [window.z]
     context = read_description(settings.model).context
     if settings.sampler.neighbours:
         slices = [z for z in neighbourhood(window.z, count) if z not in missing]
@@ -235,7 +238,8 @@ def _gains(volume: Volume, settings: Enhancement, windows: list[Window]) -> dict
 
 def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
     """Leave out slices of a volume, and compare their restoration with interpolation."""
-    count, missing = volume.array.shape[0], set(volume.facts.missing)
+    count = volume.array.shape[0]
+    missing = set(volume.facts.missing)
     if count < 3:
         raise DataError(
             f"{name}: the test leaves out slices and restores them from their neighbours, but there are only "

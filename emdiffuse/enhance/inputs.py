@@ -235,7 +235,8 @@ def _voxel_size(
             source, (spacing or y, y, x), settings.override, False, not settings.reading.square_pixels
         )
         return (mean_spacing(positions), y, x), (True, True)
-    stated, measured = settings.voxel_size, pixel is not None or settings.voxel_size is not None
+    stated = settings.voxel_size
+    measured = pixel is not None or settings.voxel_size is not None
     if settings.factor is not None:
         sides = (height or 1.0, pixel or 1.0)
         stated = (float(settings.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)

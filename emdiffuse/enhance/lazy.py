@@ -131,7 +131,9 @@ class Restored(_Opened):
     """A restoration that is computed lazily, region by region; see `emdiffuse.restore`."""
 
     def __init__(self, given: Any, settings: Enhancement, quiet: bool = False) -> None:
-        self.given, self.settings, self.output = given, settings, "restored"
+        self.given = given
+        self.settings = settings
+        self.output = "restored"
         if not quiet:
             log_steps(self._data)
         plan, self.dtype = self.volume.plan, self.volume.source.header.array.dtype
@@ -170,7 +172,8 @@ class Restored(_Opened):
             return self
         viewed, data = copy(self), copy(self._data)  # without opening or aligning the data again
         viewed.settings = data.settings = replace(self.settings, tiling=Tiling())
-        data.decision, viewed._data = decide(data.settings, data.survey), data
+        data.decision = decide(data.settings, data.survey)
+        viewed._data = data
         with filtered(lambda record: False):  # planning would repeat its warnings
             _ = viewed.volume
         return viewed
@@ -225,7 +228,8 @@ class Restored(_Opened):
     @property
     def voxel_size(self) -> tuple[float, ...] | None:  # type: ignore[override]
         """Size of a voxel along each axis, in nanometers; None if unknown."""
-        known, size = self._data.known, restored_voxel_size(self.volume.plan, self.volume.source.header)
+        known = self._data.known
+        size = restored_voxel_size(self.volume.plan, self.volume.source.header)
         return size[-self.ndim :] if known[1] and (known[0] or self.ndim == 2) else None
 
     @property
@@ -255,7 +259,8 @@ class Restored(_Opened):
                 "there is no uncertainty; restore with `uncertainty: true`, or with `samples` of 2 or more"
             )
         spread = copy(self)
-        spread.output, spread.dtype = "uncertainty", np.dtype(np.float32)
+        spread.output = "uncertainty"
+        spread.dtype = np.dtype(np.float32)
         spread.volume, spread._data = self.volume, self._data  # shares the tiles
         return spread
 

@@ -86,7 +86,8 @@ def enhance(
     for path, kind in outputs.values():  # fail before the computation
         data.require_output(path, overwrite, kind)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
-    paths, more = [source, _beside_isotropic(output)], ("--format", format) if format else ()
+    paths = [source, _beside_isotropic(output)]
+    more = ("--format", format) if format else ()
     if computed is None:
         log_steps(data)
     if (displaced := data.is_displaced()) or computed is None:  # `restore` has given the other hints
@@ -157,8 +158,10 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
     """Convert the data into the work folder, and plan their restoration, or the rest of it."""
     volume, path = work / "input.ome.zarr", work / "plan.json"
     data.acquire(volume)
-    decision, temporary = data.decision, outputs["restored"][1] is not VolumeFormat.ome_zarr
-    settings, mask = decision.restoration(data.name), data.settings.tissue_mask
+    decision = data.decision
+    temporary = outputs["restored"][1] is not VolumeFormat.ome_zarr
+    settings = decision.restoration(data.name)
+    mask = data.settings.tissue_mask
     plan = make_plan(volume, decision.model, settings, path, None, temporary, mask, decision.denoiser)
     _require_outputs(plan, outputs, overwrite)
     return plan
@@ -232,7 +235,8 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     """Return the restored volume with all that its source states; unknown sizes are omitted."""
     source, reading, (spacing_known, pixel_known) = data.raw, data.settings.reading, data.known
     z, y, x = restored_voxel_size(plan)
-    facts, crop = facts_of(source, reading), reading.crop
+    facts = facts_of(source, reading)
+    crop = reading.crop
     numbers = [z if plan.images else plan.grid.z.real(z) for z in range(plan.shape[0])]  # in the source
     cropped = crop is not None and (crop.y is not None or crop.x is not None)
     same_grid = plan.images and plan.scale == 1

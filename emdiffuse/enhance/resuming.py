@@ -94,7 +94,8 @@ def model_with_hash(model: Path, recorded: str, work: Path, instruction: str = O
 
 def resumed_request(data: OpenedInput, output: Path) -> Enhancement | None:
     """Return the request that finishes the interrupted work on an output, if it has other defaults."""
-    work, denoiser = work_folder(output, "restoring"), data.decision.denoiser
+    work = work_folder(output, "restoring")
+    denoiser = data.decision.denoiser
     request = replace(data.settings, model=data.decision.model)
     with suppress(StoreError, OSError):  # a missing or damaged file means new work
         file = work / SETTINGS

@@ -236,7 +236,8 @@ class _Watcher:
 
     def _process(self, image: FolderEntry, may_be_incomplete: bool) -> None:
         """Restore an image or set it aside. Machine failures, such as a full disk, are raised."""
-        path, failure = self.folder / image.name, failure_of(self.out, image.name)
+        path = self.folder / image.name
+        failure = failure_of(self.out, image.name)
         self._require_same_model()
         try:
             self._restore(path, image)

@@ -119,7 +119,8 @@ def _spline(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.floa
     """
     neighbours = grid.good[max(gap + 1 - REACH, 0) : gap + 1 + REACH]
     windows = [grid.integrated(real) for real in neighbours]
-    begin, end = windows[0][0], windows[-1][0] + len(windows[-1][1])
+    begin = windows[0][0]
+    end = windows[-1][0] + len(windows[-1][1])
     count = end - begin
     averages = np.zeros((len(neighbours), count))
     for row, (start, weights) in enumerate(windows):

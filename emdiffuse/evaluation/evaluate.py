@@ -218,7 +218,9 @@ def _tiles(side: int) -> list[slice]:
 def _baselines(data: EvaluationData, lpips: Path | None) -> Baselines:
     for sentence in absent_baselines(data.task):
         logger.warning(sentence)
-    array, scale, smoothing = data.input.array, data.scale, tune_smoothing(data)
+    array = data.input.array
+    scale = data.scale
+    smoothing = tune_smoothing(data)
     sources = {
         name: partial(compute_baseline, name, array, data.grid, scale=scale)
         for name in baselines_of(data.task, data.grid.thick)

@@ -52,7 +52,9 @@ class Smoothing:
 
     def _filtered(self, source: Voxels, box: Box) -> NDArray[Any]:
         """Return a box of the filtered input, which equals the same box of the whole filtered volume."""
-        sigmas, outer, inner = (self.sigma_z, self.sigma_xy, self.sigma_xy), [], []
+        sigmas = (self.sigma_z, self.sigma_xy, self.sigma_xy)
+        outer = []
+        inner = []
         for part, length, sigma in zip(box, source.shape, sigmas, strict=True):
             start, stop, _ = part.indices(length)
             radius = ceil(TRUNCATE * sigma)

@@ -72,7 +72,8 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
     if "uncertainty" not in comparison.extras:
         return None
     facts = comparison.restored.restoration
-    calibration, sample = facts.calibration, sample_voxels(comparison)
+    calibration = facts.calibration
+    sample = sample_voxels(comparison)
     result: dict[str, Any] = {
         "voxels": len(sample.truth),
         "reliability": facts.reliability.model_dump(mode="json") if facts.reliability else None,

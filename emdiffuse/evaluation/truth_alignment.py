@@ -234,7 +234,9 @@ def _offset_along_z(images: _Images, sample: list[int]) -> str:
 
 def _misfit(images: _Images, slices: list[int], tolerated: int) -> str:
     """Return a warning if more than `tolerated` images are unlike their truth, or if any is distorted."""
-    unlike, distorted, step = 0, [], ceil(len(slices) / SAMPLES)
+    unlike = 0
+    distorted = []
+    step = ceil(len(slices) / SAMPLES)
     for number, z in enumerate(slices):
         image, truth = images.input(z), images.truth(z)
         if np.ptp(image) and _unexplained(image, truth) > 1 - SAME_FIELD**2:

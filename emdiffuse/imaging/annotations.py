@@ -72,14 +72,16 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     if plane.dtype.kind == "f" and not np.isfinite(plane).all():
         return None
     annotated = np.zeros(plane.shape, np.bool_)
-    flat, margin = fill(plane), 0
+    flat = fill(plane)
+    margin = 0
     boxes = list(_boxes(flat, 1))
     if any(np.count_nonzero(mask) > MAX_COVERAGE * plane.size for _, mask in boxes):
         return None  # little tissue on a blank canvas: as below, but without searching all of it
     if coverage(flat) >= MIN_FLAT:
         nearly_flat = _nearly_flat(plane)
         if not boxes or coverage(nearly_flat) > BLUR_RATIO * coverage(flat):
-            boxes, margin = [*boxes, *_boxes(nearly_flat, JPEG_BLOCK)], MARGIN
+            boxes = [*boxes, *_boxes(nearly_flat, JPEG_BLOCK)]
+            margin = MARGIN
     for box, mask in boxes:
         annotated[box] |= mask
     annotated = dilate(annotated, margin)
@@ -211,7 +213,8 @@ def find_lettering(plane: NDArray[Any], covered: Mask) -> Iterator[tuple[Box, Ma
     if visible.size < plane.size:
         plane = np.where(covered, np.float32(median), plane)
     for ink in (Ink(plane, value, median) for value in {low, high} - {median}):
-        tolerance, headroom = JPEG_TOLERANCE * (high - low) / abs(median - ink.value), ink.headroom()
+        tolerance = JPEG_TOLERANCE * (high - low) / abs(median - ink.value)
+        headroom = ink.headroom()
         inked = ink.within(tolerance)
         glyphs = [glyph for glyph in _glyphs(inked, ink) if _is_crisp(glyph, ink)]
         large = [g for g in glyphs if max(g.mask.shape) >= LARGE_SIZE and g.sharpness >= MIN_SHARPNESS[1]]

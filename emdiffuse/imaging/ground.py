@@ -23,7 +23,9 @@ MIN_CLIPPED = 0.1
 """Fraction of such a square that must have the lowest or the highest value of the image."""
 TOLERANCE = 0.5
 """Largest distance of the ground from that value, in standard deviations of the noise of the tissue."""
-BLOCK, MIN_BLOCKS, MAX_BLOCKS = 4, 64, 2**14
+BLOCK = 4
+MIN_BLOCKS = 64
+MAX_BLOCKS = 2**14
 """Side of the blocks in which the tissue is measured, and the limits of their number."""
 
 

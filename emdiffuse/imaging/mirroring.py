@@ -85,7 +85,8 @@ class Annotations:
     def _bar(self, z: int) -> list[Patch]:
         """Return the rows below an image that is too large to be searched."""
         _, height, width = self.array.shape
-        bar_top, rows = self.valid[0].stop, height - self.valid[0].stop
+        bar_top = self.valid[0].stop
+        rows = height - self.valid[0].stop
         first = max(bar_top - rows, 0)
         tissue = self.array[slice(z, z + 1), slice(first, bar_top), slice(0, width)][0][::-1]
         below = np.pad(tissue, ((0, rows - len(tissue)), (0, 0)), mode="edge")
@@ -158,4 +159,5 @@ def _mirror(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
             mirrored = [near + first for near, first in zip(nearest, corner, strict=True)]
             visible[:] = True
         targets, origins = (tuple(index[visible] for index in each) for each in (indices, mirrored))
-        filled[padded][targets], remaining[targets] = filled[origins], False
+        filled[padded][targets] = filled[origins]
+        remaining[targets] = False

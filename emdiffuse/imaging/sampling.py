@@ -43,7 +43,8 @@ SPECK = 0.1
 """Fraction of the area of the largest window below which a window is dropped."""
 SMALL_SLICE, BAND = 2**20, 2**25
 """Number of pixels up to which a slice is always surveyed, and the most that are read at once."""
-FIELD_SLICES, SURVEYED = 5, 2**28
+FIELD_SLICES = 5
+SURVEYED = 2**28
 """Number of slices that locate the tissue of a volume, and of voxels up to which all slices outline it."""
 SMALL_REGION = 0.4
 """Fraction of a slice up to which the box around the tissue is used instead of the slice."""
@@ -87,7 +88,8 @@ def tissue_region(array: Voxels, valid: Box | None = None) -> Box:
 
     Of a volume of more than `SURVEYED` voxels, only some slices are examined.
     """
-    area, depth = valid or _whole(array), array.shape[0]
+    area = valid or _whole(array)
+    depth = array.shape[0]
     pixels = prod(shape_of(area))
     for slices in ([depth // 2], _evenly(range(depth), max(SURVEYED // pixels, FIELD_SLICES))):
         surveys = [Survey.of(array, z, area) for z in slices]
@@ -135,12 +137,14 @@ def _in_tissue(
             whole[z] = Survey.of(array, z, area)
         return z, position, usual, whole[z]
 
-    surveys, windows = [], list[Window]()
+    surveys = []
+    windows = list[Window]()
     for batch in (candidates[:count], candidates[count:]):
         if len(windows) == count or not batch:
             break
         surveys += [surveyed(*candidate) for candidate in batch]
-        highest, windows = max(survey.highest for *_, survey in surveys), []
+        highest = max(survey.highest for *_, survey in surveys)
+        windows = []
         placed = [(z, survey.place(usual, position, highest)) for z, position, usual, survey in surveys]
         sizes = [prod(shape_of(box)) if box else 0 for _, box in placed]
         for (z, box), size in zip(placed, sizes, strict=True):
@@ -251,7 +255,8 @@ class Survey:
 def _mosaic(array: Voxels, z: int, edges: list[NDArray[np.intp]]) -> NDArray[np.float32]:
     """Return the central pixels of all cells as one image; a large slice is read in bands."""
     rows, columns = ([np.r_[central_slice(b - a, CELL, a)] for a, b in pairwise(each)] for each in edges)
-    x, bands = np.concatenate(columns), []
+    x = np.concatenate(columns)
+    bands = []
     at_once = max(BAND // int((edges[0][1] - edges[0][0]) * np.ptp(edges[1])), 1)
     for first in range(0, len(rows), at_once):
         y = np.concatenate(rows[first : first + at_once])
@@ -294,7 +299,8 @@ def _fullest(tissue: NDArray[np.bool_], shape: Sequence[int], position: Position
 def _shrunk(tissue: NDArray[np.bool_], box: Box) -> Box:
     """Remove the emptiest edge of a box of cells until nearly all of it is tissue."""
     while tissue[box].mean() < NEARLY_ALL:
-        (y, x), inside = box, tissue[box]
+        (y, x) = box
+        inside = tissue[box]
         smaller = [
             (inside[0].mean(), (slice(y.start + 1, y.stop), x)),
             (inside[-1].mean(), (slice(y.start, y.stop - 1), x)),

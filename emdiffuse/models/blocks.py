@@ -18,7 +18,8 @@ from emdiffuse.models.inference import RestorationModel
 @torch.inference_mode()
 def restore_block(folder: Path, slices: NDArray[np.float32], grid: SliceGrid) -> NDArray[np.float32]:
     """Return the posterior mean that a native model makes of some slices, both in network units."""
-    model, (_, height, width) = RestorationModel.load(folder), slices.shape
+    model = RestorationModel.load(folder)
+    (_, height, width) = slices.shape
     assert isinstance(model.process, NativeProcess) and isinstance(model.network, NativeNetwork)
     stride = model.network.stride
     padded = torch.from_numpy(np.pad(slices, [(0, 0), (0, -height % stride), (0, -width % stride)], "edge"))

@@ -103,7 +103,8 @@ def _quality(description: Description, metrics: dict[str, Any] | None) -> list[s
     """Return the validation scores of the weights that were kept, beside their baseline."""
     if metrics is None:
         return ["Not measured here: the weights were imported."]
-    history, outlook = metrics["history"], metrics.get("outlook") or {}
+    history = metrics["history"]
+    outlook = metrics.get("outlook") or {}
     kept = next((entry for entry in history if entry["step"] == outlook.get("kept_step")), None)
     if "validation_psnr" in history[-1]:
         best = kept or max(history, key=lambda entry: entry["validation_psnr"])

@@ -140,7 +140,8 @@ class DeviceError(AccessError):
     """A GPU that ran out of memory or whose cuDNN failed; `original` is the first line of PyTorch's error."""
 
     def __init__(self, error: RuntimeError, remedy: str) -> None:
-        self.original, self.out_of_memory = str(error).partition("\n")[0], ran_out_of_memory(error)
+        self.original = str(error).partition("\n")[0]
+        self.out_of_memory = ran_out_of_memory(error)
         super().__init__(
             f"the GPU ran out of memory; {remedy}, end other programs that use it, or use `--device cpu`"
             if self.out_of_memory

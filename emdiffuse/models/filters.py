@@ -22,7 +22,8 @@ def gaussian(images: Tensor, sigma: float, radius: int | None = None) -> Tensor:
     radius = round(4 * sigma) if radius is None else radius
     weights = _taps(sigma, radius)
     for _ in range(2):  # along y, and along y of the transposed result
-        length, padded = images.shape[-2], _mirrored(images, radius)
+        length = images.shape[-2]
+        padded = _mirrored(images, radius)
         total = padded.narrow(-2, radius, length) * float(weights[radius])
         for offset, weight in enumerate(weights[:radius].tolist()):
             pair = padded.narrow(-2, offset, length) + padded.narrow(-2, 2 * radius - offset, length)

@@ -30,7 +30,8 @@ def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[li
         yield [device] * processes
         return
     first = (worker - 1) % len(usable)
-    remaining, claimed = usable[first:] + usable[:first], []
+    remaining = usable[first:] + usable[:first]
+    claimed = []
     with ExitStack() as held:
         for _ in range(processes):
             number = _claim(remaining, held)

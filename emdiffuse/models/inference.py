@@ -122,7 +122,8 @@ class RestorationModel:
     ) -> tuple[Tensor, Tensor]:
         if mean is None and self.description.gives_mean(sampler):
             mean = self._mean(batch, sampler)
-        restored, deviation = mean, torch.zeros((), device=self.device).expand(batch.shape)
+        restored = mean
+        deviation = torch.zeros((), device=self.device).expand(batch.shape)
         if sampler.sharpen:
             restored = self._draw(batch, sampler, mean, partial(white, 0), sharpen=True)
         if samples := self.description.samples_drawn(sampler):
@@ -183,7 +184,8 @@ def shared_model(folder: Path, device: str, precision: str = "auto", identity: s
 def _statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tensor]:
     """Return the first sample, and the mean and standard deviation of all (Welford's method)."""
     first = mean = next(samples)
-    squares, count = torch.zeros_like(first), 1
+    squares = torch.zeros_like(first)
+    count = 1
     for count, values in enumerate(samples, 2):
         delta = values - mean
         mean = mean + delta / count

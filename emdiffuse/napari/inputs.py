@@ -87,7 +87,8 @@ def _file_of(layer: Image) -> Scan | None:
 
 def _equals(layer: Image, scan: Scan) -> bool:
     """Return whether a layer has the position and voxels of a file; of a lazy one, a part is compared."""
-    voxels, origin = _voxels(layer), (in_nanometers(layer) or (None, layer.translate))[1]
+    voxels = _voxels(layer)
+    origin = (in_nanometers(layer) or (None, layer.translate))[1]
     if voxels.shape != scan.shape or not np.allclose(origin, geometry_of(scan)["translate"]):
         return False
     if isinstance(voxels, np.ndarray):

@@ -35,7 +35,8 @@ class LiveArray(LazyArray):
     """
 
     def __init__(self, restored: Restored, output: str) -> None:
-        self.restored, self.live = restored, LiveView(restored.volume, output)
+        self.restored = restored
+        self.live = LiveView(restored.volume, output)
         self.shape, self.dtype = restored.shape, self.live.dtype
 
     def __getitem__(self, key: Any) -> Any:
@@ -62,7 +63,9 @@ class _LazyCrop(LazyArray):
 
     def __init__(self, parent: LiveArray, keys: Sequence[slice]) -> None:
         ranges = [range(n)[key] for n, key in zip(parent.shape, keys, strict=True)]
-        self.parent, self.dtype, self.shape = parent, parent.dtype, tuple(map(len, ranges))
+        self.parent = parent
+        self.dtype = parent.dtype
+        self.shape = tuple(map(len, ranges))
         self.origin = (0,) * (3 - len(ranges)) + tuple(indices.start for indices in ranges)
 
     def _read(self, box: Box) -> NDArray[Any]:

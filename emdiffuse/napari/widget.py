@@ -157,7 +157,8 @@ class RestoreWidget(qt.QWidget):
 
     def _list_layers(self, event: Any = None) -> None:
         """List the layers that can be restored, and keep the choice if it still exists."""
-        chosen, layers = self.layers.currentText(), self.viewer.layers
+        chosen = self.layers.currentText()
+        layers = self.viewer.layers
         if self._pair is not None and not all(layer in layers for layer in self._pair):
             live_of(self._pair[1]).live.retain([])
             self._pair = None
@@ -239,7 +240,8 @@ class RestoreWidget(qt.QWidget):
 
     def restore(self) -> None:
         """Add a live restoration of the selected layer."""
-        layer, model = self.layer, self.models.currentData()
+        layer = self.layer
+        model = self.models.currentData()
         if layer is None or not model:
             return
         settings, spacing = self.options.settings(), self.options.spacing(spacing_of(layer))
@@ -431,7 +433,8 @@ class Options(qt.QFormLayout):
 
     def settings(self) -> dict[str, Any]:
         """Return the other settings as keywords of `emdiffuse.restore`."""
-        gaps, defaults = self._fills_gaps, defaults_of(self.instrument)
+        gaps = self._fills_gaps
+        defaults = defaults_of(self.instrument)
         return self.choices.currentData() | {
             "strength": self.strength.value(),
             "instrument": self.instrument,

@@ -92,7 +92,8 @@ def cut_patches(
     restored = [source for source in sources if isinstance(source, RestoredSource)]
     with keeping_blocks(restored, out) if restored else nullcontext(), replaced(out, stores) as partial:
         chosen, candidates = _draw(sources, model)
-        size, lateral = model.patches.size, _lateral_planes(restored) if restored else None
+        size = model.patches.size
+        lateral = _lateral_planes(restored) if restored else None
         logger.info(
             "cutting %d patches of %d x %d pixels, from %d positions", len(chosen), size, size, candidates
         )
@@ -269,9 +270,11 @@ def _draw(sources: list[PatchSource], model: Model) -> tuple[list[Origin], int]:
 def _require_factors(paths: str, origins: list[Origin], model: Model) -> None:
     """Require that every factor has a patch in some dataset."""
     if missing := set(model.factors) - {o.factor for o in origins if o.split == TRAINING}:
-        subject, keys = f"patches of {model.patches.size} x {model.patches.size} pixels", "`patches.size`"
+        subject = f"patches of {model.patches.size} x {model.patches.size} pixels"
+        keys = "`patches.size`"
         if max(missing) > 1:
-            subject, keys = f"gaps of factor {max(missing)}", "`patches.size` or `factor`"
+            subject = f"gaps of factor {max(missing)}"
+            keys = "`patches.size` or `factor`"
         raise DataError(f"{paths}: too small for {subject}; use larger data, or a smaller {keys}")
 
 

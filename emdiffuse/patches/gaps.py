@@ -193,7 +193,8 @@ class GapSource(VolumeSource):
         return ranges
 
     def _grid(self, number: int, factor: int, split: int, left_out: bool = False) -> Iterator[Origin]:
-        settings, lateral = self.model.patches, self.stretch > 1
+        settings = self.model.patches
+        lateral = self.stretch > 1
         chosen = ["zyx".index(axis) for axis in settings.axes]
         if lateral and not left_out:
             axes = [1, 2]
@@ -260,7 +261,8 @@ class GapSource(VolumeSource):
 
     def cut(self, origin: Origin) -> Cut:
         """Return condition (4, H, W), target (D, H, W) and positions (D,); D is that of the deepest gap."""
-        stack, factor = self.stack(origin), origin.factor
+        stack = self.stack(origin)
+        factor = origin.factor
         depth = max(
             len(target_slices(f, window(f, self.model.thicknesses[1]), True)) for f in self.model.factors
         )

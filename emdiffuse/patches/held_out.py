@@ -120,7 +120,8 @@ def _divided(side: slice, longest: int) -> list[slice]:
 
 
 def _write_planes(source: RestoredSource, planes: Images, slices: Images, group: Path) -> None:
-    pixel, intensity = source.pixel, Intensity(low=-1, high=1)
+    pixel = source.pixel
+    intensity = Intensity(low=-1, high=1)
     write_region_image(group / "truth", planes, (pixel,) * 3, intensity=intensity)
     size = (pixel, source.stretch * pixel, pixel)
     write_region_image(group / "slices", slices, size, intensity=intensity, thickness=source.facts.thickness)
@@ -144,7 +145,8 @@ def _write_pair(source: PairSource, field: int, box: Box, group: Path) -> None:
 
 def _write(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:
     """Write a part of an image or a volume, with the intensity range of its slice `z`."""
-    scaling, facts = whole.intensity.at(z), whole.facts
+    scaling = whole.intensity.at(z)
+    facts = whole.facts
     intensity = Intensity(low=scaling.low.item(), high=scaling.high.item(), invert=whole.intensity.invert)
     write_region_image(
         path, values, whole.voxel_size, kind=facts.kind, intensity=intensity, thickness=facts.thickness

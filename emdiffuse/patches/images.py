@@ -112,7 +112,9 @@ class FieldSource(PatchSource):
     def _grids(self) -> Iterator[Grid]:
         """Yield regular grids in the fields, or the region, of each split."""
         settings = self.model.patches
-        size, fraction, margin = settings.size, settings.validation, 2 * settings.context
+        size = settings.size
+        fraction = settings.validation
+        margin = 2 * settings.context
         sites = self.sites()
         training_end, validation_start = training_length(len(set(sites)), fraction, 1, margin)
         for field, site in enumerate(sites):
@@ -168,7 +170,8 @@ class PairSource(FieldSource):
         self.fields = [field for field in self.pairs.fields if not field.excluded]
         if not self.fields:
             raise DataError(f"{path}: every field was excluded by registration; check its quality file")
-        self.count, self.pixel = len(self.fields), self.image(0, "fixed").voxel_size[2]
+        self.count = len(self.fields)
+        self.pixel = self.image(0, "fixed").voxel_size[2]
         self.made = require_made(self.facts, path)
         degraded = self.facts.degraded or {}
         neighbours = degraded.get("every") == 1 and len(self.fields) == len(self.pairs.fields)

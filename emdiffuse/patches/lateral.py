@@ -92,7 +92,8 @@ class RestoredSource(GapSource):
 
     def stack(self, origin: Origin) -> Images:
         """Return the planes of a gap, (depth, z, x or y)."""
-        size, patch = self.model.patches.size, self.box(origin)
+        size = self.model.patches.size
+        patch = self.box(origin)
         corner = tuple(slice(side.start, side.start + 1) for side in patch)
         box, path = next(pair for pair in self._restored if overlaps(pair[0], corner))
         slices, rows, columns = relative_to(patch, box)

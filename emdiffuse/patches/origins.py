@@ -102,7 +102,8 @@ class VolumeSource(PatchSource):
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
         super().__init__(path, model, validated)
         self.volume = volume = masked(open_volume(path), tissue_mask)
-        self.facts, self.pixel = volume.facts, volume.voxel_size[2]
+        self.facts = volume.facts
+        self.pixel = volume.voxel_size[2]
         self.made = masked_link(volume.made, volume.tissue_link)
 
     def _read(self, box: Box) -> NDArray[np.float32]:

@@ -59,7 +59,8 @@ class NumberedSlices(Source):
         present = {z: file for z, file in enumerate(slices) if file is not None}
         height, width = canvas_shape(shapes.values())
         large = height * width * first.stored.itemsize > LARGE_SLICE_BYTES
-        self._shapes, self._in_bands = shapes, large and first.block[1:] != first.shape[1:]
+        self._shapes = shapes
+        self._in_bands = large and first.block[1:] != first.shape[1:]
         super().__init__(
             name,
             (len(slices), height, width),

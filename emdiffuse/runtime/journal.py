@@ -38,7 +38,9 @@ from emdiffuse.runtime.threads import in_order
 
 MAX_TASKS = 1024
 """Number of tasks into which a step is cut by default."""
-TASK_VOXELS, MIN_SLICES, MAX_SLICES = 2**32, 64, 512
+TASK_VOXELS = 2**32
+MIN_SLICES = 64
+MAX_SLICES = 512
 """Voxels of a task that works on whole slices, and the limits of its depth: whole shards."""
 Result = TypeVar("Result")
 Share = tuple[int, int]
@@ -200,7 +202,8 @@ class PartialStore:
     def finish(self) -> None:
         """Move the store to its final path."""
         # first away from its records, which must never be applied to the store that it replaces
-        folder, finished = self.path.parent, self.path.parent.with_name("finished")
+        folder = self.path.parent
+        finished = self.path.parent.with_name("finished")
         move(folder, finished, self.out)
         for leftover in list((finished / self.path.name).rglob(TEMPORARY)):  # of killed workers
             leftover.unlink(missing_ok=True)
@@ -222,7 +225,8 @@ def partial_store(
     alone, since they may themselves be late jobs of an earlier run. `builds_on` is the store whose `Memory`
     may be used.
     """
-    out, key = out.resolve(), key[:12]  # paths are short on Windows
+    out = out.resolve()
+    key = key[:12]  # paths are short on Windows
     sibling = out.with_name(short(out.name)) if out.name else out
 
     def is_resumable(work: Path) -> bool:

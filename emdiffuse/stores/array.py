@@ -278,7 +278,8 @@ class Array:
 
     def written(self) -> dict[tuple[int, ...], float]:
         """Return the grid positions of written chunks (or shards), and their times (epoch seconds)."""
-        root, times = self.path / "c", {}
+        root = self.path / "c"
+        times = {}
         for path in _files(root):
             if path.name.isdigit():
                 times[tuple(map(int, path.relative_to(root).parts))] = path.stat().st_mtime

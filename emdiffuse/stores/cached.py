@@ -23,7 +23,9 @@ class UnchangedArray:
     """An array whose reads raise `ReplacedError` once another run has put a new one in its place."""
 
     def __init__(self, array: Array) -> None:
-        self.array, self.shape, self.dtype = array, array.shape, array.dtype
+        self.array = array
+        self.shape = array.shape
+        self.dtype = array.dtype
         self._written = self._written_at()
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
@@ -44,7 +46,9 @@ class CachedArray:
     """
 
     def __init__(self, array: Voxels, cell: Sequence[int], fewest: int = 1) -> None:
-        self.array, self.shape, self.dtype = array, array.shape, array.dtype
+        self.array = array
+        self.shape = array.shape
+        self.dtype = array.dtype
         self.cell = tuple(map(min, cell, array.shape))
         self.capacity = max(CACHE_BYTES // (prod(self.cell) * self.dtype.itemsize), fewest)
         self._cells: Memo[NDArray[Any]] = Memo(self.capacity)

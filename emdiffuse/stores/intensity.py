@@ -154,8 +154,10 @@ def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) ->
     if last < 2:
         return np.stack([np.interp(positions, np.arange(last + 1), ends) for ends in ranges])
     lowest = max(min(int(positions.min()), last - 1) - 2, 0)  # slopes depend on two slices on each side
-    ranges, positions = ranges[:, lowest : int(positions.max()) + 4], positions - lowest
-    last, steps = ranges.shape[1] - 1, np.diff(ranges)
+    ranges = ranges[:, lowest : int(positions.max()) + 4]
+    positions = positions - lowest
+    last = ranges.shape[1] - 1
+    steps = np.diff(ranges)
     before, after = (2 * steps[:, :1] - steps[:, 1:2], 2 * steps[:, -1:] - steps[:, -2:-1])
     steps = np.concatenate([2 * before - steps[:, :1], before, steps, after, 2 * after - steps[:, -1:]], 1)
     roughness = np.abs(np.diff(steps)) + np.abs(steps[:, 1:] + steps[:, :-1]) / 2

@@ -110,7 +110,8 @@ class Step(Record):
 
     def _slice_positions(self) -> tuple[Coordinates, Coordinates]:
         """Return corresponding new and earlier positions along z, continued far beyond both ends."""
-        new, earlier = np.array(self.knots), np.arange(len(self.knots)) / 2 - 0.5
+        new = np.array(self.knots)
+        earlier = np.arange(len(self.knots)) / 2 - 0.5
         far = _FAR * self.scale[0]
         return np.r_[new[0] - _FAR, new, new[-1] + _FAR], np.r_[-0.5 - far, earlier, earlier[-1] + far]
 

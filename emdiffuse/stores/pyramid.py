@@ -79,7 +79,8 @@ class Pyramid:
 
     def _averaged(self, level: int, box: Box) -> NDArray[Any]:
         """Return a box of a level, averaged from the shards below it; blank ones are not decoded."""
-        source, step = self.levels[level - 1], self._step(level)
+        source = self.levels[level - 1]
+        step = self._step(level)
         values = np.empty(shape_of(box), source.dtype)
         for index, shard in cells_in(_finer(box, step, source.shape), source.chunk, source.shape):
             sides = zip(shard, step, strict=True)
@@ -152,12 +153,14 @@ def average_box(source: Any, box: Box, step: tuple[int, ...]) -> NDArray[Any]:
 
 def _average(values: NDArray[Any], step: tuple[int, ...]) -> NDArray[Any]:
     """Average boxes of `step` voxels; at odd ends the last voxel is repeated."""
-    dtype, padding = values.dtype, [(0, -n % s) for n, s in zip(values.shape, step, strict=True)]
+    dtype = values.dtype
+    padding = [(0, -n % s) for n, s in zip(values.shape, step, strict=True)]
     if any(after for _, after in padding):
         values = np.pad(values, padding, mode="edge")
     scale = np.float32(1 / prod(step))
     if dtype.kind == "f":  # the sum of two spikes may be infinite
-        values, scale = values * scale, np.float32(1)
+        values = values * scale
+        scale = np.float32(1)
     wide = np.int16 if dtype.itemsize == 1 else np.float32  # holds sums of eight integers exactly
     values = values.astype(wide, copy=False)
     for axis in np.flatnonzero(np.equal(step, 2)):

@@ -119,7 +119,8 @@ def losses(
                 chunks += [(array, index) for index in np.ndindex(*array.grid) if written(index)]
         if problem is not None:
             lost.append(Loss(node, None, node / METADATA, problem))
-    chunks, threads = chunks[share[0] - 1 :: share[1]], thread_count(8)
+    chunks = chunks[share[0] - 1 :: share[1]]
+    threads = thread_count(8)
     with ThreadPoolExecutor(threads) as pool:
         checked = in_order(pool, lambda chunk: _loss_of(*chunk), chunks, threads)
         lost += filter(None, progress(checked, len(chunks), f"verifying {store}", "chunk"))
@@ -136,7 +137,8 @@ def _loss_of(array: Array, index: Index) -> Loss | None:
 
 def _nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | None]]:
     """Yield a node and the groups and arrays below it, with what is wrong with their metadata."""
-    members, problem = set(expected), None
+    members = set(expected)
+    problem = None
     try:
         metadata = _metadata(path)
     except FileNotFoundError:

@@ -85,7 +85,8 @@ def hide(
     1) of shape (N, *shape).
     """
     count, channels, height, width = condition.shape
-    device, middle = condition.device, channels // 2
+    device = condition.device
+    middle = channels // 2
     arms = to_device(_offsets(cross(spot, max(spot))), device)
     sides = (height, width)
     cells = [CELL_RATIO * (2 * r + 1) for r in spot]

@@ -168,7 +168,8 @@ class Trial:
 def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator[Trial]:
     """Yield a trial for each region that is deep enough; thinned volumes are written into a folder."""
     for number, region in enumerate(regions):
-        volume, path = region.truth, folder / f"{number}.ome.zarr"
+        volume = region.truth
+        path = folder / f"{number}.ome.zarr"
         depth = volume.array.shape[0]
         if region.input is not None:
             yield Trial(_without_size(region.input, 1), volume.array[:, :, :], np.ones((1, 1)))
@@ -191,7 +192,8 @@ def trials_along_z(regions: Sequence[Region], folder: Path) -> Iterator[Trial]:
         if len(slices) < 3 or np.isnan(slices).any():
             continue
         pixel, spacing, _ = region.slices.voxel_size
-        facts, path = region.slices.facts, folder / f"slices_{number}.ome.zarr"
+        facts = region.slices.facts
+        path = folder / f"slices_{number}.ome.zarr"
         size = (spacing, pixel, pixel)
         write_region_image(path, slices, size, intensity=facts.intensity, thickness=facts.thickness)
         yield _leaving_out(open_volume(path), folder / f"left_out_{number}.ome.zarr")
@@ -201,7 +203,8 @@ def scores_of(model: RestorationModel, trials: Sequence[Trial]) -> Scores:
     """Return the scores of a model's default restoration, in units of the range."""
     errors, noise = [], []
     for trial in trials:
-        estimate, span = trial.restore(model, Sampler()), trial.input.intensity.span
+        estimate = trial.restore(model, Sampler())
+        span = trial.input.intensity.span
         squares = np.square((estimate - trial.truth) / span)
         without_noise = squares if trial.denoised is None else np.square((estimate - trial.denoised) / span)
         errors.append(trial.in_blocks(squares))
@@ -230,7 +233,8 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
     errors, variances = [], []
     for row in validation_rows(patches):
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
-        stack, denoised = batch.condition[0], _denoised(model, batch.condition[0])
+        stack = batch.condition[0]
+        denoised = _denoised(model, batch.condition[0])
         errors.append(float((denoised - target[0, 0]).square().mean()))
         if patches.facts.noise and not patches.facts.measured:
             noise = torch.from_numpy(noise_like(target[0, 0].numpy(), patches.facts.noise, row))
@@ -278,7 +282,8 @@ def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
 
 def _thinned(volume: Volume, path: Path, model: Model, factor: int, number: int) -> Trial:
     """Return the trial of an isotropic volume, as `keep_every` would turn it into a dataset."""
-    thickness, stated = model.thicknesses[-1 - number % 2], model.augmentation.disturbances
+    thickness = model.thicknesses[-1 - number % 2]
+    stated = model.augmentation.disturbances
     typical = TYPICAL_SECTIONS if stated and window(factor, thickness) > 1 else None
     disturbances = stated if isinstance(stated, Disturbances) else typical
     keep_every(volume.path, factor, path, "held_out", thickness, disturbances=disturbances)
@@ -311,7 +316,8 @@ def _against_slices(trial: Trial, slices: Volume) -> Trial:
     grid = SliceGrid(slices.array.shape[1], spacing, thickness=_thickness(slices))
     nearest = [grid.nearest(z) for z in range(grid.length)]
     weights = _slice_weights(grid, nearest, grid.length)
-    planes, denoised = slices.array[:, :, :], weights @ trial.truth
+    planes = slices.array[:, :, :]
+    denoised = weights @ trial.truth
     measured = planes[trial.weights.argmax(1)][:, nearest]
     # what the restoration removed includes coarse grain, but is nothing if it kept the slices
     noise = max(_noise_variance(planes.swapaxes(0, 1)), float(np.nanmean((measured - denoised) ** 2)))

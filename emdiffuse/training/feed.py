@@ -93,7 +93,9 @@ def draw_batch(
         else:
             condition, target = map(torch.from_numpy, patches.read(rows))
         batch = _batch(patches, rows, condition)
-    condition, shape, settings = batch.condition, batch.condition.shape[1:], model.augmentation
+    condition = batch.condition
+    shape = batch.condition.shape[1:]
+    settings = model.augmentation
 
     def draws(stream: int, device: torch.device | str = condition.device) -> Draws:
         return Draws(seed_of(training.seed, step, stream), training.batch, torch.from_numpy(slots), device)

@@ -125,7 +125,8 @@ def orthogonal(gradients: Tensor) -> Tensor:
     matrix = matrix.mT if tall else matrix
     matrix = matrix / (torch.linalg.matrix_norm(matrix, keepdim=True) + 1e-12)
     with arithmetic(matrix.device):
-        gram, identity = matrix @ matrix.mT, torch.eye(matrix.shape[1], device=matrix.device)
+        gram = matrix @ matrix.mT
+        identity = torch.eye(matrix.shape[1], device=matrix.device)
         result = identity
         for a, b, c in NEWTON_SCHULZ:
             factor = torch.baddbmm(gram, gram, gram, beta=b, alpha=c).add_(identity, alpha=a)

@@ -136,7 +136,8 @@ def _exchange_errors(ranks: Ranks) -> Iterator[None]:
     try:
         yield
     except RuntimeError as error:
-        text, process = " ".join(str(error).split()), f"process {ranks.rank + 1} of {ranks.size}"
+        text = " ".join(str(error).split())
+        process = f"process {ranks.rank + 1} of {ranks.size}"
         if not isinstance(error, dist.DistError) and not _BACKEND.search(text):
             raise
         if _PEER_ENDED.search(text):

@@ -77,7 +77,9 @@ def round_links(model: Model, name: str, patches: Link, experiment: Path) -> lis
         earlier = links(recorded.settings)
         if recorded.hash in _hashes(earlier):
             return earlier
-    current, earlier, run = links(), links(model.model_dump(mode="json")), experiment / "run"
+    current = links()
+    earlier = links(model.model_dump(mode="json"))
+    run = experiment / "run"
     unrecorded = earlier != current and not (run / SETTINGS_FILE).exists()  # as the first versions left it
     return (
         earlier if unrecorded and checkpoints.identity_of(run / "state.pt") in _hashes(earlier) else current
@@ -95,7 +97,8 @@ def record_settings(run: Path, first_round: Link) -> None:
 
 def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> str | None:
     """Return the version of a shipped starting model with which this training began in a folder, if any."""
-    initial, run = model.training.init_from or "", experiment / "run"
+    initial = model.training.init_from or ""
+    run = experiment / "run"
     if not versions(initial):
         return None
 

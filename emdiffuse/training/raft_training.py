@@ -209,12 +209,16 @@ def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> 
     average = copy.deepcopy(network).eval()
     optimizer = torch.optim.AdamW(network.parameters(), lr=recipe.rate, weight_decay=1e-5)
     stateful: dict[str, Any] = {"network": network, "average": average, "optimizer": optimizer}
-    step, seconds, allowed, losses = 0, 0.0, 60 * recipe.minutes, []
+    step = 0
+    seconds = 0.0
+    allowed = 60 * recipe.minutes
+    losses = []
     if (saved := checkpoints.read(checkpoint, identity)) is not None:
         for name, part in stateful.items():
             part.load_state_dict(saved[name])
         step, seconds = saved["step"], saved["seconds"]
-    began, reported = time.monotonic() - seconds, seconds
+    began = time.monotonic() - seconds
+    reported = seconds
     while (progress := seconds / allowed) < 1:
         rng = np.random.default_rng((recipe.seed, 1, step))
         strength = min(1.0, 0.25 + 2.25 * progress)  # full strength after a third of the time
@@ -234,7 +238,8 @@ def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> 
                 "step %d, %.0f min: loss %.3f; validation: error %.3f px, %.3f px without registration",
                 *(step, seconds / 60, np.mean(losses), *validate(average, held_out, recipe)),
             )
-            reported, losses = seconds, []
+            reported = seconds
+            losses = []
     return average
 
 

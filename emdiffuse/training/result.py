@@ -94,18 +94,21 @@ def finish(run: Run, best: Path) -> None:
     if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
         raise DataError(f"{run.folder.parent}: the weights are not finite; lower `training.learning_rate`")
     network = state.average
-    description, choice = _description(run), None
+    description = _description(run)
+    choice = None
     sources = description.sources  # a description that is read back lacks a long list of them
     if start := state.start:
         logger.info("%s: comparing it with the starting model on the held-out data", name)
     work = run.folder / "comparison"
-    shipped, shortfall = model_folder(shipped_model_for(model.task)), None
+    shipped = model_folder(shipped_model_for(model.task))
+    shortfall = None
     remove(work)  # of a run that was killed here
     with filtered(lambda record: False):  # the messages would be about temporary files
         if start:
             description, choice = _Comparison(start, model, patches, work).choose(network, description)
             if not choice.trained:
-                network, description = start.network, _as_starting_model(description, start.description)
+                network = start.network
+                description = _as_starting_model(description, start.description)
         same = start is not None and model_link(start.directory).hash == model_link(shipped).hash
         if not same or description.zoom:
             rival = RestorationModel.load(shipped, str(run.ranks.device))
@@ -261,7 +264,10 @@ def _as_starting_model(trained: Description, start: Description) -> Description:
 
 def _description(run: Run) -> Description:
     """Return the description of the trained weights."""
-    model, patches, state, provenance = run.model, run.patches, run.state, run.rounds[-1]
+    model = run.model
+    patches = run.patches
+    state = run.state
+    provenance = run.rounds[-1]
     native = isinstance(state.network, NativeNetwork)
     zoom, init_from = patches.facts.zoom, model.training.init_from
     start = read_description(model_folder(init_from)) if init_from else None

@@ -60,7 +60,8 @@ def open_run(
     require_cut_for(patches, model)
     patches_link = require_made(patches.facts, store)
     model = pin_starting_model(model, name, patches_link, experiment)
-    initial, folder = model.training.init_from, experiment / "run"
+    initial = model.training.init_from
+    folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])
     folder.mkdir(parents=True, exist_ok=True)
     with (
@@ -101,7 +102,9 @@ class Run:
 
     def resume(self) -> None:
         """Load the latest saved state of the same settings and data, if there is one."""
-        state, ranks, identities = self.state, self.ranks, [link.hash for link in self.rounds]
+        state = self.state
+        ranks = self.ranks
+        identities = [link.hash for link in self.rounds]
         self.round = int(ranks.gather(latest_round(self.folder, identities) if ranks.first else 0)[0][0])
         resume(self.folder, identities[self.round], state)
         if ranks.first:
@@ -145,7 +148,9 @@ class Run:
         losses, signals, seconds = zip(
             *self.ranks.gather(own, self.stop.number, time.monotonic() - self._begin), strict=True
         )
-        loss, self._signal, self._seconds = sum(losses) / self.ranks.size, int(max(signals)), seconds[0]
+        loss = sum(losses) / self.ranks.size
+        self._signal = int(max(signals))
+        self._seconds = seconds[0]
         if not math.isfinite(loss):
             self._fail(loss)
         return loss
@@ -154,7 +159,8 @@ class Run:
         """Record a finished step."""
         state = self.state
         state.losses.append(loss)
-        state.step, state.seconds = state.step + 1, self._seconds
+        state.step = state.step + 1
+        state.seconds = self._seconds
         if self.board and (state.step % LOSS_EVERY == 0 or state.step in (1, self._last_step)):
             self.board.add_scalar("loss", np.mean(state.losses[-LOSS_EVERY:]), state.step)
 
@@ -211,12 +217,15 @@ class Run:
     def _steps_of_round(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """Yield the steps of the current round until they are used up, or another limit is reached."""
         state, ranks, training, limit = self.state, self.ranks, self._training, self._last_step
-        (first_step, first_second), allowed = state.round_starts[-1], 60 * (training.minutes or math.inf)
+        (first_step, first_second) = state.round_starts[-1]
+        allowed = 60 * (training.minutes or math.inf)
         examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
         if state.step < limit:  # the first examples may need an upload, which is not training time
             examples = chain([next(examples)], examples)
-        self._begin, self._saved = time.monotonic() - state.seconds, time.monotonic()
-        steps, seconds = range(state.step, limit), state.seconds - first_second
+        self._begin = time.monotonic() - state.seconds
+        self._saved = time.monotonic()
+        steps = range(state.step, limit)
+        seconds = state.seconds - first_second
         bar = progress(steps, limit, "training", "step", state.step, allowed - seconds, self.status)
         timing = Timing(training, limit, seconds)
         self.stop_reason = f"all {limit} steps were completed"
@@ -236,7 +245,9 @@ class Run:
 
     def _fail(self, loss: float) -> None:
         """Save the state before a step whose loss is not finite, list the patches of its batch, and raise."""
-        state, patches, batch = self.state, self.patches, self.folder / "failed_batch.json"
+        state = self.state
+        patches = self.patches
+        batch = self.folder / "failed_batch.json"
         self._save()
         if self.ranks.first and not self.model.examples:
             rows = patches.origins[batch_rows(patches, self.model.training, state.step)].tolist()

@@ -76,7 +76,8 @@ def training_request(
     resources: Mapping[str, Any], settings: Mapping[str, Any], threads: int
 ) -> dict[str, Any]:
     """Translate a rule's resources and the `settings` of Snakemake's plugin to `submission.Resources`."""
-    get, gpus = resources.get, gpu_count(resources)
+    get = resources.get
+    gpus = gpu_count(resources)
     accounts = str(get("slurm_account", "")).replace(",", " ").split()
     texts = {
         "partition": get("slurm_partition"),
@@ -119,7 +120,8 @@ def sbatch_options(text: str) -> dict[str, str | bool]:
         if word.startswith("--") and name:
             options[name], awaiting = value if equals else True, "" if equals else name
         elif awaiting and not word.startswith("-"):
-            options[awaiting], awaiting = word, ""
+            options[awaiting] = word
+            awaiting = ""
         else:
             raise ConfigError(f"slurm_extra: '{word}' is not of the form --name=value")
     return options

@@ -230,7 +230,9 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
 
     label = f"job {job} ({work.job_name})"
     result = JobPaths(work.run / "slurm", job, 0).result_pickle
-    begin, last_poll, failed_at = time.monotonic(), -POLL_SECONDS, 0.0
+    begin = time.monotonic()
+    last_poll = -POLL_SECONDS
+    failed_at = 0.0
     last: JobState | None = None
     running: JobState | None = None  # last state seen running
     while not result.exists():

@@ -79,7 +79,8 @@ class UncertaintyRound(Run):
             new_optimizer(network, training),
             *autocast_for(device, training.precision, training=True),
         )
-        folder, link = run.folder / "uncertainty", model_link(mean.directory)
+        folder = run.folder / "uncertainty"
+        link = model_link(mean.directory)
         folder.mkdir(exist_ok=True)
         resume(folder, link.hash, state)
         run.ranks.share_weights(network)
@@ -119,7 +120,8 @@ class UncertaintyRound(Run):
 
     def _scaling(self, folder: Path) -> float:
         """Return the factor that the map of a model needs on the held-out regions, and remove its folder."""
-        model, ratios = RestorationModel.load(folder, str(self.ranks.device)), [np.empty(0)]
+        model = RestorationModel.load(folder, str(self.ranks.device))
+        ratios = [np.empty(0)]
         with filtered(lambda record: False):  # the messages would be about temporary files
             for trial in trials_of(read_regions(self.patches.path), self.model, folder / "regions"):
                 restored, deviation = trial.outputs(model, Sampler(uncertainty=True))

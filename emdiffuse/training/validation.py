@@ -98,7 +98,8 @@ def validate(
     if model is None:
         state.stale += 1
         if score(entry) > state.best:
-            state.best, state.stale = score(entry), 0
+            state.best = score(entry)
+            state.stale = 0
             checkpoints.write(run / "best.pt", state.average.state_dict())
 
 

@@ -84,7 +84,8 @@ def show(
     with viewer.txn() as state:
         for number, layer in enumerate(layers):
             units = ["nm" if unit == "nanometer" else "" for unit in layer["units"]]
-            names, on_error = "tczyx"[-len(units) :], partial(_set_status, viewer, "reading")
+            names = "tczyx"[-len(units) :]
+            on_error = partial(_set_status, viewer, "reading")
             volume = Levels(layer["data"], layer["scale"], units, names, layer["translate"], on_error)
             if number == 0:
                 state.dimensions = _axes(volume)
@@ -140,7 +141,8 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
 
 def _inner_slices(raw: Levels) -> list[Levels]:
     """Return a scan without its first and last slice, whose thick voxels would protrude from the result."""
-    array, (z, y, x) = raw.levels[0], raw.position
+    array = raw.levels[0]
+    (z, y, x) = raw.position
     if array.shape[0] < 3:
         return []
     inner = LazyVoxels(

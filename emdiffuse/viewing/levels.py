@@ -63,8 +63,11 @@ class Levels(neuroglancer.LocalVolume):
         position: Sequence[float] | None = None,
         on_error: Callable[[str], object] = lambda reason: None,
     ) -> None:
-        self.levels, self.voxel_size, finest = levels, voxel_size, levels[0].shape
-        self.position, self.on_error = position or [0.0] * len(finest), on_error
+        self.levels = levels
+        self.voxel_size = voxel_size
+        finest = levels[0].shape
+        self.position = position or [0.0] * len(finest)
+        self.on_error = on_error
         stored = np.dtype(levels[0].dtype).name
         if stored not in DTYPES:
             raise DataError(f"values of type {stored} cannot be shown; convert them to float32")
@@ -165,7 +168,8 @@ def refresh(copies: Sequence[LiveLevels]) -> None:
     """
     requested: list[Box] = []
     for copy in copies:
-        count, copy.requested = len(copy.requested), []
+        count = len(copy.requested)
+        copy.requested = []
         copy.invalidate()
         deadline = time.monotonic() + RELOAD_TIMEOUT
         while len(copy.requested) < count and time.monotonic() < deadline:

@@ -62,14 +62,18 @@ class LiveView:
     """
 
     def __init__(self, volume: RestoredVolume, output: str = "restored") -> None:
-        self.volume, self.output, self.shape = volume, output, volume.plan.shape
+        self.volume = volume
+        self.output = output
+        self.shape = volume.plan.shape
         self.dtype = volume.source.header.array.dtype if output == "restored" else np.dtype(np.float32)
         self.centre: Callable[[], Sequence[float]] = lambda: [n / 2 for n in self.shape]
         self.on_change: Callable[[], object] = lambda: None
         self._part_shape = (ceil(volume.plan.grid.z.factor), PART_SIZE, PART_SIZE)
         self._visible: dict[Bounds, ViewRegion] = {}
         self._threads: Counter[tuple[Any, ...]] = Counter()
-        self._error, self._dirty, self._condition = "", False, threading.Condition()
+        self._error = ""
+        self._dirty = False
+        self._condition = threading.Condition()
         _OPEN_VIEWS.add(self)
 
     def request(self, box: Box, timeout: float) -> NDArray[Any]:
@@ -153,7 +157,10 @@ class LiveView:
                 part.claimed = True
             values, final = self._compute(part, preview)
             with self._condition:
-                part.values, part.final, part.claimed, self._dirty = values, final, final, True
+                part.values = values
+                part.final = final
+                part.claimed = final
+                self._dirty = True
                 self._condition.notify_all()
                 self._spawn(self._redraw)
                 if not final:

@@ -285,7 +285,8 @@ def _intensity_range(voxels: Voxels) -> tuple[float, float]:
     """Return the smallest and the largest value, or percentiles if dead or hot pixels set these."""
     boxes = boxes_of(voxels.shape)
     random = np.random.default_rng(0)
-    lowest, highest = np.inf, -np.inf
+    lowest = np.inf
+    highest = -np.inf
     samples = []
     for box in progress(boxes, len(boxes), "range of intensities", "part"):
         values = np.asarray(voxels[box])

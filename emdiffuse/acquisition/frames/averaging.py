@@ -231,12 +231,15 @@ def _find_coarse_pattern(frames: _Frames, fits: dict[int, _Fit], mean: Image) ->
 def _align(frames: _Frames, numbers: Sequence[int], anchor: int) -> tuple[dict[int, _Fit], _WeightedMean]:
     """Fit each frame to the mean of those before it; return the fits that succeeded, and the plain mean."""
     image, mask = frames.read(anchor)
-    fits, mean = {anchor: _Fit()}, _WeightedMean(image)
+    fits = {anchor: _Fit()}
+    mean = _WeightedMean(image)
     mean.add(image, mask)
-    first, expected = image, STATIONARY.shift
+    first = image
+    expected = STATIONARY.shift
     others = sorted(set(numbers) - {anchor}, key=lambda number: (number < anchor, number))
     for number in progress(others, len(others), "aligning frames", "frame"):
-        template, (frame, measured) = mean.image, frames.read(number)
+        template = mean.image
+        (frame, measured) = frames.read(number)
         if frames.patterned:  # the mean holds shifted copies of the pattern, so it cannot be the template
             coarse = frames.coarse_pattern
             shift = coarse.shift(first, frame) if coarse else find_shift_beside_pattern(first, frame)

@@ -120,7 +120,8 @@ class _Band:
     """The compared frequencies (2, N) of the central field of frames, in radians per pixel."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
-        self.box, self.shape = central_box(shape, SIDE), [min(side, SIDE) for side in shape]
+        self.box = central_box(shape, SIDE)
+        self.shape = [min(side, SIDE) for side in shape]
         grid = np.stack(
             np.broadcast_arrays(np.fft.fftfreq(self.shape[0])[:, None], np.fft.rfftfreq(self.shape[1]))
         )

@@ -82,7 +82,10 @@ class AveragedFrames(_Combination):
         self.shape = self.block = (1, *self.shape[1:])
         self.placement = self.placement.of_one_slice()
         self.voxel_size = self.voxel_size and (None, *self.voxel_size[1:])
-        self.flat, self.frames, self.interval, self.missing = True, False, None, ()
+        self.flat = True
+        self.frames = False
+        self.interval = None
+        self.missing = ()
         self.altered += f"frames averaged {hashlib.sha256(self._image.tobytes()).hexdigest()[:16]} "
 
     def _select(self, count: int, reading: Reading) -> list[int]:

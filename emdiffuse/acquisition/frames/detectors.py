@@ -27,7 +27,9 @@ SCALES = (1.0, 2.0, 4.0)
 WINDOW = 5.0
 """Sigma, in pixels, of the window in which detectors are compared."""
 TRUNCATE = 3.0
-FEATURE_WINDOWS, AGREES, DISAGREES = (2.0, 2.0, 3.0), 2.5, 4.0
+FEATURE_WINDOWS = (2.0, 2.0, 3.0)
+AGREES = 2.5
+DISAGREES = 4.0
 """Sigmas of the windows, per band, in which small features are looked for; and the energy of the difference,
 relative to that of its noise, at which the weight starts to fall and at which it is zero."""
 SPREAD = 3

@@ -74,7 +74,8 @@ class PixelNorm(nn.Module):
         """Normalise (N, C, H, W) to unit mean square, then apply any scale and shift (N, C, 1, 1)."""
         length = torch.linalg.vector_norm(x, dim=1, keepdim=True, dtype=torch.float32)
         h = x * torch.rsqrt(length.square() / x.shape[1] + 1e-6)
-        weight, out = self.weight[:, None, None], None if torch.is_grad_enabled() else h
+        weight = self.weight[:, None, None]
+        out = None if torch.is_grad_enabled() else h
         if modulation is None:
             return torch.mul(h, weight, out=out)
         scale, shift = modulation

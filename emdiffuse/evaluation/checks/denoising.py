@@ -397,7 +397,8 @@ def _weakening_ends(removals: Sequence[Removal], sigma: float | None = None) -> 
     """Return the loss of fine structure for the strongest and the weakest noise that is plausible."""
     if sigma is None and (scans := [removal.second for removal in removals if removal.second]):
         return [weakening(scans)] * 2
-    after, before = _responses(removals, sigma), [removal.unchanged for removal in removals]
+    after = _responses(removals, sigma)
+    before = [removal.unchanged for removal in removals]
     return [
         1 - _structure(removals, after, strong) / max(_structure(removals, before, strong), 1e-30)
         for strong in (True, False)

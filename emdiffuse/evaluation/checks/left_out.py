@@ -109,7 +109,8 @@ def compare_with_interpolation(
         key=lambda choice: float(np.mean((smoothed(images[choice[0]], choice[1]) - measured)[inner] ** 2)),
     )
     images["smoothed"] = smoothed(images[kind], sigma)
-    measured, images = measured[inner], {name: image[inner] for name, image in images.items()}
+    measured = measured[inner]
+    images = {name: image[inner] for name, image in images.items()}
     errors = {name: _blocks((image - measured) ** 2) for name, image in images.items()}
     sign = -1 if volume.intensity.invert else 1  # membranes must be dark
     overlaps = {name: 100 * membrane_overlap(sign * image, sign * measured) for name, image in images.items()}
@@ -130,7 +131,8 @@ def side_view(
     top = max((y.start + y.stop - ROWS) // 2, y.start)
     slices = volume.array[(slice(first, last + 1), slice(top, min(top + ROWS, y.stop)), x)]
     grid = SliceGrid(len(slices), factor, thickness=Fraction(volume.facts.thickness).limit_denominator(1000))
-    zs, (kind, sigma) = range(grid.length), place.smoothing if baseline == "smoothed" else (baseline, 0)
+    zs = range(grid.length)
+    (kind, sigma) = place.smoothing if baseline == "smoothed" else (baseline, 0)
     sigma /= 2  # it was tuned on gaps that are twice as wide
     interpolated = interpolate(slices.astype(np.float32), grid, zs, kind)
     volumes = {
@@ -150,7 +152,8 @@ def _halves(count: int) -> list[slice]:
 
 def _present(numbers: range, volume: Volume) -> list[int]:
     """Return the numbers of slices up to the first that a volume lacks."""
-    count, missing = volume.array.shape[0], volume.facts.missing
+    count = volume.array.shape[0]
+    missing = volume.facts.missing
     return list(takewhile(lambda z: 0 <= z < count and z not in missing, numbers))
 
 

@@ -35,7 +35,8 @@ class Panel(NamedTuple):
 
 def left_out_row(comparison: LeftOutSlice, baseline: str, title: str) -> list[Panel]:
     """Return a left-out slice beside its interpolation, and its restoration under a `title`."""
-    errors, limits = comparison.errors["restored"], display_range(comparison.measured)
+    errors = comparison.errors["restored"]
+    limits = display_range(comparison.measured)
     worst = np.argsort(errors, axis=None)[-MARKED:] if errors.size > MARKED else ()
     blocks = (divmod(int(index), errors.shape[1]) for index in worst)
     marks = [(row * BLOCK, column * BLOCK) for row, column in blocks]
@@ -58,7 +59,8 @@ def denoised_row(
     title: str, scan: NDArray[Any], restored: NDArray[Any], sigma: float, model: str
 ) -> list[Panel]:
     """Return a scan beside a Gaussian filter of it, its restoration, and what that removed."""
-    limits, spread = display_range(scan), 3 * float(np.std(scan - restored))
+    limits = display_range(scan)
+    spread = 3 * float(np.std(scan - restored))
     return [
         Panel(title, scan, limits),
         Panel(f"Gaussian filter (sigma = {significant(sigma)} pixels)", gaussian_filter(scan, sigma), limits),

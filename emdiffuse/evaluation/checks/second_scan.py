@@ -43,7 +43,8 @@ def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) ->
     """Compare two scans (y, x) of one field, and their restorations."""
     from skimage.registration import phase_cross_correlation
 
-    fine, size = fine_structure(second), first.shape
+    fine = fine_structure(second)
+    size = first.shape
     shift, _, _ = phase_cross_correlation(*restored, upsample_factor=10, normalization=None)
     return SecondScan(
         shift=(float(shift[0]), float(shift[1])),

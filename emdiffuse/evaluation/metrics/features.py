@@ -112,7 +112,8 @@ Features = tuple[NDArray[np.float32], NDArray[np.float32]]
 def fsim_features(image: Image, data_range: float) -> Features:
     """Return FSIM's two features of a plane: phase congruency, and gradient magnitude (Scharr)."""
     plane = image.astype(np.float32) * np.float32(255 / data_range)
-    smooth, slope = np.array([3, 10, 3], np.float32) / 16, np.array([1, 0, -1], np.float32)
+    smooth = np.array([3, 10, 3], np.float32) / 16
+    slope = np.array([1, 0, -1], np.float32)
     # as in the reference code, a plane is black beyond its edges
     along_x = cv2.sepFilter2D(plane, cv2.CV_32F, slope, smooth, borderType=cv2.BORDER_CONSTANT)
     along_y = cv2.sepFilter2D(plane, cv2.CV_32F, smooth, slope, borderType=cv2.BORDER_CONSTANT)

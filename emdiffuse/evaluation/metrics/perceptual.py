@@ -102,7 +102,8 @@ class Perceptual(Metric):
             return
         scale = (self.setting.low, self.setting.data_range)
         for row in block.costly:
-            index, size = block.places[0][row], ours.planes[row].size
+            index = block.places[0][row]
+            size = ours.planes[row].size
             self.sums["distance"][index] += (
                 self.network.distance(ours.plane(row), truth.plane(row), *scale) * size
             )

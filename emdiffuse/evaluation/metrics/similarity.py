@@ -142,7 +142,8 @@ def _over_scales(a: Map, b: Map, finest: Terms, centre: float, data_range: float
     """Return MS-SSIM of two centred planes, given the terms of SSIM at the finest scale."""
     window = 2 * MARGIN + 1
     count = max(1, sum(min(a.shape) >> scale >= window for scale in range(len(SCALE_WEIGHTS))))
-    factors, terms = [], finest
+    factors = []
+    terms = finest
     for scale in range(count):
         if scale:
             a, b = _halved(a), _halved(b)
@@ -206,7 +207,8 @@ class Similarity(Metric):
         """Add MS-SSIM of a tile, reusing its SSIM as the finest scale."""
         _, y, x = block.own
         finest = (terms[0][y, x], terms[1][y, x])
-        index, size = block.places[0][row], image.size
+        index = block.places[0][row]
+        size = image.size
         value = _over_scales(image, truth, finest, self.setting.centre, self.setting.data_range)
         self.sums["scales"][index] += value * size
         self.sums["voxels"][index] += size

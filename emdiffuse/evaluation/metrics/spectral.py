@@ -246,7 +246,8 @@ def _peaks(curves: Map) -> NDArray[np.int64]:
     rows, indices = np.arange(len(curves)), np.arange(curves.shape[1])
     peaks, end = np.zeros(len(curves), np.int64), np.full(len(curves), curves.shape[1])
     while len(rows):
-        remaining, within = curves[rows], indices < end[rows, None]
+        remaining = curves[rows]
+        within = indices < end[rows, None]
         peak = np.where(within, remaining, -np.inf).argmax(axis=1)
         lowest = np.where(within & (indices >= peak[:, None]), remaining, np.inf).min(axis=1)
         falls = remaining[np.arange(len(rows)), peak] - lowest >= _FALL
@@ -312,7 +313,8 @@ class Resolution(Metric):
 
     def score(self) -> Scores:
         """Return resolutions and fine detail in xy, and shell correlation of blocks."""
-        voxel, rings = self.setting.voxel, self.sums["rings"]
+        voxel = self.setting.voxel
+        rings = self.sums["rings"]
         scores: Scores = {
             "xy": {
                 "frc_resolution": voxel * _resolutions(rings),
@@ -327,7 +329,8 @@ class Resolution(Metric):
 
 def _reference(truth: Piece) -> list[tuple[Spectrum, Map, float]]:
     """Return the spectrum of each plane, its power ring by ring, and its power at high frequencies."""
-    shape, spectra = truth.planes.shape[1:], map(spectrum, truth.planes)
+    shape = truth.planes.shape[1:]
+    spectra = map(spectrum, truth.planes)
     return [(one, _power_sums(one, shape), high_frequency_power(one, shape)) for one in spectra]
 
 

@@ -82,7 +82,8 @@ def procedure_shown(config: Config, item: Restoration, view: View) -> Procedure:
 
 def origin_of(name: str, model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
     """Say how the model in a folder was trained, or that its training has changed nothing."""
-    start, data = model.training.init_from, listed(model.datasets)
+    start = model.training.init_from
+    data = listed(model.datasets)
     if not start:
         return f"The model {name} was trained on {data}."
     if metrics.get("outlook", {}).get("kept_step") != 0:

@@ -99,7 +99,8 @@ def _finding(row: dict[str, Any]) -> Finding:
     """Return what is known about a restoration. One that repeats the shipped model's is no new evidence."""
     if row["repeats"]:
         return Finding("is", "are", "identical to that of the shipped model")
-    test, outcome = row["result"].get("kind"), row["outcome"]
+    test = row["result"].get("kind")
+    outcome = row["outcome"]
     if test == "left-out slices" and outcome in ON_LEFT_OUT_SLICES:
         return Finding("predicts", "predict", f"left-out slices {ON_LEFT_OUT_SLICES[outcome]}")
     if test == "removed noise" and outcome in ON_REMOVED_NOISE:

@@ -131,7 +131,9 @@ def _details(
     config: Config, item: Restoration, results: Path, row: dict[str, Any], view: View, budget: int
 ) -> dict[str, Any]:
     """Return the section of one restoration, with images of at most `budget` bytes."""
-    result, facts, used = row["result"], view.facts, 0
+    result = row["result"]
+    facts = view.facts
+    used = 0
     section: dict[str, Any] = {}
     if "best" in result:
         scores = [read_evaluation(results, other) for other in config.beside(item)]
@@ -182,10 +184,13 @@ def _decided_steps(item: Restoration, results: Path) -> tuple[str, ...]:
 
 def _sentences(config: Config, item: Restoration, view: View) -> list[str]:
     """Return a few sentences on what was done."""
-    model, truth, source = config.models[item.model], config.truth(item), view.volumes["input"]
+    model = config.models[item.model]
+    truth = config.truth(item)
+    source = view.volumes["input"]
     name = model_name(config, item.model) if model.weights else item.model
     means = f"the model {name} (task {model.task}), {model_origin(model)}"
-    (depth, _, lateral), unseen = source.voxel_size, _unseen(item, model)
+    (depth, _, lateral) = source.voxel_size
+    unseen = _unseen(item, model)
     if isinstance(view.grid, ImageStack):
         done = f"({plural(view.grid.length, 'image')} with pixels of {lateral:.4g} nm) was restored"
         clean = "the clean images of these pairs" if truth == item.dataset else truth
@@ -277,7 +282,8 @@ def hatched(view: View) -> NDArray[np.float32] | None:
     facts = view.facts.empty
     if facts is None:
         return None
-    z, (_, rows, columns) = view.middle[0], view.box
+    z = view.middle[0]
+    (_, rows, columns) = view.box
     y, x = (np.array(side) // facts.block for side in (rows, columns))  # the block of each pixel
     layer = open_volume(view.volumes["restored"].path / EMPTY_LAYER).array
     blocks = layer[z : z + 1, int(y[0]) : int(y[-1]) + 1, int(x[0]) : int(x[-1]) + 1][0]

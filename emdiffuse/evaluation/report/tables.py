@@ -75,9 +75,11 @@ def _column(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, C
         cell = cells[name] = {"mean": "\u2013", "interval": "", "best": False}
         mean = value.get("mean")
         if mean is None and value.get("identical"):
-            cell["mean"], ranks[name] = "identical", math.inf
+            cell["mean"] = "identical"
+            ranks[name] = math.inf
         elif mean is not None:
-            cell["mean"], ranks[name] = f"{mean:.{digits}f}", direction * float(f"{mean:.{digits}f}")
+            cell["mean"] = f"{mean:.{digits}f}"
+            ranks[name] = direction * float(f"{mean:.{digits}f}")
         if value.get("low") is not None:
             cell["interval"] = f"{value['low']:.{digits}f} to {value['high']:.{digits}f}"
     for name, rank in ranks.items():

@@ -69,7 +69,8 @@ def verdict(evaluation: dict[str, Any]) -> str:
 
 def surpassing(evaluation: dict[str, Any]) -> str:
     """Return the methods with a higher printed mean in xy than the restoration, and in which metric."""
-    methods, winners = evaluation["methods"], []
+    methods = evaluation["methods"]
+    winners = []
     for method in methods:
         better = []
         for measure, name in MEASURES.items():

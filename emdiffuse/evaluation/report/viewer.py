@@ -107,9 +107,11 @@ def _encode_stacks(
 ) -> tuple[dict[str, Any], float]:
     """Return each stack as one compressed sheet of slices, and the largest error of the compression."""
     sheets = [sheet(stack, _columns(*stack.shape)) for stack in stacks.values()]
-    encoded, errors = {}, []
+    encoded = {}
+    errors = []
     for (name, stack), original, image in zip(stacks.items(), sheets, encode(sheets, budget), strict=True):
-        (low, high), columns = spans[name], _columns(*stack.shape)
+        (low, high) = spans[name]
+        columns = _columns(*stack.shape)
         encoded[name] = {"image": image, "low": low, "high": high, "slices": len(stack), "columns": columns}
         errors.append(_error(image, original) * (high - low) / 255)
     return encoded, max(errors)

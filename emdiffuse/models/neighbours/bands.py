@@ -85,7 +85,8 @@ class _CosineTransform:
     """
 
     def __init__(self, length: int, device: torch.device) -> None:
-        self.length, k = length, np.arange(length // 2 + 1)
+        self.length = length
+        k = np.arange(length // 2 + 1)
         twiddle = np.exp(-0.5j * np.pi * k / length) * np.sqrt(np.where(k, 2, 1) / length)
         order = np.concatenate([np.arange(0, length, 2), np.arange(1, length, 2)[::-1]])
         self._twiddle, self._untwiddle, self._order, self._unorder = (

@@ -47,7 +47,8 @@ class StackCovariance:
 
     def __init__(self, stack: Tensor | Floats) -> None:
         stack = as_tensor(stack)
-        self.image, self.bands = stack[0], bands_of(tuple(stack.shape[1:]), stack.device)
+        self.image = stack[0]
+        self.bands = bands_of(tuple(stack.shape[1:]), stack.device)
         spectra = self.bands.spectra(stack)
         covariance = self.bands.covariances(spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
@@ -72,7 +73,8 @@ class StackCovariance:
         share, and include tissue that changes quickly. The covariance of a slice with what a denoiser removes
         is exact for the posterior mean, but includes fine tissue that the denoiser does not know.
         """
-        power, unpredictable = self.covariance[:, 0, 0], 1 / self.precision[:, 0, 0]
+        power = self.covariance[:, 0, 0]
+        unpredictable = 1 / self.precision[:, 0, 0]
         correlation = _correlation(self.covariance)
         eigenvalues = np.linalg.eigvalsh(correlation) * (power / unpredictable)[:, None]
         ranked = np.sort(np.hstack([np.zeros((len(power), 3)), np.abs(correlation[:, 0, 1:])]))
@@ -126,7 +128,8 @@ def _unmixed(covariance: Floats) -> list[int]:
     correlation, kept = _correlation(covariance[DIAGONAL]), list(range(covariance.shape[1]))
     while True:
         unpredictable = 1 / np.einsum("bnn->bn", np.linalg.inv(correlation[:, kept][:, :, kept]))
-        (band, worst), finest = divmod(int(unpredictable.argmin()), len(kept)), unpredictable[-1]
+        (band, worst) = divmod(int(unpredictable.argmin()), len(kept))
+        finest = unpredictable[-1]
         if unpredictable.min() < MIXED and worst == 0:
             likeness = np.abs(correlation[band, 0, kept[1:]])
             kept = [0, *np.compress(likeness < min(SOURCE, likeness.max()), kept[1:]).tolist()]

@@ -59,7 +59,8 @@ class PluginNetwork(nn.Module):
         """Call the network on images that are padded to a multiple of its stride."""
         height, width = images.shape[2:]
         padded = F.pad(images, (0, -width % self.stride, 0, -height % self.stride), mode="replicate")
-        output, expected = self.body(padded), (len(padded), 1, *padded.shape[2:])
+        output = self.body(padded)
+        expected = (len(padded), 1, *padded.shape[2:])
         if not isinstance(output, Tensor) or output.shape != expected:
             actual = tuple(output.shape) if isinstance(output, Tensor) else f"a {type(output).__name__}"
             raise ConfigError(

@@ -39,7 +39,8 @@ def autocast_for(
 
     "auto" is half precision on CUDA and float32 elsewhere: emulated bfloat16 is six times slower on a CPU.
     """
-    dtype, kind = dtype_for(device, precision, training), torch.device(device).type
+    dtype = dtype_for(device, precision, training)
+    kind = torch.device(device).type
     # autocast has no float32: its dtype is irrelevant when disabled
     mixed = dtype is not torch.float32
     autocast = torch.autocast(kind, dtype=dtype if mixed else torch.bfloat16, enabled=mixed)

@@ -36,7 +36,8 @@ from emdiffuse.training.recipes import Device, disturbances_of, recipe
 
 PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
-HELD_OUT_FRACTION, MAX_HELD_OUT = 1 / 8, 5
+HELD_OUT_FRACTION = 1 / 8
+MAX_HELD_OUT = 5
 """Fraction and largest number of the specimens or fields of pairs that are held out."""
 THINNING = 6
 """Factor by which an isotropic volume is thinned for an evaluation."""
@@ -159,7 +160,8 @@ def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     proposal = replace(proposal, further=tuple(with_recipe(part, device) for part in proposal.further))
     if isinstance(model, GivenModel) or model.noisy:
         return proposal
-    volumetric, training = TASKS[model.task].volumetric, proposal.training or proposal.restored
+    volumetric = TASKS[model.task].volumetric
+    training = proposal.training or proposal.restored
     init_from = "vemdiffuse" if volumetric else model.task
     side = min(min(data.shape[1:]) for data in training)
     keys: dict[str, Any] = recipe(model.task, init_from, device, side)

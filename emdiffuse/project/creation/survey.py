@@ -303,9 +303,11 @@ def with_unique_names(datasets: list[RawData]) -> list[RawData]:
     names: set[str] = set()
     renamed = []
     for data in datasets:
-        name, number = data.name, 2
+        name = data.name
+        number = 2
         while name.casefold() in names:
-            name, number = f"{data.name}_{number}", number + 1
+            name = f"{data.name}_{number}"
+            number = number + 1
         names.add(name.casefold())
         renamed.append(replace(data, name=name))
     return renamed

@@ -45,7 +45,9 @@ from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.volume import open_volume
 
-FEWEST_ROWS, MOST_ROWS, MOST_PIXELS = 6, 48, 2**28
+FEWEST_ROWS = 6
+MOST_ROWS = 48
+MOST_PIXELS = 2**28
 """Rows of tiles that are read: the fewest if none holds a blank tile, and otherwise up to these limits."""
 GOLDEN, SILVER = (5**0.5 - 1) / 2, 2**0.5 - 1
 """Steps that spread any number of samples evenly over two axes."""
@@ -218,13 +220,16 @@ def _extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
     else:
         source = open_dataset(origin)
     z, y, x = source.shape
-    size, factor = config.voxel_size(name), dataset.keep_every.factor if dataset.keep_every else 1
+    size = config.voxel_size(name)
+    factor = dataset.keep_every.factor if dataset.keep_every else 1
     spacing, height, width = source.voxel_size or (None, None, None)
     if size is None and spacing and height and width:
         size = (spacing * factor, height, width)
     z = ceil(z / factor)
     if dataset.degrade:
-        z, y, x = ceil(z / dataset.degrade.every), y // dataset.degrade.bin, x // dataset.degrade.bin
+        z = ceil(z / dataset.degrade.every)
+        y = y // dataset.degrade.bin
+        x = x // dataset.degrade.bin
     thickness = dataset.keep_every.thickness if dataset.keep_every else origin.slice_thickness
     return Extent((z, y, x), source, size, thickness)
 
@@ -259,7 +264,8 @@ def _restoration(
             slices, factor, (), Fraction(extent.thickness).limit_denominator(1000), (), bool(item.denoiser)
         )
     grid = BlockGrid(z, *tile_axes(tiling, sides), tiling.block)
-    mask, computed = config.restoration_mask(item), 1.0
+    mask = config.restoration_mask(item)
+    computed = 1.0
     if not config.datasets[item.dataset].holds_pairs and (mask or len(config.datasets) <= FEW_DATASETS):
         computed = computed_share(
             grid, description.scale, extent.source, converted(item.dataset, folders), mask, extent.size
@@ -319,8 +325,10 @@ def _sampled_rows(grid: BlockGrid, source: Source, near: NDArray[np.bool_]) -> I
     depth, height, width = source.shape
     rows, columns = grid.y.supports * height // grid.y.length, grid.x.supports * width // grid.x.length
     for number in range(min(MOST_ROWS, ceil(MOST_PIXELS * grid.y.count / (height * width)))):
-        position, row = (0.5 + number * SILVER) % 1, int((0.5 + number * GOLDEN) % 1 * grid.y.count)
-        z, wanted = int(position * depth), near[int(position * grid.z.gaps), row]
+        position = (0.5 + number * SILVER) % 1
+        row = int((0.5 + number * GOLDEN) % 1 * grid.y.count)
+        z = int(position * depth)
+        wanted = near[int(position * grid.z.gaps), row]
         if wanted.any() and z not in source.missing:
             pixels = source.read(z, z + 1, slice(*rows[row].tolist()), slice(0, width))
             yield [uniform_value(pixels[..., begin:end]) is None for begin, end in columns[wanted]]

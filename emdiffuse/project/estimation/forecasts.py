@@ -19,7 +19,8 @@ def describe_time(forecasts: Sequence[Forecast]) -> str:
     seconds = RULES["restore"].rate.job  # to load the libraries and the models
     if_displaced = 0.0
     for forecast in forecasts:
-        plan, cost = forecast.plan, _cost_of(forecast)
+        plan = forecast.plan
+        cost = _cost_of(forecast)
         kind = (plan.model, plan.denoiser, plan.sampler.model_dump_json(), cost.slices)
         if kind not in speeds:
             speeds[kind] = restoration_speed(cost, forecast.data.settings.device, all_threads=True)

@@ -144,7 +144,8 @@ def restoration_speed(cost: RestorationCost, device: str, all_threads: bool = Fa
         values = np.random.default_rng(0).integers(256, size=values.shape, dtype=np.uint8)
     source = ArraySource(values, reading=Reading(axes="zyx"))
     source.odd_slices = "keep"
-    size, provenance = cost.extent.size or (1.0, 1.0, 1.0), made_by("trial", "", {})
+    size = cost.extent.size or (1.0, 1.0, 1.0)
+    provenance = made_by("trial", "", {})
     lazy = SourceVolume(source, size, provenance, not cost.description.fills_gaps, cost.extent.thickness)
     item = cost.item.model_copy(update={"tiling": cost.tiling, "real_slices": None})
     stopwatch = _Stopwatch(target, wall=all_threads)
@@ -167,7 +168,8 @@ def restoration_speed(cost: RestorationCost, device: str, all_threads: bool = Fa
 
 def _assembly_seconds(plan: Plan, volume: Volume) -> float:
     """Return the CPU time per voxel in which random tiles are blended and converted to all outputs."""
-    grid, box = plan.grid, tuple(slice(0, min(sides)) for sides in zip(plan.shape, SHARD, strict=True))
+    grid = plan.grid
+    box = tuple(slice(0, min(sides)) for sides in zip(plan.shape, SHARD, strict=True))
     boxes = {tile: support(grid, tile) for tile in tiles_in(grid, required_box(plan, box))}
     parts = {
         tile: Part(part, torch.rand(len(plan.quantities), *shape_of(part))) for tile, part in boxes.items()

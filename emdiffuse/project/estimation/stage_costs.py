@@ -26,7 +26,8 @@ from emdiffuse.stores.array import SHARD
 
 RATES = {name: rule.rate for name, rule in RULES.items()} | {"snakemake": Rate(3.0, 0.15)}
 """For Snakemake itself, a slice stands for a job."""
-CHECKED_PAIRS, CHECKED_PIXELS = 64, 24 * 256**2
+CHECKED_PAIRS = 64
+CHECKED_PIXELS = 24 * 256**2
 """Most pairs of slices whose alignment is checked, and the pixels that the check of a model restores."""
 PAIR_SECONDS = 3.0
 """Time to register a pair of images."""
@@ -95,7 +96,8 @@ def cores_per_gpu() -> int:
 
 def _cost(works: list[Work], workers: int, gpus: int) -> StageCost:
     """Return the cost of the work of one stage, which ends when its longest part and all workers are done."""
-    start, on_gpu = RATES[works[0].stage].job, any(work.gpu_seconds for work in works)
+    start = RATES[works[0].stage].job
+    on_gpu = any(work.gpu_seconds for work in works)
     available = gpus if on_gpu else workers
     threads = cores_per_gpu() if on_gpu else 1
     cpu = occupied = longest = wait = 0.0
@@ -115,7 +117,8 @@ def _dataset_work(estimate: Estimate, name: str, trials: Trials) -> Iterator[Wor
     stage = "acquire"
     if dataset.derived:
         stage = "keep_every" if dataset.keep_every else "degrade"
-    shape, size = extent.shape, extent.bytes * trials.ratio(extent) * (1 + dataset.holds_pairs)
+    shape = extent.shape
+    size = extent.bytes * trials.ratio(extent) * (1 + dataset.holds_pairs)
     yield Work(stage, RATES[stage].seconds(shape), helper_count("convert", prod(shape)), bytes=size)
     if dataset.pairs:
         yield Work("register", PAIR_SECONDS * shape[0], bytes=size)
@@ -137,11 +140,13 @@ def _import_work(weights: str) -> Work:
 
 
 def _training_work(cost: TrainingCost, trials: Trials) -> Iterator[Work]:
-    training, pixels = cost.model.training, cost.model.patches.size**2
+    training = cost.model.training
+    pixels = cost.model.patches.size**2
     planes = len(CONDITION_OFFSETS) + max(cost.model.factors) - 1 if cost.description.fills_gaps else 2
     size = cost.patches * planes * pixels * 2  # in half precision
     yield Work("patches", RATES["patches"].slice * cost.patches, bytes=size * FLOAT_COMPRESSION)
-    speed, limit = trials.training(cost), 60 * (training.minutes or inf)
+    speed = trials.training(cost)
+    limit = 60 * (training.minutes or inf)
     seconds = sum(training.rounds) * training.batch * pixels * speed.seconds
     if speed.on_gpu:
         yield Work("train", min(seconds, limit), gpu_seconds=min(seconds, limit), bytes=speed.state_bytes)
@@ -153,7 +158,9 @@ def _training_work(cost: TrainingCost, trials: Trials) -> Iterator[Work]:
 
 def _restoration_work(config: Config, cost: RestorationCost, trials: Trials, workers: int) -> Iterator[Work]:
     assembled = 1.0 if cost.masked else cost.computed  # not blank canvas; around a mask there may be resin
-    speed, voxels, shape = trials.restoration(cost), cost.voxels * assembled, cost.grid.volume
+    speed = trials.restoration(cost)
+    voxels = cost.voxels * assembled
+    shape = cost.grid.volume
     effort = max(assembled, BLANK_EFFORT)
     images, maps = cost.outputs
     exact = images * cost.extent.source.dtype.itemsize

@@ -40,11 +40,14 @@ MAX_HELPERS = 100
 """Most workers that convert or align a dataset, unless `set-scatter` asks for more."""
 MARGIN, MIN_MINUTES, MAX_MINUTES = 3, 10, 1440
 """A job requests `MARGIN` times its estimate plus `MIN_MINUTES`, but at most `MAX_MINUTES`."""
-UNKNOWN_VOXELS, UNKNOWN_FACTOR = 10**11, 6
+UNKNOWN_VOXELS = 10**11
+UNKNOWN_FACTOR = 6
 """Assumed size of a remote volume, and assumed anisotropy if only the raw files state the voxel size."""
 NO_MOVES = ("auto", "check")
 """The methods of alignment that only check a volume."""
-FEW_DATASETS, SMALL_BYTES, PACKED = 50, 10**8, (".gz", ".bz2", ".nrrd", ".nhdr")
+FEW_DATASETS = 50
+SMALL_BYTES = 10**8
+PACKED = (".gz", ".bz2", ".nrrd", ".nhdr")
 """A file is opened to find its shape, unless there are many, or it is large and would be unpacked."""
 
 
@@ -107,7 +110,8 @@ class Workload:
 
     def finishing_seconds(self, rule: str, name: str, dataset: Dataset) -> float | None:
         """Return the time of a job that only completes the work of helpers, or has no slices to move."""
-        alignment, is_stack = dataset.alignment, name not in self.with_flow
+        alignment = dataset.alignment
+        is_stack = name not in self.with_flow
         finishes = {
             **dict.fromkeys(("acquire", "keep_every", "degrade"), self.helpers("convert", name, dataset)),
             "displacements": self.helpers("motion", name, dataset) or alignment.transforms,
@@ -163,7 +167,8 @@ def measure(
         slices[name], voxels[name] = (count // factor for count in raw[config.origin(name)])
     costs: dict[object, float] = {}
     for item in config.restorations:
-        name, task = f"{item.dataset}/{item.label}", TASKS[config.models[item.model].task]
+        name = f"{item.dataset}/{item.label}"
+        task = TASKS[config.models[item.model].task]
         z, y, _ = config.voxel_size(item.dataset) or (UNKNOWN_FACTOR, 1, 1)
         scale = config.zoom(config.models[item.model]) or task.scale
         voxels[name] = int(voxels[item.dataset] * (z / y if task.volumetric else scale**2))
@@ -188,7 +193,8 @@ def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) ->
         return shape[0], prod(shape)
     if not paths:
         return 0, UNKNOWN_VOXELS
-    dataset, size = config.datasets[name], sum(path.stat().st_size for path in paths)
+    dataset = config.datasets[name]
+    size = sum(path.stat().st_size for path in paths)
     is_quick = len(paths) == 1 and (size < SMALL_BYTES or paths[0].suffix.lower() not in PACKED)
     is_worth_opening = is_quick and len(config.datasets) <= FEW_DATASETS
     if dataset.source and (paths[0].is_dir() or is_worth_opening):

@@ -253,7 +253,8 @@ class Destinations:
         key = RESOURCES[obstacle.key]
         value = resources.get(key)
         if key == "qos" and self.invocation.slurm_settings.get("qos"):
-            key, value = "slurm-qos", self.invocation.slurm_settings["qos"]
+            key = "slurm-qos"
+            value = self.invocation.slurm_settings["qos"]
         if key in ("gpu", "gpu_model") and "gpu" in str(resources.get("gres", "")):
             what = "number" if key == "gpu" else "type"
             return f"set the {what} in `gres` to {obstacle.values}{self._lines('gres', resources['gres'])}"

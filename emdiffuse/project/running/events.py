@@ -89,7 +89,8 @@ class Listener(logging.Handler):
 
     def __init__(self, run: Run) -> None:
         super().__init__()
-        self.run, self.invocation = run, run.invocation
+        self.run = run
+        self.invocation = run.invocation
 
     def emit(self, record: logging.LogRecord) -> None:
         """Handle an event."""
@@ -131,7 +132,8 @@ class MainProcess(Listener):
 
     def __init__(self, run: Run, scheduling: Scheduling) -> None:
         super().__init__(run)
-        self.scheduling, self._has_begun = scheduling, False
+        self.scheduling = scheduling
+        self._has_begun = False
         self._queue = queue_watch(run.invocation)
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._admitted: set[int] = set()  # the numbers of the jobs of all rules that are known to run
@@ -150,7 +152,8 @@ class MainProcess(Listener):
 
     def workflow_started(self, record: Any) -> None:
         """Say which raw data were found, and check the resources and that no test data are trained on."""
-        config, self._has_begun = self.run.config, True
+        config = self.run.config
+        self._has_begun = True
         for name in (name for name, dataset in config.datasets.items() if not dataset.derived):
             raw = self.run.raw(name)
             if raw.summary:
@@ -234,7 +237,8 @@ class MainProcess(Listener):
         """Check and record the jobs that have joined the run, and discard the work of forced ones."""
         from emdiffuse.project.running.forcing import discard_forced  # jobs need not import the models
 
-        run, is_first = self.run, not self._admitted
+        run = self.run
+        is_first = not self._admitted
         run.find_jobs()
         run.require_producers()
         run.require_extras()
@@ -300,7 +304,8 @@ class MainProcess(Listener):
 
     def _explanation(self) -> list[str]:
         """Return a line for each change that makes jobs run again, and one on the grouping of jobs."""
-        jobs, causes = [job for job in self.run.jobs.values() if job.state != "done"], self.run.causes
+        jobs = [job for job in self.run.jobs.values() if job.state != "done"]
+        causes = self.run.causes
         lines = sorted(causes)[:LISTED_REASONS]
         if len(causes) > LISTED_REASONS:
             lines.append(f"... and {len(causes) - LISTED_REASONS} more")
@@ -309,7 +314,8 @@ class MainProcess(Listener):
         return lines
 
     def _report_finished(self, jobs: list[Job], failed: list[Job]) -> None:
-        config, results = self.run.config, self.run.folder / layout.RESULTS
+        config = self.run.config
+        results = self.run.folder / layout.RESULTS
         unfinished = {job.name for job in jobs if job.state != "done"}
         finished = tuple(
             item

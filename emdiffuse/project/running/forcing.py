@@ -37,7 +37,8 @@ RECORDS = (
 
 def discard_forced(jobs: list[Job], config: Config, folder: Path) -> None:
     """Make sure that some jobs, and what depends on their voxels, are computed from the beginning."""
-    results, hashes = folder / layout.RESULTS, set[str]()
+    results = folder / layout.RESULTS
+    hashes = set[str]()
     for job in jobs:
         with suppress(EmdiffuseError):  # it has not been made yet
             hashes.update(_hashes_that_may_stay(job, config, results))

@@ -212,14 +212,16 @@ class Invocation:
     def jobs(self) -> dict[int, PlannedJob]:
         """Return the jobs that still have to run and all that they depend on, by number."""
         dag = self._workflow.dag
-        running, jobs = set(dag.needrun_jobs()), {}
+        running = set(dag.needrun_jobs())
+        jobs = {}
         pending = list(running)
         while pending:
             if (job := pending.pop()).jobid not in jobs:
                 (target,) = job.get_target_spec()
                 earlier = list(dag.job_dependencies(job))
                 files = list(map(str, job.output)), list(map(str, job.log))
-                needs, resources = [other.jobid for other in earlier], partial(getattr, job, "resources")
+                needs = [other.jobid for other in earlier]
+                resources = partial(getattr, job, "resources")
                 jobs[job.jobid] = PlannedJob(
                     job.name, {**target.wildcards_dict}, *files, needs, job in running, resources
                 )

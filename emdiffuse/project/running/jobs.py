@@ -138,7 +138,8 @@ class JobRecord:
     """The file with the states of the jobs in a run's `folder`."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder, self.path = folder, layout.job_record(folder)
+        self.folder = folder
+        self.path = layout.job_record(folder)
 
     def begin(self, origin: Origin) -> None:
         """Replace the record of the previous run."""

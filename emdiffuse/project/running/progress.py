@@ -228,7 +228,8 @@ def disk_use(folder: Path, results: Path) -> dict[str, int]:
 
     A file with several hard links counts once.
     """
-    sizes, seen = {}, set()
+    sizes = {}
+    seen = set()
     for top in filter(Path.is_dir, (*sorted(results.glob("*")), folder / "experiments")):
         sizes[top.name] = 0
         for parent, _, names in os.walk(top):

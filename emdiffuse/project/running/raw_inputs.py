@@ -48,7 +48,9 @@ class RawInput:
         try:
             self.files, self.summary = self._list()
         except EmdiffuseError as error:
-            self.files, self.summary, self.missing = [], "", error
+            self.files = []
+            self.summary = ""
+            self.missing = error
 
     @property
     def paths(self) -> list[Path]:
@@ -73,7 +75,8 @@ class RawInput:
             folders = (self.path, *self.path.parents[:-1])
             return [folder for folder in folders if (folder / RULE_OUTPUT).exists()][:1] or self.files
         try:
-            recorded, sources = read_link(self.store), read_record(self.store)["sources"]
+            recorded = read_link(self.store)
+            sources = read_record(self.store)["sources"]
         except (EmdiffuseError, KeyError):
             raise self.missing from None
         settings = conversion_link(self.dataset, recorded).settings
@@ -213,7 +216,8 @@ class RawFiles:
         """Return the files touched since they were `seen`, or else since the store was `written`."""
         touched = {}
         for path in dict.fromkeys((*self.entries, *sources)):
-            entry, source = self.entries.get(path) or Entry.of(Path(path)), sources.get(path, {})
+            entry = self.entries.get(path) or Entry.of(Path(path))
+            source = sources.get(path, {})
             if path in seen:
                 untouched = entry == seen[path]
             else:

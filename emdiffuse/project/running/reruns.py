@@ -63,7 +63,8 @@ class Reruns:
                 for name in RULES:
                     rule = getattr(rules, name).rule
                     if id(rule) in used:
-                        self.rules[name], self._originals[rule.name] = UsedRule(rule.name, changes), name
+                        self.rules[name] = UsedRule(rule.name, changes)
+                        self._originals[rule.name] = name
         except AttributeError as error:
             self.fall_back(UNKNOWN.format(error))
 
@@ -80,7 +81,8 @@ class Reruns:
     def _wrap_reason(self) -> None:
         from snakemake.dag import DAG
 
-        kinds, original = _reason_classes(), DAG.reason
+        kinds = _reason_classes()
+        original = DAG.reason
         if list(inspect.signature(original).parameters)[1:] != ["job"]:
             raise TypeError("DAG.reason has other parameters")
         verdicts: dict[tuple[str, ...], Any] = {}
@@ -144,7 +146,8 @@ class Reruns:
 
     def _changes(self) -> Changes:
         """Return what the ``use rule`` statements that are being evaluated change."""
-        overrides, modifier = [], self._workflow.modifier
+        overrides = []
+        modifier = self._workflow.modifier
         while modifier is not None:
             overrides.append(modifier.ruleinfo_overwrite)
             modifier = modifier.parent_modifier

@@ -42,7 +42,9 @@ class Run:
     """
 
     def __init__(self, workflow: Any, folder: Path) -> None:
-        self.invocation, self.folder, self.record = invocation_of(workflow), folder, JobRecord(folder)
+        self.invocation = invocation_of(workflow)
+        self.folder = folder
+        self.record = JobRecord(folder)
         self.origin, self.reruns = Origin([], {}), Reruns(workflow, self._judge)
         self.rules = self.reruns.rules
         self.planned: dict[int, PlannedJob] = {}
@@ -56,7 +58,8 @@ class Run:
         """Validate the `config` of the Snakefile. A job gets the configuration with which the run started."""
         if WINDOWS:
             stop(NO_WORKFLOW)
-        snapshot, key = self.invocation.snapshot, f"configuration of {self.folder}"
+        snapshot = self.invocation.snapshot
+        key = f"configuration of {self.folder}"
         if snapshot.saved:
             self.config = Project.model_validate(snapshot.frozen(key, dict))
         else:
@@ -176,6 +179,7 @@ class Run:
 
 def add_command_to_path() -> None:
     """Let jobs find the `emdiffuse` beside this Python, if its environment is not activated."""
-    folder, search_path = Path(sys.executable).parent, os.environ.get("PATH", os.defpath)
+    folder = Path(sys.executable).parent
+    search_path = os.environ.get("PATH", os.defpath)
     if str(folder) not in search_path.split(os.pathsep) and (folder / "emdiffuse").exists():
         os.environ["PATH"] = f"{folder}{os.pathsep}{search_path}"

@@ -50,7 +50,9 @@ class Scheduling:
     """The requests of the jobs of a `run`. `limits` has the largest number of workers by rule."""
 
     def __init__(self, run: Run) -> None:
-        self.run, self.invocation, self.limits = run, run.invocation, dict[str, int]()
+        self.run = run
+        self.invocation = run.invocation
+        self.limits = dict[str, int]()
         self._members: dict[Hashable, Member | None] = {}
         self.destinations = Destinations(run)
 
@@ -178,7 +180,8 @@ class Scheduling:
         return resources
 
     def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
-        per_node, nodes = max(slurm.gpu_count(resources), 1), 1
+        per_node = max(slurm.gpu_count(resources), 1)
+        nodes = 1
         if resources.get("launcher") == "submitit":
             request = self.training_request(resources, 1)
             slurm.sbatch_options(request.get("extra", ""))
@@ -235,11 +238,14 @@ class Scheduling:
             after, seconds = list[str](), sum(short[number].seconds for number in group)
             for number in group:
                 self._members[keys[number]] = Member(name, after, seconds)
-                after, seconds = run.jobs[number].outputs[:1], 0.0
+                after = run.jobs[number].outputs[:1]
+                seconds = 0.0
 
     def _short_jobs(self, jobs: Mapping[int, Job]) -> dict[int, ShortJob]:
         """Return the jobs that may be grouped. A dataset that is likely to fail would stop the others."""
-        run, config, short = self.run, self.run.config, {}
+        run = self.run
+        config = self.run.config
+        short = {}
         doubtful = {
             job.wildcards.get("dataset") for job in run.record.read() if job.reason and not job.was_refused
         }

@@ -44,7 +44,8 @@ class Snapshot:
 
     def save(self) -> None:
         """Save the frozen values for all jobs that start from now on, in place of those of earlier runs."""
-        file, earlier = FOLDER.absolute() / f"run-{uuid.uuid4().hex}.json", list(FOLDER.glob("run-*.json"))
+        file = FOLDER.absolute() / f"run-{uuid.uuid4().hex}.json"
+        earlier = list(FOLDER.glob("run-*.json"))
         write_atomically(file, json.dumps(self._values, default=str))
         os.environ[SNAPSHOT_VARIABLE] = str(file)
         for old in earlier:

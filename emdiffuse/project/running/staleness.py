@@ -105,7 +105,8 @@ class Staleness:
 
     def acquire(self, dataset: str) -> str | None:
         """Judge a converted or derived dataset."""
-        settings, recorded = self.config.datasets[dataset], self._acquired(dataset)
+        settings = self.config.datasets[dataset]
+        recorded = self._acquired(dataset)
         if thinning := settings.keep_every:
             origin = self._acquired(thinning.dataset)
             expected = thinning_link(
@@ -172,7 +173,8 @@ class Staleness:
 
     def import_weights(self, model: str) -> str | None:
         """Judge an imported model."""
-        settings, folder = self.config.models[model], layout.model(self.folder, model)
+        settings = self.config.models[model]
+        folder = layout.model(self.folder, model)
         if self._description(model).task != settings.task:
             return "task changed"
         if version := imported_version(settings.weights or "", folder):
@@ -195,7 +197,8 @@ class Staleness:
 
     def plan(self, dataset: str, model: str) -> str | None:
         """Judge the plan of a restoration. What it measured in its input is taken from the plan itself."""
-        item, plan = self._restorations[dataset, model], self._plan(dataset, model)
+        item = self._restorations[dataset, model]
+        plan = self._plan(dataset, model)
         if item.decide and not layout.decision(self.results, dataset, model).exists():
             return "its steps have yet to be decided"
         description = self._description(item.model)
@@ -235,7 +238,8 @@ class Staleness:
 
     def calibrate(self, dataset: str, model: str) -> str | None:
         """Judge the calibration of a restoration."""
-        item, recorded = self._restorations[dataset, model], layout.calibration(self.results, dataset, model)
+        item = self._restorations[dataset, model]
+        recorded = layout.calibration(self.results, dataset, model)
         other = self.config.calibrated_on(item)
         assert other is not None and item.calibration is not None
         truth = self._registered(self.config.truth_store(other))
@@ -254,7 +258,8 @@ class Staleness:
 
     def evaluate(self, dataset: str, model: str) -> str | None:
         """Judge the evaluation of a restoration."""
-        item, recorded = self._restorations[dataset, model], layout.evaluation(self.results, dataset, model)
+        item = self._restorations[dataset, model]
+        recorded = layout.evaluation(self.results, dataset, model)
         link = read_link(recorded)
         baselines = read_link(layout.baselines(self.results, dataset, self.config.baselines(item)))
         reliable = None if link.settings["reliable"] is None else item.reliable
@@ -263,7 +268,8 @@ class Staleness:
 
     def check(self, dataset: str, model: str) -> str | None:
         """Judge the check of a restoration without ground truth."""
-        item, recorded = self._restorations[dataset, model], layout.check(self.results, dataset, model)
+        item = self._restorations[dataset, model]
+        recorded = layout.check(self.results, dataset, model)
         source = self._masked(self._source(item), dataset)
         expected = check_link(item, source, self._model_link(item.model), self._denoiser(item))
         return difference(read_link(recorded), expected)

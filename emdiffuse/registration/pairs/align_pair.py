@@ -55,7 +55,8 @@ def align(
         require_free(out.with_name(name), [moving, fixed], overwrite)
         if not overwrite and names_its_input(out.with_name(name)):
             require_replaceable(out.with_name(name), stamp(moving, out, kind="alignment"))
-    source, reference = _read_image(moving)[0], _read_image(fixed)
+    source = _read_image(moving)[0]
+    reference = _read_image(fixed)
     target = averaged(reference[0], scale)
     try:
         result = register_pair(target, source, Flow(weights))

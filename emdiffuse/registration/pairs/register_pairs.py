@@ -118,7 +118,8 @@ def _provenance(pairs: PairStore, alignment: Alignment) -> Link:
     settings = {"kind": "pairs", "least_correlation": alignment.least_correlation}
     if alignment.equal_brightness:
         settings["equal_brightness"] = True
-    name, before = pairs.facts.dataset or "", require_made(pairs.facts, pairs.path)
+    name = pairs.facts.dataset or ""
+    before = require_made(pairs.facts, pairs.path)
     if alignment.method == "check":
         return made_by("register", name, {**settings, "tolerance": alignment.tolerance}, before)
     return made_by("register", name, settings, before, link_of_weights(alignment.weights))

@@ -48,7 +48,9 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
         replaced(truths, [store]) as new_truths,
         TemporaryDirectory(dir=new_truths) as scratch,
     ):
-        names, distances, covered = [], [], np.ones((1, 1), np.bool_)
+        names = []
+        distances = []
+        covered = np.ones((1, 1), np.bool_)
         for number, (field, image, truth, mask, distance) in enumerate(_registered_pairs(pairs, alignment)):
             np.save(Path(scratch, f"input{number}.npy"), image)
             np.save(Path(scratch, f"truth{number}.npy"), truth)
@@ -78,7 +80,8 @@ def _registered_pairs(
     pairs: PairStore, alignment: Alignment
 ) -> Iterator[tuple[str, NDArray[Any], NDArray[Any], NDArray[np.bool_], float]]:
     """Yield each pair's name, input and registered truth, where the truth is valid, and how far it moved."""
-    register, scale = registration_method(alignment), pairs.scale
+    register = registration_method(alignment)
+    scale = pairs.scale
     height, width = np.min([pairs.image(field, "moving").array.shape[1:] for field in pairs.fields], axis=0)
     for field in progress(pairs.fields, len(pairs.fields), "registration", "pair"):
         image, clean = (pairs.image(field, role).array[:, :, :][0] for role in ("moving", "fixed"))

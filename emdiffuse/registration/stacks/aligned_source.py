@@ -99,7 +99,8 @@ class Aligned(SourceView):
 
     def _stored_around(self, z: int, positions: Map, binning: int = 1) -> tuple[NDArray[Any], Map]:
         """Read the part of a slice that positions (2, y, x) in binned pixels need; also return its corner."""
-        size, stored = np.array(self.transforms.size) // binning, self.transforms.order[z]
+        size = np.array(self.transforms.size) // binning
+        stored = self.transforms.order[z]
         low = np.clip(np.floor(positions.min((1, 2))) - TAPS, 0, size - 1).astype(int)
         high = np.clip(np.ceil(positions.max((1, 2))) + TAPS + 1, low + 1, size).astype(int)
         values = self._source.read(stored, stored + 1, *map(slice, low * binning, high * binning))[0]

@@ -59,7 +59,8 @@ TISSUE_SPECTRUM, TISSUE_MATCH = 3.5, 0.3
 """Ratio of coarse to fine power, and correlation with the next slice, that noise rarely reaches."""
 MIN_PATCHES = 16
 """Number of patches that must show tissue; in a small field, half of all are enough."""
-CHANCE, CHANCE_SIDES = 18.0, (170, 450)
+CHANCE = 18.0
+CHANCE_SIDES = (170, 450)
 """Unrelated tissue matches by less than this, divided by the side of the field in pixels. The side is
 kept within these limits: in a small field, neighbours may match no better than unrelated tissue does."""
 
@@ -201,7 +202,8 @@ def measure(volume: Volume, pairs: Sequence[int] | None = None) -> MeasuredAlign
 
 def _is_structured(patches: Spectrum) -> NDArray[np.bool_]:
     """Return which patches have much more power at periods above 12 pixels than at 5 to 8 pixels."""
-    y, x = np.abs(np.fft.fftfreq(patches.shape[0]))[:, None], np.fft.rfftfreq(patches.shape[1])
+    y = np.abs(np.fft.fftfreq(patches.shape[0]))[:, None]
+    x = np.fft.rfftfreq(patches.shape[1])
     frequency = np.hypot(y, x) * (np.minimum(y, x) > 0.02)  # without the axes, where stripes and shading lie
     coarse, fine = (
         (np.abs(patches.values[:, band]) ** 2).sum(1) / max(band.sum(), 1)

@@ -103,7 +103,8 @@ class _Cached(SourceView):
     def __init__(self, volume: Volume) -> None:
         self.wrap(open_source(str(volume.path)))
         self.odd_slices = "keep"  # acquisition has screened them
-        self.missing, self.bar = volume.facts.missing, self.shape[1] - volume.valid[0].stop
+        self.missing = volume.facts.missing
+        self.bar = self.shape[1] - volume.valid[0].stop
         self.evenly_spaced = not volume.facts.positions
         self._cached = Array(volume.array.path, CACHE_BYTES)
 
@@ -123,7 +124,9 @@ class AlignmentJob:
         self.volume = open_volume(volume)
         self.source = _Cached(self.volume)
         self.method = "elastic" if alignment.method == "warp" else alignment.method
-        self.tolerance, self.work_folder, self.path = alignment.tolerance, work_folder, work_folder / "0"
+        self.tolerance = alignment.tolerance
+        self.work_folder = work_folder
+        self.path = work_folder / "0"
         self._cache = work_folder / "found.npz"
         self.transforms_file = None if alignment.transforms is None else Path(alignment.transforms)
         settings = {"method": self.method, "tolerance": alignment.tolerance}
@@ -180,7 +183,8 @@ class AlignmentJob:
             raise ReplacedError(self.path)
         if self.memory.earlier is not None:
             array.earlier = self.memory.earlier / "0"
-        transforms, pixels = saved.transforms, slice_digests(self.volume)
+        transforms = saved.transforms
+        pixels = slice_digests(self.volume)
 
         def inputs_of(box: Box) -> object:
             sources = [pixels[z] for z in transforms.order[box[0]]]
@@ -194,7 +198,8 @@ class AlignmentJob:
 
     def finished(self, alignment: StackAlignment) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""
-        slices, missing = self.write(), Aligned(self.source, alignment.transforms).missing
+        slices = self.write()
+        missing = Aligned(self.source, alignment.transforms).missing
         ends = min(each.lowest for each in slices), max(each.highest for each in slices)
         statistics, name = Statistics(self.source.dtype, slices, ends), str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)

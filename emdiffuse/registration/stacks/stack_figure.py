@@ -36,7 +36,8 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
 
     moved = np.stack([after.transforms.displacement(z) for z in range(before.shape[0])])
     worst = _most_moved(moved, set(before.missing))
-    frames, field = [], tissue_field(before.voxels, SIDE)
+    frames = []
+    field = tissue_field(before.voxels, SIDE)
     for name, stack in (("before", before), ("after", after)):
         figure = Figure(figsize=(11, 7.4), dpi=90, layout="constrained")
         halves: Any = figure.subfigures(2, 1, height_ratios=(1, 1.5))
@@ -70,7 +71,8 @@ def _most_moved(moved: NDArray[np.float64], missing: set[int]) -> list[int]:
 
 def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> None:
     """Plot the shift, rotation, stretch and bend of every slice."""
-    depth, side = len(transforms.order), max(transforms.size) / 2
+    depth = len(transforms.order)
+    side = max(transforms.size) / 2
     shifts = np.stack([transforms.displacement(z, 3).mean((1, 2)) for z in range(depth)])
     linear = transforms.matrices[:, :2, :2]
     mirrored = np.sign(np.linalg.det(linear))

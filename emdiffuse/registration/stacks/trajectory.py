@@ -31,7 +31,9 @@ MAX_LAG = 3
 """Number of neighbours on each side that a slice is compared with."""
 STRETCH = 32
 """Number of slices that are measured together, and by which the windows of a fit advance."""
-SHIFTS, ROTATION, RIGID = slice(0, 2), 2, slice(0, 3)
+SHIFTS = slice(0, 2)
+ROTATION = 2
+RIGID = slice(0, 3)
 """Positions among the modes."""
 SIGNIFICANCE = 5.5
 """Standard deviations by which lasting motion must stand out."""
@@ -205,7 +207,8 @@ def _jumps(steps: Values, limits: Values) -> Values:
     # Abrupt steps that are close together count as one, so that those of displaced slices cancel.
     groups = np.split(abrupt, np.flatnonzero(np.diff(abrupt) > LONGEST_RUN) + 1)
     for group in filter(len, groups):
-        first, stop = group[0], group[-1] + 1
+        first = group[0]
+        stop = group[-1] + 1
         size = steps[first:stop].sum()
         if abs(size) > limits[group].min() and (levels[stop] - levels[first]) / size > 0.5:
             # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.

@@ -63,10 +63,12 @@ class BrightnessMatch(NamedTuple):
     def undo(self, positions: Iterable[float], values: Tensor, *deviations: Tensor) -> None:
         """Give restored slices (D, H, W), and any deviation, the brightness of their positions, in place."""
         power = cache(partial(_exp, self.gain))  # slices are evenly spaced, so their factors have one ratio
-        factor, previous = torch.ones_like(self.gain), 0.0
+        factor = torch.ones_like(self.gain)
+        previous = 0.0
         for n, (position, image) in enumerate(zip(positions, values, strict=True)):
             weight = 2 * min(max(position, 0), 1) - 1
-            factor, previous = factor.mul_(power(round(weight - previous, 6))), weight
+            factor = factor.mul_(power(round(weight - previous, 6)))
+            previous = weight
             torch.lerp(self.mean, image, factor, out=image).add_(self.offset, alpha=weight)
             for deviation in deviations:
                 deviation[n].mul_(factor)

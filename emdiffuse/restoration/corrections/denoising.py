@@ -70,7 +70,8 @@ def restore_with_neighbours(
         sample, deviation = _run(model, average, in_full, white)
         if sampler.texture or sampler.sharpen:
             restored = restored + sample - denoise(model, average, sampler.ensemble)
-    removed, strength = stack[0] - restored, sampler.strength
+    removed = stack[0] - restored
+    strength = sampler.strength
     return restored + (1 - strength) * removed, at_strength(deviation, removed, strength, sampler.uncertainty)
 
 

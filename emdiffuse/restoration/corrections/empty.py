@@ -93,7 +93,9 @@ class EmptyRegions:
     """
 
     def __init__(self, plan: Plan, volume: Volume, sides: Box) -> None:
-        self.volume, self.size, scale = volume, BLOCK * plan.scale, plan.scale
+        self.volume = volume
+        self.size = BLOCK * plan.scale
+        scale = plan.scale
         self._area = [
             slice(max(side.start // scale - HALO, 0) // BLOCK * BLOCK, min(side.stop // scale + HALO, length))
             for side, length in zip(sides, volume.array.shape[1:], strict=True)

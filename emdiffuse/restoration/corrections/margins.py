@@ -29,7 +29,8 @@ def lacking(plan: Plan, volume: Volume, z: int, sides: Box) -> NDArray[np.bool_]
 
 def in_margins(plan: Plan, volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.bool_]:
     """Return which pixels of a box (y, x) of the output lie in the margins of all slices."""
-    steps, none = volume.placement.all_steps, np.zeros(shape_of(sides), np.bool_)
+    steps = volume.placement.all_steps
+    none = np.zeros(shape_of(sides), np.bool_)
     if not (plan.denoising_step and volume.annotations and steps and steps[-1].alignment):
         return none
     from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
@@ -40,7 +41,8 @@ def in_margins(plan: Plan, volume: Volume, slices: Sequence[int], sides: Box) ->
 
     def outside(z: int, *lines: NDArray[np.int64], slack: float = 0) -> NDArray[np.bool_]:
         y, x = transforms.origins(z, *lines)
-        low, (bottom, right) = slack - TOLERATED, (size - 1 - slack + TOLERATED).tolist()
+        low = slack - TOLERATED
+        (bottom, right) = (size - 1 - slack + TOLERATED).tolist()
         return np.asarray((y < low) | (x < low) | (y > bottom) | (x > right))
 
     for z in slices:  # apart from the bends, the corners of the box decide

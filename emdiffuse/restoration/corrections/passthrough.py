@@ -31,7 +31,8 @@ class Passthrough:
     """The pass-through pixels of the input slices within `sides`, a box (y, x) in output pixels."""
 
     def __init__(self, plan: Plan, volume: Volume, sides: Box, denoised: bool = False) -> None:
-        self.volume, self.scale = volume, plan.scale
+        self.volume = volume
+        self.scale = plan.scale
         self.any_canvas = plan.sampler.empty == "mark"
         self.particles = denoised or is_denoising(plan)
         # input pixels that the box covers, and the surroundings that decide whether they are fill

@@ -26,7 +26,9 @@ UNCERTAINTY_SIGMA, UNCERTAINTY_RADIUS = 8, 24
 
 def required_box(plan: Plan, box: Box) -> Box:
     """Return the box (z, y, x) of blended voxels from which a box of the outputs is assembled."""
-    grid, sampler, zs = plan.grid.z, plan.sampler, box[0]
+    grid = plan.grid.z
+    sampler = plan.sampler
+    zs = box[0]
     if sampler.even:
         zs = with_even_neighbours(grid, zs)
     if plan.has_consistency:

@@ -61,7 +61,9 @@ class TissueBorder:
     """
 
     def __init__(self, plan: Plan, tissue: TissueMask, sides: Box) -> None:
-        self.tissue, self.size, self._fading = tissue, tissue.cell[1] * plan.scale, fading_gaps(plan)
+        self.tissue = tissue
+        self.size = tissue.cell[1] * plan.scale
+        self._fading = fading_gaps(plan)
         cells = tissue.in_cells((slice(0, 1), *in_input_pixels(plan, sides)))[1:]
         self._area = expand(cells, reach(tissue) // tissue.cell[1], tissue.cells.shape[1:])
         self.sides = relative_to(sides, tuple(slice(side.start * self.size, None) for side in self._area))
@@ -78,7 +80,8 @@ class TissueBorder:
         """Return 1 in the cells with tissue in a range of slices and in those next to them, then a ramp."""
         tissue = self.tissue
         zs = tissue.in_cells((slice(first, last + 1), slice(0, 0), slice(0, 0)))[0]
-        marked, radius = np.asarray(tissue.cells[zs, *self._area].any(0)), RADIUS // tissue.cell[1]
+        marked = np.asarray(tissue.cells[zs, *self._area].any(0))
+        radius = RADIUS // tissue.cell[1]
         if marked.all() or not marked.any():
             return marked.astype(np.float64)
         return _window_sums(_window_sums(marked, radius + 1) > 0, radius) / (2 * radius + 1) ** 2

@@ -41,7 +41,8 @@ REPLACE = (0.19, 0.27)
 """Range of noise over which the share of a denoised slice in the result rises from 0 to 1."""
 DISTRUST = (0.09, 0.18)
 """Range of noise over which the trust in a thick slice falls from 1 to 0."""
-NOISY_THIN, NOISY_THICK = REPLACE[0], 0.14
+NOISY_THIN = REPLACE[0]
+NOISY_THICK = 0.14
 """Noise from which the network sees a thin slice, and a thick one, denoised."""
 DENOISE_CUBIC_THIN, DENOISE_CUBIC_THICK = (0.13, 0.22), (0.08, 0.14)
 """Ranges of noise over which slices that are interpolated (`Plan.cubic`) are denoised more and more.
@@ -55,12 +56,14 @@ REACH = 2
 """Slices on each side whose measurements are pooled with those of a slice."""
 SCATTER = 0.2
 """Relative difference from the noise of these slices that is put down to the tissue."""
-SMALL_FIELD, CAUTION = (100, 128), 2.5
+SMALL_FIELD = (100, 128)
+CAUTION = 2.5
 """Sides of a slice, in pixels, over which the evidence needed for bright membranes falls by this factor."""
 
 WINDOWS, SIDE = 3, 128
 """Number and side of the windows in which a slice is measured."""
-SEARCHED_PIXELS, FARTHEST_SEARCH = 2**18, 64
+SEARCHED_PIXELS = 2**18
+FARTHEST_SEARCH = 64
 """Pixels per slice in which the tissue is looked for, and the most slices that share one search."""
 REMEMBERED = 1024
 """Number of slices whose measurements are kept."""

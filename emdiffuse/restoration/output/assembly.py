@@ -95,7 +95,8 @@ def add_parts(total: Tensor, box: Box, parts: Iterable[Part]) -> Tensor:
 @device_errors(SMALLER_BATCH)
 def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Box) -> NDArray[Any]:
     """Return a box (z, y, x) of the output called `name`; `volume` is the plan's input."""
-    assembly, zs = _Assembly(plan, plan.scaled(volume), read_sums, box[1:]), box[0]
+    assembly = _Assembly(plan, plan.scaled(volume), read_sums, box[1:])
+    zs = box[0]
     result = np.empty(shape_of(box), np.float32 if name in ("uncertainty", REMOVED) else volume.array.dtype)
     for start in range(zs.start, zs.stop, SLAB):
         result[start - zs.start :][:SLAB] = assembly.output(name, slice(start, min(start + SLAB, zs.stop)))
@@ -156,7 +157,8 @@ class _Assembly:
 
     def uncertainty(self, zs: slice) -> Tensor:
         """Return the standard deviation, in intensities."""
-        plan, box = self.plan, (zs, *self.sides)
+        plan = self.plan
+        box = (zs, *self.sides)
         if plan.sampler.smooths_map:
             padded = (zs, *expand(self.sides, UNCERTAINTY_RADIUS, plan.shape[1:]))
             values = self.read_sums(1, padded)
@@ -195,7 +197,8 @@ class _Assembly:
         """Return the generated intensities, before rounding."""
         values = self.read_sums(0, (zs, *self.sides))
         for slices, gap, weight in self._faded_gaps(self.fades.empty, values, zs):
-            images, fallbacks = values[gap], self._fallbacks(slices, _indices(zs)[gap], values)
+            images = values[gap]
+            fallbacks = self._fallbacks(slices, _indices(zs)[gap], values)
             images += fallbacks.sub_(images).mul_(1 - weight)
         return to_intensities(values, self.plan.intensity.at(_indices(zs)))
 

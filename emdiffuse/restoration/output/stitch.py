@@ -192,7 +192,8 @@ def _contrast(plan: Plan, name: str, array: Array) -> dict[str, Any]:
     """Return the metadata that make other viewers show an image with its contrast."""
     if name == "uncertainty":
         return {}
-    display, (low, high) = plan.facts.display, (plan.intensity.low, plan.intensity.high)
+    display = plan.facts.display
+    (low, high) = (plan.intensity.low, plan.intensity.high)
     return omero(display.model_copy(update={"window": display.window or (low, high)}), array.dtype)
 
 
@@ -215,7 +216,9 @@ class Summaries:
     """The summaries of a plan whose level 0 is complete; `volume` is its input."""
 
     def __init__(self, plan: Plan, volume: Volume) -> None:
-        self.plan, self.volume, self.block = plan, volume, BLOCK * plan.scale
+        self.plan = plan
+        self.volume = volume
+        self.block = BLOCK * plan.scale
         self.marks_empty, self.has_scores = plan.sampler.empty != "restore", "uncertainty" in plan.outputs
         part = (SHARD[0], SHARD[1] * self.block, SHARD[2] * self.block)
         whole = tuple(slice(0, n) for n in plan.shape)
@@ -231,7 +234,8 @@ class Summaries:
             return layer
         shape = shape_of(self._in_blocks(tuple(slice(0, n) for n in self.plan.shape)))
         axes = "tyx" if self.plan.facts.display.frames else "zyx"
-        attributes, check = {"hash": self.plan.hash}, self.plan.require_current
+        attributes = {"hash": self.plan.hash}
+        check = self.plan.require_current
         return create_image_array(path, shape, np.uint8, attributes, axes, keep_chunks=True, check=check)
 
     def of_part(self, index: tuple[int, ...]) -> Summary:
@@ -251,7 +255,8 @@ class Summaries:
 
     def facts(self) -> dict[str, EmptyFacts | Reliability]:
         """Return the facts `empty` and `reliability` of the restored volume, as far as it has them."""
-        grid, empty = self.plan.grid.z, 0.0
+        grid = self.plan.grid.z
+        empty = 0.0
         counts = np.zeros((grid.length * self.has_scores, BINS), np.int64)
         for index, box in self.parts.items():
             summary = self.of_part(index)
@@ -270,7 +275,8 @@ class Summaries:
 
     def _write_layer(self, index: tuple[int, ...]) -> float:
         """Write a shard of the layer, and return the number of its empty blocks."""
-        box, total = self._in_blocks(self.parts[index]), 0.0
+        box = self._in_blocks(self.parts[index])
+        total = 0.0
         levels = np.zeros(shape_of(box), np.uint8)
         for piece in self._pieces(self.parts[index]):
             inside = relative_to(self._in_blocks(piece), box)
@@ -283,7 +289,8 @@ class Summaries:
 
     def _emptiness(self, box: Box) -> Iterator[tuple[list[int], NDArray[np.float64]]]:
         """Yield the generated slices of each gap, counted from the start of a box, and their emptiness."""
-        grid, regions = self.plan.grid.z, EmptyRegions(self.plan, self.volume, box[1:])
+        grid = self.plan.grid.z
+        regions = EmptyRegions(self.plan, self.volume, box[1:])
         inside = self._in_blocks((box[0], *regions.sides))[1:]
         generated = (z for z in range(box[0].start, box[0].stop) if grid.real(z) is None)
         for slices, zs in itertools.groupby(generated, grid.beside):

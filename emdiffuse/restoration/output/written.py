@@ -27,7 +27,9 @@ class Completion(NamedTuple):
 
 def completion(plan: Plan, window: float) -> Completion:
     """Return how far an unfinished restoration has come; its speed is that of the last `window` seconds."""
-    grid, now, array = plan.grid, time.time(), Array(plan.finest_level)
+    grid = plan.grid
+    now = time.time()
+    array = Array(plan.finest_level)
     written = array.written()
     work = np.ones(array.grid)
     if plan.skipped or kept_slabs(plan):

@@ -37,7 +37,8 @@ SAMPLED_GAPS = 1000
 
 def tile_bytes(grid: BlockGrid, description: Description) -> int:
     """Return the memory that a network needs for one tile."""
-    network, pixels = description.network, grid.y.tile * grid.x.tile
+    network = description.network
+    pixels = grid.y.tile * grid.x.tile
     if isinstance(network, NativeSpec):
         return NATIVE * network.channels * pixels
     channels = PLUGIN_CHANNELS if isinstance(network, PluginSpec) else network.base_channels
@@ -50,7 +51,8 @@ def _tile_depth(grid: BlockGrid) -> int:
 
 def held_voxels(grid: BlockGrid) -> int:
     """Return how many voxels of tiles a region keeps at most: for this shard, the next row, the next slab."""
-    depth, length = _tile_depth(grid), grid.volume[0]
+    depth = _tile_depth(grid)
+    length = grid.volume[0]
     shard = [_extent(axis, side) for axis, side in zip((grid.y, grid.x), SHARD[1:], strict=True)]
     region = [
         _extent(axis, n * side) for axis, n, side in zip((grid.y, grid.x), REGION[1:], SHARD[1:], strict=True)

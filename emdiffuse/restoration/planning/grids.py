@@ -28,13 +28,15 @@ def slice_grid(volume: Volume) -> SliceGrid:
     if volume.facts.positions:
         factor, offsets = _stated_spacing(volume)
     else:
-        factor, offsets = anisotropy_factor(volume.voxel_size, str(volume.path), isotropic=True), ()
+        factor = anisotropy_factor(volume.voxel_size, str(volume.path), isotropic=True)
+        offsets = ()
     return SliceGrid(volume.array.shape[0], factor, missing, thickness, offsets)
 
 
 def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
     """Return the `factor` and `offsets` of a volume with slice positions; no offsets if they are even."""
-    positions, pixel = np.array(volume.facts.positions), volume.voxel_size[1]
+    positions = np.array(volume.facts.positions)
+    pixel = volume.voxel_size[1]
     offsets = np.abs(positions - positions[0]) / pixel
     gaps = np.diff(offsets)
     if not CLOSEST <= round(gaps.mean(), 6) <= LARGEST_FACTOR:

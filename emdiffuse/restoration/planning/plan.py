@@ -54,7 +54,8 @@ from emdiffuse.stores.volume import Volume, open_volume
 BOUNDS = ("lower", "upper")
 REMOVED = "removed"
 """An output of denoisers that is viewed but never stored: the scan minus the result, float32."""
-INPUT_CELL, INPUT_CELLS = (CHUNK[0], 512, 512), 18
+INPUT_CELL = (CHUNK[0], 512, 512)
+INPUT_CELLS = 18
 """Shape of the cells in which the input is cached, and the fewest of them that a tile needs."""
 SHARED_SLABS = 4
 """Slabs of whole slices that a shard may need: with so many in the cache, tiles are read from them too."""
@@ -337,7 +338,8 @@ def open_input(plan: Plan) -> Volume:
             f"{plan.input}: changed since {plan.folder}/plan.json was made; run the stage `plan` again",
             plan.input,
         )
-    array, annotations = UnchangedArray(volume.array), None
+    array = UnchangedArray(volume.array)
+    annotations = None
     cached = CachedArray(array, INPUT_CELL, INPUT_CELLS)
     if plan.sampler.hide_annotations:  # which are searched in whole slices
         count, height, width = array.shape
@@ -375,7 +377,8 @@ def restored_origin(plan: Plan, volume: Volume | Header | None = None) -> tuple[
     The volume covers the same space as its input, so the centre of a smaller voxel lies nearer to the corner;
     the first slice is the first real one, or the first of those that it averages over.
     """
-    volume, zs = volume or open_volume(plan.input), plan.grid.z
+    volume = volume or open_volume(plan.input)
+    zs = plan.grid.z
     spacing, *finer = restored_voxel_size(plan, volume)
     first = float(zs.centre(0)) * spacing if isinstance(zs, SliceGrid) else 0.0
     z, y, x = volume.translation
@@ -390,7 +393,8 @@ def has_tile_store(plan: Plan) -> bool:
 
 def create_output(plan: Plan, name: str, dtype: np.dtype[Any], digests: Digests | None = None) -> None:
     """Write the metadata of level 0 of an output; `dtype` is that of the input."""
-    path, stored_type = plan.restored / name / "0", np.dtype(np.float32) if name == "uncertainty" else dtype
+    path = plan.restored / name / "0"
+    stored_type = np.dtype(np.float32) if name == "uncertainty" else dtype
     attributes: dict[str, Any] = {"hash": plan.hash}
     if digests is not None:
         attributes[ATTRIBUTE] = digests.as_json()
@@ -408,7 +412,8 @@ def matches_plan(plan: Plan, path: Path) -> bool:
 
 def open_array_of(plan: Plan, path: Path) -> Array:
     """Open an array that `make_plan` created for this plan."""
-    array, made = Array(path), plan.restored_by if path == plan.tiles else plan.made
+    array = Array(path)
+    made = plan.restored_by if path == plan.tiles else plan.made
     if array.attributes.get("hash") != made.hash:
         raise StoreError(
             f"{path}: made with other settings than {plan.folder}/plan.json; run the stage `plan` again", path
@@ -445,7 +450,8 @@ def read_plan(path: Path) -> Plan:
         content = json.loads(text)
         checksum = content.pop("checksum", None)
     except (ValueError, RecursionError, AttributeError, TypeError):
-        content, checksum = text, None  # refused below
+        content = text
+        checksum = None  # refused below
     plan = parse_record(Plan, content, path, StoreError, "run the stage `plan` again")
     if checksum != digest(content) and checksum != _first_checksum(plan):
         raise StoreError(

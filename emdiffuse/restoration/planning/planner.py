@@ -124,7 +124,8 @@ def prepare(
     denoiser: Path | None = None,
 ) -> Plan:
     """Return the plan of a restoration, without a folder; see `make_plan`."""
-    dataset, description = volume.path, read_description(model)
+    dataset = volume.path
+    description = read_description(model)
     task = TASKS[description.task]
     slices, height, width = volume.array.shape
     grid: SliceGrid | ImageStack = ImageStack(slices)
@@ -213,7 +214,8 @@ def denoising_of(plan: Plan) -> Denoising | None:
     replaced = list(filter(plan.replaces, denoised))
     in_part = sum(plan.replaced_share(z) < 1 for z in replaced)
     version = shipped_version(folder)
-    name, weights = version or name_of(folder), weights_hash(model_folder(version) if version else folder)
+    name = version or name_of(folder)
+    weights = weights_hash(model_folder(version) if version else folder)
     return Denoising(
         model=name, weights=weights, slices=len(denoised), replaced=len(replaced), in_part=in_part
     )
@@ -249,10 +251,13 @@ def _facts(
     cubic: bool,
 ) -> RestoredFacts:
     """Return the facts of the restored volume, whose tiles have the provenance `link`."""
-    sampler, description = settings.sampler, read_description(model)
+    sampler = settings.sampler
+    description = read_description(model)
     combined = sampler.neighbours and not description.fills_gaps
     neighbours = ", with neighbouring slices where they agree" if combined else ""
-    weights, provenance, calibrated = weights_hash(model), link, None
+    weights = weights_hash(model)
+    provenance = link
+    calibrated = None
     if calibration is not None:
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
         provenance = intervals_link(link, require_made(intervals, calibration))

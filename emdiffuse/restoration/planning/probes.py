@@ -81,13 +81,15 @@ def _in_mask(
     spread = spread_positions([z for z in slices if marked[z]], count)
     while len(windows) < count and side >= SMALLEST:
         placed = (_placed(tissue, z, volume.valid, side, share) for z, (share, _) in spread)
-        windows, side = list(filter(None, placed)), side // 2
+        windows = list(filter(None, placed))
+        side = side // 2
     return windows
 
 
 def _placed(tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, share: float) -> Window | None:
     """Return the window at a share of the way through all that fit into the mask of a slice, if any does."""
-    size, shape = tissue.cell[1], [min(side, each.stop) for each in valid]
+    size = tissue.cell[1]
+    shape = [min(side, each.stop) for each in valid]
     fits = tissue.cells[tissue.in_cells((slice(z, z + 1), *valid))][0]
     for axis, length in enumerate(shape):
         fits = sliding_window_view(fits, -(-length // size), axis).all(-1)

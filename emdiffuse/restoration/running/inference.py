@@ -218,7 +218,9 @@ class Inference:
 
     def _with_real_slices(self, inputs: Inputs, generated: Quantities) -> Quantities:
         """Put the real slices of a tile, as the denoising step leaves them, around the generated ones."""
-        grid, gap, pieces = self.grid.z, inputs.tile.gap, []
+        grid = self.grid.z
+        gap = inputs.tile.gap
+        pieces = []
         for z in grid.restored(gap):
             if (real := grid.real(z)) is not None:
                 pieces.append(self._real_slice(inputs, real))
@@ -282,7 +284,10 @@ class Inference:
         return upload(array, self.model.working_device)
 
     def _read(self, tile: Tile) -> Inputs:
-        plan, volume, grid, origin = self.plan, self._scaled, self.grid.z, self._origin(tile)
+        plan = self.plan
+        volume = self._scaled
+        grid = self.grid.z
+        origin = self._origin(tile)
 
         def image(z: int) -> Tensor:
             pixels = self._upload(read_image(volume, z, origin, self._shape, plan.scale)[0])
@@ -317,7 +322,8 @@ class Inference:
 
     def _denoised(self, inputs: Inputs, z: int) -> Quantities:
         """Return a slice as the network sees it, denoised as far as the plan says, and the error of that."""
-        image, plan = inputs.images[z], self.plan
+        image = inputs.images[z]
+        plan = self.plan
         if not (share := plan.denoised_share(z)):
             return [image, image.new_zeros(()).expand_as(image)]
 
@@ -350,7 +356,8 @@ class Inference:
 
     def _windowed(self, tile: Tile, quantities: Sequence[Tensor]) -> Part:
         """Crop the quantities (D, H, W) of a tile to its support, and weight them with its window."""
-        grid, box = self.grid, support(self.grid, tile)
+        grid = self.grid
+        box = support(self.grid, tile)
 
         def window() -> Tensor:
             return self._upload(grid.y.window(tile.row))[:, None] * self._upload(grid.x.window(tile.column))
@@ -363,7 +370,9 @@ class Inference:
 
     def _noise(self, origins: list[tuple[int, int, int]], depth: int, sample: int, step: int) -> Tensor:
         """Return the noise of tiles (N, D, H, W), cut from the global field."""
-        seed, device, shape = self.plan.sampler.seed, self.model.device, (depth, *self._shape)
+        seed = self.plan.sampler.seed
+        device = self.model.device
+        shape = (depth, *self._shape)
         if device.type == "cuda":
             return device_noise(seed, sample, step, origins, shape, device)
         return upload(np.stack([noise_field(seed, sample, step, o, shape) for o in origins]), device)

@@ -175,7 +175,8 @@ def philox(counters: tuple[Tensor, ...], key: tuple[int, int]) -> Tensor:
     parts = factors, factors & _LOW, factors >> 32 & _LOW
     for round_key in keys:
         high, low = _product(even.flip(0), *parts)
-        even, odd = high ^ odd ^ round_key, low
+        even = high ^ odd ^ round_key
+        odd = low
     return torch.stack([even[0], odd[0], even[1], odd[1]], -1)
 
 

@@ -75,7 +75,9 @@ class RestoredVolume:
         tissue_mask: Any = None,
         denoiser: Path | None = None,
     ) -> None:
-        self.source, self.cache, header = source, MemoryCache(memory), source.header
+        self.source = source
+        self.cache = MemoryCache(memory)
+        header = source.header
         draft = masked(_draft_volume(header), tissue_mask)
         self.plan = prepare(draft, model, settings, calibration, denoiser)
         self.tissue_mask = tissue = draft.tissue_mask
@@ -171,7 +173,8 @@ class RestoredVolume:
 
     def _axis_to_split(self, box: Box) -> int | None:
         """Return the axis along which to halve a box, or None if its tiles fit into half of the cache."""
-        grid, shape = self.plan.grid, shape_of(box)
+        grid = self.plan.grid
+        shape = shape_of(box)
         tile = (float(grid.z.factor), grid.y.tile, grid.x.tile)
         size = 4 * len(self.plan.quantities) * prod(n + side for n, side in zip(shape, tile, strict=True))
         axis = max(range(3), key=lambda i: shape[i] / tile[i])
@@ -239,7 +242,8 @@ def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
 
 def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:
     """Return the interpolation to which the network would add detail, in network units."""
-    grid, total = plan.grid.z, np.zeros(shape_of(box), np.float32)
+    grid = plan.grid.z
+    total = np.zeros(shape_of(box), np.float32)
     corner, shape = (box[1].start, box[2].start), (total.shape[1], total.shape[2])
     for z, image in enumerate(total, box[0].start):
         if isinstance(grid, ImageStack):

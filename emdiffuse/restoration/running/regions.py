@@ -36,7 +36,10 @@ class Region:
     """Unwritten shards that a worker restores in one pass, in the given order."""
 
     def __init__(self, plan: Plan, volume: Volume, shards: Shards, indices: Sequence[Index]) -> None:
-        self.plan, self.volume, self.shards, self.strips = plan, volume, shards, Strips(plan, volume)
+        self.plan = plan
+        self.volume = volume
+        self.shards = shards
+        self.strips = Strips(plan, volume)
         own = set(indices)
         self._canvas: dict[Index, Any] = {}
         self._needs: dict[Index, list[Tile]] = {}
@@ -57,7 +60,8 @@ class Region:
                 self._write((index, {}))
                 advance(1 / len(self._needs))
             return
-        model, per_tile = engine.model, 1 / len(tiles)
+        model = engine.model
+        per_tile = 1 / len(tiles)
         per_call = per_tile / model.description.calls(self.plan.sampler)
 
         def is_stored(tile: Tile) -> bool:

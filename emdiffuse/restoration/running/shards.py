@@ -30,7 +30,8 @@ class Shards:
     """The shards of level 0, which all outputs of a plan have in common."""
 
     def __init__(self, plan: Plan) -> None:
-        self.plan, self.grid = plan, plan.grid
+        self.plan = plan
+        self.grid = plan.grid
         self.outputs = {name: open_array_of(plan, plan.restored / name / "0") for name in plan.outputs}
         self._array = self.outputs["restored"]
         self.box = self._array.box
@@ -54,7 +55,9 @@ class Shards:
     def _restored_voxels(self) -> NDArray[np.float64]:
         if not self.plan.skipped:
             return self._voxels
-        array, zs, expected = self._array, self.grid.z, expected_tiles(self.plan)
+        array = self._array
+        zs = self.grid.z
+        expected = expected_tiles(self.plan)
         rows, columns = _overlaps(self.grid.y, array.chunk[1]), _overlaps(self.grid.x, array.chunk[2])
         shares = []
         for side in (self.box((n, 0, 0))[0] for n in range(array.grid[0])):

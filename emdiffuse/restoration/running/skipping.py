@@ -105,7 +105,8 @@ def expected_tiles(plan: Plan) -> Mask:
 
     All workers must get the same answer. It is kept in the plan's work folder, unless it is all of them.
     """
-    grid, path = plan.grid, plan.work / "expected.npz"
+    grid = plan.grid
+    path = plan.work / "expected.npz"
     if not plan.skipped:
         return np.broadcast_to(True, (grid.z.gaps, grid.y.count, grid.x.count))
     with suppress(OSError, EOFError, ValueError, KeyError, BadZipFile, zlib.error), path.open("rb") as file:

@@ -38,7 +38,9 @@ class Strips:
     """The strips of a plan: one uncompressed ``.npz`` file per tile, whose checksums reveal damage."""
 
     def __init__(self, plan: Plan, volume: Volume) -> None:
-        self.plan, self.volume, self.folder = plan, volume, plan.strips
+        self.plan = plan
+        self.volume = volume
+        self.folder = plan.strips
 
     def __contains__(self, tile: Tile) -> bool:
         return self._path(tile).exists()
@@ -80,11 +82,13 @@ class Strips:
 @device_errors(SMALLER_BATCH)
 def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> Packed:
     """Return the arrays that represent a part of a tile; `volume` is the plan's input."""
-    (box, values), dtype = part, volume.array.dtype
+    (box, values) = part
+    dtype = volume.array.dtype
     packed = {"corner": np.array([side.start for side in box])}
     if dtype.kind != "f" and not plan.has_consistency:
         mixed = _mixed(plan, volume, tile, box)
-        restored, values = values[0].clone(memory_format=torch.contiguous_format), values[1:]
+        restored = values[0].clone(memory_format=torch.contiguous_format)
+        values = values[1:]
         pixels = upload(np.flatnonzero(mixed), restored.device)
         packed["mixed"] = np.packbits(mixed)
         packed["exact"] = restored.flatten(1).index_select(1, pixels).cpu().numpy()
@@ -96,7 +100,8 @@ def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> Packed:
 @device_errors(SMALLER_BATCH)
 def unpack(plan: Plan, packed: Packed, device: torch.device) -> Part:
     """Return a part that is assembled to the same voxels as the one that was packed."""
-    values, corner = packed["values"], packed["corner"].tolist()
+    values = packed["values"]
+    corner = packed["corner"].tolist()
     box = tuple(slice(start, start + n) for start, n in zip(corner, values.shape[1:], strict=True))
     if "rounded" in packed:
         restored = to_unit(packed["rounded"], plan.intensity.at(range(box[0].start, box[0].stop)))
@@ -115,5 +120,6 @@ def _mixed(plan: Plan, volume: Volume, tile: Tile, box: Box) -> NDArray[np.bool_
 
 def _in_seams(axis: TileAxis, number: int, side: slice) -> NDArray[np.bool_]:
     """Return which positions of a range a tile shares with its neighbours."""
-    seams, positions = axis.seams[max(number - 1, 0) : number + 1], np.arange(side.start, side.stop) + 0.5
+    seams = axis.seams[max(number - 1, 0) : number + 1]
+    positions = np.arange(side.start, side.stop) + 0.5
     return np.asarray((np.abs(np.subtract.outer(positions, seams)) < axis.blend / 2).any(1))

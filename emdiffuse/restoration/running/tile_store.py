@@ -31,7 +31,9 @@ class TileStore:
     """The tile store of a plan, whose input is `volume`."""
 
     def __init__(self, plan: Plan, volume: Volume) -> None:
-        self.plan, self.volume, self._array = plan, volume, open_array_of(plan, plan.tiles)
+        self.plan = plan
+        self.volume = volume
+        self._array = open_array_of(plan, plan.tiles)
 
     def restore(self, engine: Engine, worker: int, workers: int, label: str) -> None:
         """Compute the missing and damaged blocks of a worker (counted from 1)."""

@@ -42,7 +42,8 @@ def simulated_gap(
     """Return a gap with its target padded to `depth` slices, and its factor and slice thickness."""
     factor = choose(random, {factor: factor**-0.5 for factor in model.factors})  # wide gaps are rarer
     permille, end = draw_thickness(model, factor, random)
-    rotated, side = random.random() < ROTATED, model.patches.size
+    rotated = random.random() < ROTATED
+    side = model.patches.size
     steps = max(factor, min(MIN_STEPS, max(model.factors))) if rotated else factor
     spacing = factor - rotated * random.uniform(0, NARROWING)
     # finer steps average over the same second moment as whole slices would
@@ -77,7 +78,8 @@ def _rotated_block(
     scale = random.uniform(*np.log([BLOCK_SCALES[0] / z_step, BLOCK_SCALES[1]]))
     axes = Rotation.random(rng=random).as_matrix() * np.exp(random.normal(scale, STRETCH, 3))
     axes[0] *= z_step
-    sides, halves = np.array(volume.shape), np.array(shape) // 2
+    sides = np.array(volume.shape)
+    halves = np.array(shape) // 2
     margin = np.minimum(np.abs(axes).T @ halves, (sides - 1) / 2)
     centre = np.rint(random.uniform(margin, sides - 1 - margin))
     steps, origin = (torch.from_numpy(np.float32(v / (sides - 1) * 2)).flip(-1) for v in (axes, centre))
@@ -111,7 +113,9 @@ def _scrambled(block: Block, random: np.random.Generator) -> Block:
 def _with_lattice(block: Block, random: np.random.Generator) -> Block:
     """Add fringes or a lattice that run through all slices, almost along z, to fainter tissue."""
     z, y, x = np.ogrid[tuple(map(slice, block.shape))]
-    period, angle, count = np.exp(random.uniform(*np.log((2.5, 10)))), random.uniform(0, np.pi), 2
+    period = np.exp(random.uniform(*np.log((2.5, 10))))
+    angle = random.uniform(0, np.pi)
+    count = 2
     angles = angle + np.pi / count * np.arange(random.integers(1, count + 1))
     tilts = random.normal(0, 0.02, len(angles)) * random.integers(2)
     waves = (np.cos(a) * y + np.sin(a) * x + tilt * z for a, tilt in zip(angles, tilts, strict=True))
@@ -121,7 +125,8 @@ def _with_lattice(block: Block, random: np.random.Generator) -> Block:
 
 def _add_particles(block: Block, random: np.random.Generator) -> None:
     """Add small dense particles in place; most lie within one thick slice."""
-    reach, density = 5, random.uniform(0.6, 2) * random.choice([-1, 1], p=[0.8, 0.2])
+    reach = 5
+    density = random.uniform(0.6, 2) * random.choice([-1, 1], p=[0.8, 0.2])
     distance = np.linalg.norm(np.mgrid[(slice(-reach, reach + 1),) * 3], axis=0)
     padded = np.pad(block, reach)
     for corner in random.integers(block.shape, size=(random.integers(2, 4 + len(block) // 2), 3)):

@@ -54,7 +54,9 @@ class Scans:
     def __init__(
         self, clean: Image, real_pair: Callable[[], Pair] | None, random: np.random.Generator
     ) -> None:
-        self.clean, self.real_pair, self.random = _on_canvas(clean), real_pair, random
+        self.clean = _on_canvas(clean)
+        self.real_pair = real_pair
+        self.random = random
         self.side = side = len(self.clean)
         self.fy, self.fx = np.meshgrid(fftfreq(side), rfftfreq(side), indexing="ij")
 
@@ -82,7 +84,8 @@ class Scans:
         scan, estimate, noise = self.random_field()
         if self.chance(0.9):
             return scan, estimate
-        clean, mask = self.clean - self.clean.mean() + self.random.normal(0, 20), self.region()
+        clean = self.clean - self.clean.mean() + self.random.normal(0, 20)
+        mask = self.region()
         return mask * (clean + noise) + (1 - mask) * scan, mask * clean + (1 - mask) * estimate
 
     def scrambled(self) -> Pair:
@@ -108,7 +111,9 @@ class Scans:
 
     def particles(self) -> Pair:
         """Return sparse particles, like ribosomes or gold labels, on a smooth background."""
-        level, radius, shape = self.between(5, 25), self.between(0.7, 2.5), self.clean.shape
+        level = self.between(5, 25)
+        radius = self.between(0.7, 2.5)
+        shape = self.clean.shape
         centres = self.random.random(shape) < self.between(0.002, 0.04) / radius**2
         dots = 2 * np.pi * radius**2 * gaussian_filter(centres * self.random.uniform(0.6, 1.4, shape), radius)
         clean = level * (self.between(1.5, 8) * dots + self.random.random() * self.smooth_field(6))
@@ -140,7 +145,9 @@ class Scans:
         method = INTERPOLATIONS[self.random.integers(len(INTERPOLATIONS))]
         smooth = cv2.INTER_LINEAR if method == cv2.INTER_LINEAR else cv2.INTER_CUBIC
         if method == cv2.INTER_NEAREST:
-            method, smooth, factor = (cv2.INTER_NEAREST_EXACT, cv2.INTER_NEAREST_EXACT, round(max(factor, 2)))
+            method = cv2.INTER_NEAREST_EXACT
+            smooth = cv2.INTER_NEAREST_EXACT
+            factor = round(max(factor, 2))
         y, x = self.random.integers(4, 12, 2)
         noisy, target = (
             cv2.resize(image, None, fx=factor, fy=factor, interpolation=interpolation)[y:, x:].astype(float)
