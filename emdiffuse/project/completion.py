@@ -65,6 +65,9 @@ def complete(config: Config, where: str = "config") -> Project:
         datasets=datasets, models=completion.models, restorations=restorations, decide=config.decides
     )
     project = parse(Project, completed.model_dump(mode="json"), where)
+    for item in restorations:
+        if item.decide:
+            completion.include_alignment(item, datasets[item.dataset].alignment)
     return project.but(requests=completion.requests)
 
 
@@ -177,6 +180,12 @@ class _Completion:
         if "method" not in dataset.alignment.model_fields_set:  # which an instrument sets
             return dataset.but(alignment=dataset.alignment.but(method=IF_NEEDED))
         return dataset
+
+    def include_alignment(self, item: Restoration, alignment: Alignment) -> None:
+        """Add the alignment that a dataset has got to the request, so that the steps list it."""
+        key = f"{item.dataset}/{item.label}"
+        request = self.requests[key]
+        self.requests[key] = request.but(dataset=request.dataset.but(alignment=alignment))
 
     def _needs_volume(self, name: str) -> bool:
         """Return whether a dataset has a key or a model that separate images cannot have."""

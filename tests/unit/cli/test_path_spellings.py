@@ -241,6 +241,8 @@ keep-every <a.ome.zarr> 3 thin <thin.ome.zarr>
 degrade <a.ome.zarr> noisy <noisy.zarr> --settings "{dataset: a, every: 12}"
 patches <a.ome.zarr> --out <patches.zarr> --settings @<model.yaml>
 train <patches.zarr> m <experiment> --settings @<model.yaml>
+import-weights <baseline> --task vemdiffuse-i --out <decided/experiments/m/best>
+decide <thin.ome.zarr> <decided> <steps.json> --settings "{dataset: {source: a}, model: m}"
 plan <thin.ome.zarr> <gaps> <run/plan.json> --settings @<restoration.yaml>
 restore <run/plan.json>
 stitch <run/plan.json>
@@ -292,7 +294,8 @@ CHECKED_ELSEWHERE = {"validate", "view_in_napari", "aligned", "configuration", "
 
 def test_every_command_and_function_with_a_path_is_called():
     called = {word for line in COMMANDS.splitlines() for word in line.split()[:3]}
-    assert {command for command, _, _ in PATH_PARAMETERS} - called == {"doctor"}  # which only measures time
+    # `doctor` only measures time, and `clean` needs a run of Snakemake
+    assert {command for command, _, _ in PATH_PARAMETERS} - called == {"doctor", "clean"}
     for name, location in PROMISED.items():
         function = pkgutil.resolve_name(location)
         if inspect.isfunction(function) and "Path" in str(inspect.signature(function).parameters):

@@ -16,6 +16,7 @@ from emdiffuse.config import Dataset, read_config
 from emdiffuse.config.settings import parse
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
+from emdiffuse.project.completion import complete
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 
@@ -159,17 +160,15 @@ def test_key_of_a_dataset_supplies_defaults():
 
 
 @pytest.mark.parametrize("options", ["", "--sheet", "--instrument sbf-sem", "--instrument sbf-sem --sheet"])
-def test_init_writes_the_remedy_for_displaced_slices(options, displaced, tmp_path, monkeypatch):
+def test_new_project_aligns_displaced_slices(options, displaced, tmp_path, monkeypatch):
     output = run("init", tmp_path / "run", "--raw", displaced, *options.split())
     monkeypatch.chdir(tmp_path / "run")
-    (dataset,) = read_config(tmp_path / "run" / "config.yaml").datasets.values()
-    assert "2. align" in output and dataset.alignment.method == (
-        "if-needed" if dataset.instrument else "elastic"
-    )
+    (dataset,) = complete(read_config(tmp_path / "run" / "config.yaml")).datasets.values()
+    assert "2. align" in output and dataset.alignment.method == "if-needed"
     assert dataset.slice_thickness == ("--instrument" in options)
     if "--instrument" not in options:
         typed = ["init", str(tmp_path / "run"), "--raw", str(displaced), *options.split()]
-        assert hinted_command(output) == [*typed, "--instrument", "serial-sections"]
+        assert hinted_command(output) == [*typed, "--instrument", "sbf-sem"]
 
 
 def test_nearly_cubic_voxels_get_cubic_interpolation(specimen, caplog):
