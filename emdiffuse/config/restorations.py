@@ -77,8 +77,8 @@ class Sampler(Section):
         None,
         description="In empty regions (resin, charging), `plain` generates nothing: "
         "slices are interpolated, images averaged. `mark` changes nothing, but marks them, as `plain` does. "
-        "`restore` treats all regions alike. By default `plain`, and `mark` for the one-evaluation posterior "
-        "mean of an image, which is smooth there.",
+        "`restore` treats all regions alike. The default is `mark` for the posterior mean of the shipped "
+        "models, which is smooth there, and `plain` for samples.",
     )
     strength: float = added_field(
         1.0,
