@@ -65,8 +65,12 @@ MARGIN = 2
 """Pixels of anti-aliasing around a glyph."""
 
 
-def find_annotations(plane: NDArray[Any]) -> Mask | None:
-    """Return the mask of annotated pixels (y, x) of a slice, or None if there are none."""
+def find_annotations(plane: NDArray[Any], far_padding: bool = False) -> Mask | None:
+    """Return the mask of annotated pixels (y, x) of a slice, or None if there are none.
+
+    Beside zeros, 16-bit tissue with a narrow range looks flat itself. With `far_padding`, flatness is
+    therefore judged by the range of the pixels that are not fill.
+    """
     if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN:
         return None
     if plane.dtype.kind == "f" and not np.isfinite(plane).all():
@@ -78,7 +82,8 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     if any(np.count_nonzero(mask) > MAX_COVERAGE * plane.size for _, mask in boxes):
         return None  # little tissue on a blank canvas: as below, but without searching all of it
     if coverage(flat) >= MIN_FLAT:
-        nearly_flat = _nearly_flat(plane)
+        imaged = plane[~flat] if far_padding and not flat.all() else plane
+        nearly_flat = _nearly_flat(plane, float(imaged.max()) - float(imaged.min()))
         if not boxes or coverage(nearly_flat) > BLUR_RATIO * coverage(flat):
             boxes = [*boxes, *_boxes(nearly_flat, JPEG_BLOCK)]
             margin = MARGIN
@@ -90,9 +95,9 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     return annotated if 0 < coverage(annotated) <= MAX_COVERAGE else None
 
 
-def _nearly_flat(plane: NDArray[Any]) -> Mask:
+def _nearly_flat(plane: NDArray[Any], span: float) -> Mask:
     """Return the mask of pixels in runs that differ by no more than the artefacts of a JPEG."""
-    tolerance = JPEG_TOLERANCE * (float(plane.max()) - float(plane.min()))
+    tolerance = JPEG_TOLERANCE * span
     values, flat = plane.astype(np.float32), np.zeros(plane.shape, np.bool_)
     for height, width in ((RUN, 1), (1, RUN)):
         line = np.ones((height, width))

@@ -36,13 +36,19 @@ class Patch(NamedTuple):
 class Annotations:
     """The annotations of a stack (z, y, x); `valid` selects the rows and columns outside its data bar.
 
-    With `ground`, a clipped ground counts as an annotation too.
+    With `ground`, a clipped ground counts as an annotation too. For `far_padding` see `find_annotations`.
     """
 
     def __init__(
-        self, array: Voxels, valid: tuple[slice, slice], name: str = "the image", ground: bool = False
+        self,
+        array: Voxels,
+        valid: tuple[slice, slice],
+        name: str = "the image",
+        ground: bool = False,
+        far_padding: bool = False,
     ) -> None:
         self.array, self.valid, self.name, self.ground = array, valid, name, ground
+        self.far_padding = far_padding
         self._patches: Memo[list[Patch]] = Memo(CACHED_SLICES)
         self._plain: set[int] = set()  # slices without annotations, which are never searched again
 
@@ -69,7 +75,7 @@ class Annotations:
             uncropped = (rows.start, rows.stop, columns.start, columns.stop) == (0, height, 0, width)
             return [] if uncropped else self._bar(z)
         plane = self.array[slice(z, z + 1), slice(0, height), slice(0, width)][0]
-        mask = find_annotations(plane[self.valid])
+        mask = find_annotations(plane[self.valid], self.far_padding)
         if mask is not None:
             _announce_once(self.name)
         annotated = np.ones(plane.shape, np.bool_)

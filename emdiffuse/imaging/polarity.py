@@ -12,6 +12,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.imaging.fill import fill
+
 BRIGHT = -0.05
 """The `membrane_darkness` below which membranes count as bright; in doubt, they are taken for dark."""
 SIGMAS = (1.2, 2.0)
@@ -30,7 +32,8 @@ def membrane_darkness(image: NDArray[Any], tissue: NDArray[np.bool_]) -> float:
     inner = np.s_[MARGIN:-MARGIN, MARGIN:-MARGIN]
     if tissue[inner].sum() < FEWEST:
         return 0.0
-    values = np.where(np.isfinite(image), image, image[tissue].mean()).astype(np.float64)
+    imaged = np.isfinite(image) & ~fill(image)  # the edge of padding would outweigh all membranes
+    values = np.where(imaged, image, image[tissue].mean()).astype(np.float64)
     scores = []
     for sigma in SIGMAS:
         curvature, anisotropy = _curvatures(values, sigma)

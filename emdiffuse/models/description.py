@@ -82,6 +82,7 @@ REVISION = 2
 1. Noise is measured in the tissue, slice by slice (`corrections.trust`), and interpolated slices are not used
    as neighbours (`neighbours.covariance`).
 2. The verdict on a slice depends only on its neighbourhood, and denoised slices enter the result gradually.
+   Surfaces keep their brightness (`corrections.surfaces`), and the map marks what was filled in.
 """
 
 CORRECTING: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
@@ -186,6 +187,16 @@ class Description(Record):
     def denoises_gradually(self) -> bool:
         """Whether each slice's own noise decides how much of its denoising enters the result."""
         return self.revision >= 2
+
+    @property
+    def keeps_surfaces(self) -> bool:
+        """Whether the network is kept from evening out a large structure; see `corrections.surfaces`."""
+        return self.revision >= 2 and self.corrects_slices
+
+    @property
+    def marks_filled_in(self) -> bool:
+        """Whether the map is higher where damage was filled in; see `corrections.filled_in`."""
+        return self.revision >= 2 and self.fills_gaps
 
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
         """Return whether the result follows thick slices less, the noisier they are."""

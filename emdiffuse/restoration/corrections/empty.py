@@ -9,8 +9,9 @@
   times that, with a linear transition. A window that touches tissue is structured, so the transition lies
   inside the empty region. Between two slices, a block must be empty in both.
 * Empty regions get a fallback with an uncertainty of 0: the linear interpolation of the two slices, or the
-  interpolated block means of an image. By default the posterior mean of an image is only marked: in real
-  resin it is as smooth as the block means (variances of 7 and 6 against the scan's 54) and less mottled.
+  interpolated block means of an image. Slices that are denoised are also replaced by their block means.
+* By default the posterior mean of an image is only marked: in real resin it is as smooth as the block means
+  (variances of 7 and 6 against the scan's 54) and less mottled.
 """
 
 from __future__ import annotations

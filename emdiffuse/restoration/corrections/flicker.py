@@ -20,6 +20,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
+from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.restoration.corrections.cells import CELL, RADIUS, cell_moments, cells_around, smooth_cells
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.intensity import Intensity, firm_threshold
@@ -71,16 +72,29 @@ def without_flicker(plan: Plan, volume: Volume, z: int, values: NDArray[Any]) ->
 
 
 def _removes_flicker(plan: Plan, intensity: Intensity) -> bool:
-    """Return whether there is flicker, and the result need not reproduce the slices as they were measured."""
-    return plan.matched_ranges and plan.trust is not None and intensity.steady is not None
+    return intensity.steady is not None and _removed_share(plan) > 0
+
+
+def _removed_share(plan: Plan) -> float:
+    """Return the share of the flicker that is removed; none if slices must be reproduced as measured.
+
+    Cubic voxels keep their flicker, so the share grows with the width of narrow gaps.
+    """
+    if not plan.matched_ranges:
+        return 0.0
+    if plan.trust is not None:
+        return plan.sampler.strength
+    if plan.blended and plan.grid.z.thick and not plan.sampler.consistent:
+        return plan.sampler.strength * float(np.interp(float(plan.factor), (1, MINIMUM_FACTOR), (0, 1)))
+    return 0.0
 
 
 def _steady(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> NDArray[np.float64]:
-    """Return the ranges (2, N) from which as much flicker is removed as the sampler's strength says."""
+    """Return the ranges (2, N) without the `_removed_share` of the flicker."""
     assert intensity.steady is not None
     matched = intensity.ranges[:, slices]
     steady = np.array([side[slices] for side in intensity.steady])
-    return np.asarray(matched + plan.sampler.strength * (steady - matched))
+    return np.asarray(matched + _removed_share(plan) * (steady - matched))
 
 
 def cell_means(

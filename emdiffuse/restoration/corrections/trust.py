@@ -171,8 +171,10 @@ class SliceTrust:
         return bool(np.mean([each.darkness for each in self._nearby(z)]) < caution * BRIGHT)
 
     def _nearby(self, z: int) -> list[Measurement]:
+        """Return the measurements of a slice and those around it, without the copies in missing ones."""
         slices = range(max(z - REACH, 0), min(z + REACH + 1, self.plan.slices))
-        return [self._measurement(n) for n in slices]
+        measured = [n for n in slices if n == z or n not in self.volume_at(n).facts.missing]
+        return [self._measurement(n) for n in measured]
 
     def _measurement(self, z: int) -> Measurement:
         return self._measurements.get(z, partial(self._measure, z))

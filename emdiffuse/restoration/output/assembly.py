@@ -238,7 +238,15 @@ class _Assembly:
         assert empty is not None
         if isinstance(self.grid, ImageStack):
             return upsample(empty.analyse(slices[0]).means, empty.size, empty.sides, like.device)[None]
-        images = [_like(like, empty.analyse(z).pixels)[empty.sides] for z in slices]
+        images = []
+        for z in slices:
+            analysis = empty.analyse(z)
+            image = _like(like, analysis.pixels)[empty.sides]
+            share = self.plan.denoised_share(z)
+            if share and self.plan.denoises_empty:
+                means = upsample(analysis.means, empty.size, empty.sides, like.device)
+                image = image * (1 - share) + means * share
+            images.append(image)
         return self._interpolated(images, generated)
 
     def _interpolated(self, images: Sequence[Tensor], generated: range) -> Tensor:

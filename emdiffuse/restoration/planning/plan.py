@@ -37,6 +37,7 @@ from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
+from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
@@ -88,6 +89,8 @@ class Plan(Record):
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
     * cubic: whether gaps of less than two pixels get cubic interpolation.
     * blended: whether they get the mean of that and the network's result.
+    * denoises_empty: whether the plain estimate of empty regions is smoothed in slices that are denoised.
+    * finds_far_padding: whether padding is found even if its value lies far from those of the tissue.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
     * skipped: estimated share of the tiles that need no network call; see `skipping`.
     * folder: that of the plan and its stores; not written.
@@ -119,6 +122,8 @@ class Plan(Record):
     cubic: bool = added_field(False)
     matched_ranges: bool = added_field(False)
     blended: bool = added_field(False)
+    denoises_empty: bool = added_field(False)
+    finds_far_padding: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
     skipped: float = added_field(0.0, ge=0, le=1)
     folder: Path = Field(Path(), exclude=True)
@@ -220,6 +225,10 @@ class Plan(Record):
             return volume
         intensity = measured.with_ranges(np.array(measured.matched))
         return replace(volume, facts=volume.facts.model_copy(update={"intensity": intensity}))
+
+    def annotations(self, array: Voxels, valid: tuple[slice, slice], path: Path) -> Annotations:
+        """Return the annotations of the input, which are hidden from the network."""
+        return Annotations(array, valid, str(path), self.single_images, self.finds_far_padding)
 
     def interpolates(self, gap: int) -> bool:
         """Return whether a gap is filled by cubic interpolation, alone or `blended` with the network."""
@@ -347,7 +356,7 @@ def open_input(plan: Plan) -> Volume:
         slices = CachedArray(array, (depth, height, width)) if depth else cached
         if depth >= min(CHUNK[0], count) and slices.capacity >= min(SHARED_SLABS, ceil(count / depth)):
             cached = slices  # so that no chunk is decoded twice
-        annotations = Annotations(slices, volume.valid, str(volume.path), plan.single_images)
+        annotations = plan.annotations(slices, volume.valid, volume.path)
     tissue = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
     return replace(
         plan.scaled(volume), array=cast(Array, cached), annotations=annotations, tissue_mask=tissue

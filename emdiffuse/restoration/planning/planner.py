@@ -179,6 +179,8 @@ def prepare(
         cubic=cubic,
         matched_ranges=description.revision >= 2,
         blended=cubic and description.helps_in_narrow_gaps,
+        denoises_empty=description.revision >= 2,
+        finds_far_padding=description.revision >= 2,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
@@ -350,7 +352,8 @@ def _check_gaps(grid: SliceGrid, dataset: Path, model: Path, description: Descri
     """Warn about gaps that the model was not trained for, and missing slices that cannot be restored."""
     widths = {grid.width(gap) for gap in range(grid.gaps) if grid.generated(gap)}
     untrained = sorted(width for width in widths if not description.trained_for(width))
-    untrained = [width for width in untrained if not (cubic and width < MINIMUM_FACTOR)]
+    if cubic or description.helps_in_narrow_gaps:
+        untrained = [width for width in untrained if width >= MINIMUM_FACTOR]
     if untrained:
         factors = ", ".join(f"{float(width):.3g}" for width in untrained[:5])
         trained = " to ".join(map(str, sorted({min(description.factors), max(description.factors)})))

@@ -46,12 +46,14 @@ from emdiffuse.restoration.corrections.denoising import (
     load_denoiser,
     restore_with_neighbours,
 )
+from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.flicker import (
     cell_means,
     flicker,
     reference_slices,
     with_steady_ranges,
 )
+from emdiffuse.restoration.corrections.surfaces import shows_surface, with_measured_brightness
 from emdiffuse.restoration.output.assembly import Part
 from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
 from emdiffuse.restoration.planning.plan import Plan
@@ -161,6 +163,8 @@ class Inference:
         for n, (each, match) in enumerate(zip(inputs, matches, strict=True)):
             single = Batch(*(tensor[n, None] for tensor in batch))
             values = [quantity[n] for quantity in predicted]
+            if values and self.model.description.keeps_surfaces:
+                values[0] = with_measured_brightness(values[0], single)
             if plan.interpolates(each.tile.gap):
                 spline = cubic_interpolation(single)[0]
                 restored = (spline + values[0]) / 2 if plan.blended else spline
@@ -170,6 +174,9 @@ class Inference:
             # the errors of denoising carry over into the gap, unless the variance head knows them
             if plan.sampler.uncertainty and plan.denoiser and not self._shows_removed:
                 errors = torch.stack([self._denoised(each, z)[1] for z in each.slices])
+                values[1] = values[1].hypot(linear_interpolation(errors[None], single.positions)[0])
+            if self._marks_filled_in:
+                errors = torch.stack([self._filling_error(each, z) for z in each.slices])
                 values[1] = values[1].hypot(linear_interpolation(errors[None], single.positions)[0])
             results.append(values)
         return results
@@ -239,11 +246,26 @@ class Inference:
         else:
             image, error = (quantity[None] for quantity in self._denoised(inputs, z))
         share = self.plan.replaced_share(z)
-        if share == 1:
-            return [image, error]
-        measured = inputs.images[z][None]
-        error = at_strength(error, measured - image, share, sampler.uncertainty)
-        return [torch.lerp(measured, image, share), error]
+        if share < 1:
+            measured = inputs.images[z][None]
+            error = at_strength(error, measured - image, share, sampler.uncertainty)
+            image = torch.lerp(measured, image, share)
+        if self._marks_filled_in:
+            error = error.hypot(self._filling_error(inputs, z))
+        return [image, error]
+
+    def _filling_error(self, inputs: Inputs, z: int) -> Tensor:
+        """Return the error of what was filled in of a slice; 0 unless the tile has both its neighbours."""
+        image = inputs.images[z]
+        earlier = [n for n in inputs.slices if n < z]
+        later = [n for n in inputs.slices if n > z]
+        if not (earlier and later):
+            return torch.zeros_like(image)
+        return filling_error(inputs.images[max(earlier)], image, inputs.images[min(later)])
+
+    @cached_property
+    def _marks_filled_in(self) -> bool:
+        return self.plan.sampler.has_map and self.model.description.marks_filled_in
 
     @cached_property
     def _denoiser(self) -> RestorationModel:
@@ -305,6 +327,8 @@ class Inference:
         images = {z: self.recent.get(("image", z, origin), partial(image, z)) for z in chain(*stacks)}
         matched = numbers if plan.evened and not (plan.images or any(map(plan.corrects, numbers))) else []
         fields = [self.recent.get(("brightness", z, origin), partial(brightness, z)) for z in matched]
+        if fields and self.model.description.keeps_surfaces and shows_surface(fields):
+            fields = []
         return Inputs(tile, numbers, images, fields)
 
     def _without_flicker(self, pixels: Tensor, z: int, origin: tuple[int, int]) -> Tensor:

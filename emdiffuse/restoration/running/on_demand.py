@@ -87,7 +87,7 @@ class RestoredVolume:
         )
         annotations = None
         if settings.sampler.hide_annotations:
-            annotations = Annotations(header.array, header.valid, str(header.path), self.plan.single_images)
+            annotations = self.plan.annotations(header.array, header.valid, header.path)
         trust = slice_judge(self.plan, lambda z: replace(source.measured_around(z, z), tissue_mask=tissue))
         self.around = lru_cache(64)(partial(_around, source, trust, annotations, tissue))
         self._is_computed: Memo[bool] = Memo(DECIDED_TILES)

@@ -1,0 +1,45 @@
+"""Add to the uncertainty where a part of a slice was filled in from its neighbours, and not measured.
+
+Such a part is smooth, so a network takes it for especially clean. It is recognised by lacking the grain that
+both neighbours have at the same place; no mask is needed, and it may have been cropped or aligned since. Its
+error is that of an interpolation, which grows with the difference between the neighbours.
+"""
+
+from __future__ import annotations
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from emdiffuse.models.filters import gaussian
+
+SIGMA = 2.5
+"""Standard deviation of the window in which grain and differences are measured, in pixels."""
+NOISE_SIGMA = 1.0
+"""Standard deviation of the Gaussian that removes the noise from a difference, in pixels."""
+SMOOTH = (0.3, 0.5)
+"""Range of grain, relative to that of the neighbours, over which a pixel goes from filled in to measured."""
+ERROR = 0.6
+"""Error of an interpolated slice, relative to the difference between its neighbours. It is 0.5 if the tissue
+changes like a random walk, and 0.87 if the slices are unrelated."""
+TINY = 1e-6
+
+
+def filling_error(before: Tensor, image: Tensor, after: Tensor) -> Tensor:
+    """Return the standard deviation (y, x) of an image where it was filled in, and 0 elsewhere."""
+    grain = _grain(torch.stack([before, image, after]))
+    ratio = (grain[1] + TINY) / (torch.minimum(grain[0], grain[2]) + TINY)
+    filled, measured = SMOOTH
+    share = ((measured - ratio) / (measured - filled)).clamp(0, 1)
+    difference = gaussian(after - before, NOISE_SIGMA)
+    return share * ERROR * _local_amplitude(difference)
+
+
+def _grain(images: Tensor) -> Tensor:
+    """Return the local amplitude of the finest diagonal detail of images (n, y, x)."""
+    detail = images.diff(dim=1).diff(dim=2)
+    return _local_amplitude(F.pad(detail, (0, 1, 0, 1)))
+
+
+def _local_amplitude(images: Tensor) -> Tensor:
+    return gaussian(images * images, SIGMA).sqrt()

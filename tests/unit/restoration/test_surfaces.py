@@ -1,0 +1,94 @@
+"""Resin, padding and damage that was filled in neither spoil the result nor mislead the map."""
+
+import numpy as np
+import pytest
+import tifffile
+import torch
+from awkward import sections
+
+import emdiffuse
+from emdiffuse.core.batch import Batch
+from emdiffuse.imaging.annotations import find_annotations
+from emdiffuse.restoration.corrections.filled_in import filling_error
+from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
+
+
+def noisy(slices, noise):
+    return (slices + np.random.default_rng(0).normal(0, noise, slices.shape)).astype(np.float32)
+
+
+def corrected(slices):
+    """Return what becomes of a slice of zeros in the middle of a gap."""
+    gap = Batch(slices[None], torch.tensor([[0.5]]), torch.tensor([4.0]), torch.tensor([0.0]))
+    return with_measured_brightness(torch.zeros(1, *slices.shape[1:]), gap)
+
+
+def test_a_surface_gets_the_brightness_of_the_slices_beside_it():
+    levels = torch.tensor([0.8, 0.6, 0.2, 0.0])
+    np.testing.assert_allclose(corrected(levels[:, None, None].expand(4, 100, 60)), 0.4, atol=1e-5)
+
+
+def test_flicker_and_organelles_are_left_to_the_network():
+    slices = torch.zeros(4, 128, 128)
+    slices[1] = 0.2
+    slices[2:, 50:80, 50:80] = -0.3
+    assert not corrected(slices).any()
+
+
+def test_noise_of_resin_is_removed_where_empty_regions_are_only_interpolated():
+    slices = sections()[:6, :64, :64].astype(np.float32)
+    slices[:3] = slices.mean() + slices.std()
+    noise = slices[3:].std() / 3
+    restored = emdiffuse.restore(noisy(slices, noise), instrument="fib-sem", factor=2, empty="plain")
+    assert np.std(restored[:2]) < 0.4 * noise
+
+
+def test_map_is_higher_where_damage_was_filled_in(tmp_path):
+    slices = noisy(sections()[:5, :64, :64], 12)
+    damage = np.zeros(slices.shape, np.uint8)
+    damage[2, 20:40] = 1
+    for name, values in (("stack", slices), ("damage", damage)):
+        tifffile.imwrite(tmp_path / f"{name}.tif", values, photometric="minisblack")
+    restored = emdiffuse.restore(
+        tmp_path / "stack.tif",
+        instrument="fib-sem",
+        factor=2,
+        damage_mask=str(tmp_path / "damage.tif"),
+        uncertainty=True,
+    )
+    spread = np.asarray(restored.uncertainty)[:, 20:40]
+    assert spread[4].mean() > 1.3 * spread[[2, 6]].mean()
+
+
+def test_measured_slices_are_not_taken_for_filled_in():
+    slices = torch.from_numpy(noisy(sections()[:3], 12))
+    assert (filling_error(*slices) > 0).float().mean() < 0.01
+
+
+def test_zeros_beside_a_narrow_range_are_padding_and_do_not_change_the_polarity():
+    slices = noisy(sections()[8:, :96, :96], 3)
+    slices = (30000 + 200 * (slices - slices.mean()) / slices.std()).astype(np.uint16)
+    padded = np.pad(slices, ((0, 0), (0, 0), (0, 21)))
+    for plane in padded:
+        found = find_annotations(plane, far_padding=True)
+        assert found[:, 96:].all() and not found[:, :90].any()
+    restored = emdiffuse.restore(padded, "vemdiffuse", factor=3)
+    plan, volume = restored.volume.around(0, len(restored))
+    assert not plan.inverted
+    assert volume.annotations.patches(0)
+
+
+@pytest.mark.parametrize(("factor", "remaining"), [(1.5, 0.75), (1.99, 0.4)])
+def test_flicker_of_thick_slices_is_also_removed_below_a_factor_of_two(factor, remaining):
+    slices = noisy(np.repeat(sections()[:1, :64, :64], 7, 0), 3)
+    slices[3] += 15
+    restored = emdiffuse.restore(slices, instrument="sbf-sem", factor=factor, align=False)
+    assert np.ptp(np.asarray(restored).mean((1, 2))) < remaining * 15
+
+
+def test_narrow_gaps_among_wider_ones_cause_no_warning(caplog):
+    slices = sections()[:4, :48, :48]
+    emdiffuse.restore(slices, "vemdiffuse", voxel_size=(22, 10, 10), positions="0,17,42,66")
+    assert "trained for" not in caplog.text
+    emdiffuse.restore(slices, "vemdiffuse@5", voxel_size=(22, 10, 10), positions="0,17,42,66")
+    assert "trained for" in caplog.text
