@@ -11,7 +11,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.models.filters import gaussian
+from emdiffuse.models.filters import blur
 
 SIGMA = 2.5
 """Standard deviation of the window in which grain and differences are measured, in pixels."""
@@ -31,8 +31,8 @@ def filling_error(before: Tensor, image: Tensor, after: Tensor) -> Tensor:
     ratio = (grain[1] + TINY) / (torch.minimum(grain[0], grain[2]) + TINY)
     filled, measured = SMOOTH
     share = ((measured - ratio) / (measured - filled)).clamp(0, 1)
-    difference = gaussian(after - before, NOISE_SIGMA)
-    return share * ERROR * _local_amplitude(difference)
+    difference = blur((after - before)[None], NOISE_SIGMA)
+    return share * ERROR * _local_amplitude(difference)[0]
 
 
 def _grain(images: Tensor) -> Tensor:
@@ -42,4 +42,4 @@ def _grain(images: Tensor) -> Tensor:
 
 
 def _local_amplitude(images: Tensor) -> Tensor:
-    return gaussian(images * images, SIGMA).sqrt()
+    return blur(images * images, SIGMA).clamp(min=0).sqrt()

@@ -17,7 +17,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch, linear_interpolation
-from emdiffuse.models.filters import gaussian
+from emdiffuse.models.filters import blur
 from emdiffuse.restoration.corrections.brightness import Brightness
 
 BIN = 8
@@ -37,12 +37,12 @@ def shows_surface(fields: Sequence[Brightness]) -> bool:
 def with_measured_brightness(restored: Tensor, gap: Batch) -> Tensor:
     """Return the generated slices (D, H, W) of a single gap, corrected near the surfaces of structures."""
     slices = _binned(gap.condition[0, :4])
-    wide = gaussian(slices, WIDE)
+    wide = blur(slices, WIDE)
     change = wide.amax(0) - wide.amin(0)
     low, high = SURFACE
     share = ((change - low) / (high - low)).clamp(0, 1)
     expected = linear_interpolation(slices[None], gap.positions)[0]
-    correction = share * gaussian(expected - _binned(restored), COARSE)
+    correction = share * blur(expected - _binned(restored), COARSE)
     return restored + F.interpolate(correction[None], restored.shape[1:], mode="bilinear")[0]
 
 
