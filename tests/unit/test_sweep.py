@@ -17,7 +17,7 @@ def test_draws_cover_rotation_large_factors_and_long_stacks():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [11, 14, 18, 19, 32])
+@pytest.mark.parametrize("seed", [2, 11, 14, 19, 32])
 def test_laws_hold(specimen, seed):
     draw = Draw.of(seed)
     assert not sweep.check(replace(draw, slices=min(draw.slices, 120)), specimen).violations
