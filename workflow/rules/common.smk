@@ -23,7 +23,7 @@ from emdiffuse.project.running.run import add_command_to_path
 from emdiffuse.project.running.snapshot import as_argument
 
 # With `--sdm conda`, jobs import this very package; see envs/emdiffuse.post-deploy.sh.
-os.environ["EMDIFFUSE_PACKAGE"] = str(Path(emdiffuse.__file__).parent)
+os.environ.update(EMDIFFUSE_PACKAGE=str(Path(emdiffuse.__file__).parent))
 add_command_to_path()
 
 
