@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -62,7 +62,7 @@ class Journal:
 
     folder: Path | None = None
     share: Share | None = None
-    memory: Memory | None = None
+    memory: Memory | None = field(default=None, repr=False)
 
     def map(
         self,
