@@ -211,7 +211,7 @@ def test_example_of_the_manual_runs(new, volumes):
     (command,) = re.findall(r"(?m)^snakemake .*", page)
     done = snakemake(command.split(), cwd=new.path, env=new.commands)
     assert done.returncode == 0, done.stderr
-    assert mrcfile.read(new.path / "sbf.mrc").shape == (19, 64, 64)
+    assert mrcfile.read(new.path / "sbf.mrc").shape == (24, 64, 64)
     assert (new.path / "em/results/report.html").exists()
 
 

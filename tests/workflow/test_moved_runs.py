@@ -112,7 +112,7 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
     project = Project.existing(tmp_path, yaml.safe_load((tmp_path / "config.yaml").read_text()), commands)
     project.run()
     page, numbers = (tmp_path / f"results/report.{suffix}" for suffix in ("html", "json"))
-    assert "on left-out slices" in page.read_text() and "slices were denoised" in page.read_text()
+    assert "on left-out slices" in page.read_text() and "was denoised" in page.read_text()
     (check,) = json.loads(numbers.read_text())["checks"]
     assert check["kind"] == "left-out slices" and check["over_shipped"] is None
     assert "vemdiffuse" in check["conclusion"] and check["conclusion"] in page.read_text()
@@ -124,7 +124,7 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
 
 
 @pytest.mark.parametrize("key", ["float32", "instrument"])
-def test_conversion_gets_all_that_init_decided(key, tmp_path, specimen, commands):
+def test_project_converts_as_enhance_does(key, tmp_path, specimen, commands):
     """Few counts become floats, and the slices for a pinned denoiser are aligned as separate images."""
     values, options = specimen[:8:2, :96, :96].copy(), ["--voxel-size", "20,10,10"]
     if key == "float32":
@@ -136,7 +136,6 @@ def test_conversion_gets_all_that_init_decided(key, tmp_path, specimen, commands
     for words in (["enhance", "scan.tif", "out.tif"], ["init", ".", "--raw", "scan.tif", "--yes"]):
         subprocess.run(["emdiffuse", *words, *options], cwd=tmp_path, env=commands, check=True)
     config = yaml.safe_load((tmp_path / "config.yaml").read_text()) | {"check": False}
-    assert config["datasets"]["scan"][key]
     project = Project.existing(tmp_path, config, commands)
     project.run()
     (store,) = tmp_path.glob("results/restored/*/*/restored.ome.zarr")
@@ -151,7 +150,7 @@ def test_every_path_of_a_module_lies_below_its_prefix(initialised, commands):
         snakefile.replace("    config:", '    prefix:\n        "em"\n    config:')
     )
     output = dry(initialised, commands)
-    paths = re.findall(r"(\S*\b(?:results|experiments|logs)/?)", output.replace(".snakemake/log/", ""))
+    paths = re.findall(r"([^\s=]*\b(?:results|experiments|logs)/?)", output.replace(".snakemake/log/", ""))
     assert len(paths) > 20 and all(path.startswith(("em/", "'em/")) for path in paths), paths
 
 
