@@ -83,11 +83,15 @@ class ProjectRequest(Section):
 
 
 def decision_link(name: str, request: ProjectRequest, source: Link, models: list[Link]) -> Link:
-    """Return the provenance of a decision. That of its `source` covers the other keys of the dataset."""
+    """Return the provenance of a decision. That of its `source` covers the other keys of the dataset.
+
+    The record of how the `models` were trained is left out: it is long, and no step depends on it.
+    """
     settings = request.model_dump(mode="json", exclude={"dataset"})
     settings["instrument"] = request.dataset.instrument
     settings["images"] = request.dataset.images
-    return made_by("decide", name, settings, source, *models)
+    networks = [made_by(model.stage, model.name, model.settings) for model in models]
+    return made_by("decide", name, settings, source, *networks)
 
 
 def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Path) -> None:
