@@ -58,6 +58,8 @@ def missing(old: dict[str, dict[str, Any]], new: dict[str, dict[str, Any]]) -> I
             elif kind == "command" and isinstance(facts, list):
                 if new[kind][name][: len(facts)] != facts:  # optional arguments may follow
                     yield f"{name} takes the arguments {new[kind][name]}, not {facts}"
+            elif kind == "key" and facts == "required":
+                continue  # every old configuration sets it, so a default changes nothing
             elif new[kind][name] != facts:
                 yield f"the {kind} {name} is {new[kind][name]}, not {facts}"
 

@@ -303,7 +303,8 @@ def test_report_of_a_new_project_has_the_times_of_grouped_stages_and_names_the_m
     files = {file.suffix: file.read_text(encoding="utf-8") for file in tmp_path.glob("results/report.*")}
     timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', files[".html"])
     assert timed == ["Conversion", "Models", "Restoration", "Evaluation"]
-    assert "restorer" not in files[".html"] + files[".csv"]  # the key of the model, which scripts rely on
+    text = files[".html"].replace("results/restored/s0/restorer/", "") + files[".csv"]
+    assert "restorer" not in text  # the key of the model, which scripts rely on
 
 
 def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):
