@@ -82,6 +82,8 @@ def overview_row(
 
 def summary(rows: list[dict[str, Any]]) -> str:
     """Return one sentence that compares the restorations with the best classical methods."""
+    if not rows:
+        return "There are no restorations to report."
     counts = Counter(map(_finding, rows))
     if len(counts) == 1:
         (finding,) = counts
