@@ -181,7 +181,7 @@ def planes_of(factory, layered):
 
 @pytest.mark.slow
 def test_left_out_slices_tell_a_network_from_interpolation(tmp_path_factory, tmp_path):
-    trials = list(trials_along_z(read_regions(planes_of(tmp_path_factory, False))[:1], tmp_path))
+    trials = list(trials_along_z(read_regions(planes_of(tmp_path_factory, False)), tmp_path))
     shipped, linear = (
         scores_of(RestorationModel.load(model_folder(name)), trials) for name in ("vemdiffuse", "linear")
     )
