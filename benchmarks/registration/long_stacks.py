@@ -10,7 +10,7 @@ An isotropic TIFF (z, y, x) is cut forwards and backwards into thick, noisy and 
 * rotation: each slice is rotated at random by 8 degrees, with a jitter of 2 pixels.
 
 The plain method adds up the motion between neighbours, and keeps what a Gaussian of 10 slices lets through.
-It is told whether the slices are rotated. See `stack_alignment` for StackReg and SOFIMA.
+It knows whether the slices are rotated. See `stack_alignment` for StackReg and SOFIMA.
 
 The error is the RMS distance of a pixel from its true position, per axis, without the part that all slices
 share. `--side-views FILE.png` draws the last stack as it should be, as given, and after each method.

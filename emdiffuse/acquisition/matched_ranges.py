@@ -155,7 +155,7 @@ def _from_neighbours(steps: _Mapping, reach: int) -> _Mapping:
 def _sameness(slices: Sequence[SliceStatistics]) -> Values:
     """Return 1 where the slices around each show a similar amount of structure, falling to 0 elsewhere.
 
-    Where a specimen begins, it fades in over the whole field, which cannot be told from flicker.
+    Where a specimen begins, it fades in over the whole field, which looks like flicker.
     """
     structure = np.array([Cells(*plane.cells).contrast for plane in slices])
     nearby = _neighbours(structure, FLICKER_REACH)

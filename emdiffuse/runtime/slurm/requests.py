@@ -1,4 +1,4 @@
-"""Choose where a job goes if the user has not said so, and find what would keep it from ever starting."""
+"""Choose where a job goes unless the user has chosen, and find what would keep it from ever starting."""
 
 from __future__ import annotations
 
