@@ -58,7 +58,19 @@ nav:
       - Files and guarantees: reference/files.md
       - Python: reference/api.md
       - The shipped models: reference/models.md
-      - Benchmarks: reference/benchmarks.md
+  - Benchmarks:
+      - Overview: benchmarks/README.md
+      - Isotropic reconstruction: benchmarks/isotropic.md
+      - Unusual voxel sizes: benchmarks/voxel-sizes.md
+      - Denoising: benchmarks/denoising.md
+      - Texture and fine detail: benchmarks/texture.md
+      - Uncertainty: benchmarks/uncertainty.md
+      - Does a restoration help?: benchmarks/usefulness.md
+      - Training: benchmarks/training.md
+      - Registration and alignment: benchmarks/alignment.md
+      - Artefacts: benchmarks/artefacts.md
+      - Speed: benchmarks/speed.md
+      - Projects on a cluster: benchmarks/projects.md
   - Development:
       - Contributing: contributing.md
       - Changelog: changelog.md

@@ -1,6 +1,6 @@
 # The 3-D U-Net beside the default network: both are trained from scratch for the same time on one isotropic volume, and
 # restore another from every 6th slice. The 3-D U-Net denoises all slices of a gap together, so it serves only one factor.
-# benchmarks/README.md has the result; on a GPU, raise `channels`, `batch` and `minutes`.
+# benchmarks/training.md has the result; on a GPU, raise `channels`, `batch` and `minutes`.
 #   python pretraining/prepare.py DATA --volumes
 #   snakemake --profile profiles/local --configfile config/unet3d.yaml
 datasets:

@@ -19,7 +19,7 @@ NOTEBOOKS = ("notebooks/images.ipynb", "notebooks/volumes.ipynb")
 CARDS = "emdiffuse/models/weights"
 EXTERNAL_PAGES = {
     "README.md": "index.md",
-    "benchmarks/README.md": "reference/benchmarks.md",
+    **{f"benchmarks/{page.name}": f"benchmarks/{page.name}" for page in (ROOT / "benchmarks").glob("*.md")},
     CARDS: "reference/models.md",
     "CHANGELOG.md": "changelog.md",
     "CONTRIBUTING.md": "contributing.md",

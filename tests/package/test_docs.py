@@ -160,7 +160,7 @@ def site(tmp_path_factory):
 
 
 def test_every_page_is_built(site):
-    for page in ["", *PAGES, "reference/models", "reference/benchmarks"]:
+    for page in ["", *PAGES, "reference/models", "benchmarks/isotropic"]:
         assert (site / page.removesuffix(".md") / "index.html").exists(), page
 
 

@@ -63,7 +63,7 @@ def test_benchmark_starts_and_is_documented(name, capsys):
     assert f"\n    {command}" in help_of(lambda: main([name, "--help"]), capsys), (
         "its docstring lacks its command"
     )
-    assert command in (ROOT / "benchmarks/README.md").read_text(encoding="utf-8")
+    assert any(command in page.read_text(encoding="utf-8") for page in (ROOT / "benchmarks").glob("*.md"))
 
 
 def test_stripes_benchmark_reports_a_gain(capsys, tmp_path):
