@@ -304,12 +304,24 @@ def plan(
     workers: Annotated[int, typer.Option(min=1, hidden=True)] = 1,  # of earlier versions; no effect
 ) -> None:
     """Plan the restoration of a volume: tiles, settings and their hash."""
+    from emdiffuse.decision.record import read_decision
     from emdiffuse.restoration.planning.planner import make_plan
 
     restoration = parse(Restoration, settings, "restoration")
+    denoising = None
     if decision is not None:
         restoration, model, denoiser = _as_decided(decision, restoration, model)
-    make_plan(dataset, model, restoration, out, calibration, tissue_mask=tissue_mask, denoiser=denoiser)
+        denoising = read_decision(decision).denoising
+    make_plan(
+        dataset,
+        model,
+        restoration,
+        out,
+        calibration,
+        tissue_mask=tissue_mask,
+        denoiser=denoiser,
+        denoising=denoising,
+    )
 
 
 @app.command(rich_help_panel=STAGES)

@@ -7,6 +7,7 @@
 * `plans`, `checks` and `adaptations` translate the records of these names.
 * `run_folders` protects the results in a workflow folder that lack a kept copy or a provenance.
 
-Changes of file formats are in `config.migrations`. New work records what it needs (`enhance.resuming`,
-`training.provenance`), so a new model version or default needs no code here.
+Changes of file formats are in `config.migrations`, and the old ways of restoring in `restoration.compat`.
+New work records what it needs (`enhance.resuming`, `training.provenance`), so a new model version or default
+needs no code here.
 """

@@ -112,7 +112,12 @@ def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Pa
     model, denoiser = request.entries_of(decision)
     made = decision_link(name, request, volume.made, list(map(model_link, folders.values())))
     saved = SavedDecision(
-        steps=decision.lines, model=model, denoiser=denoiser, sampler=decision.sampler, made=made
+        steps=decision.lines,
+        model=model,
+        denoiser=denoiser,
+        denoising=decision.denoising,
+        sampler=decision.sampler,
+        made=made,
     )
     write_json(out, saved.as_json())
 

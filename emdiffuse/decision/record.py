@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from emdiffuse.config import Config, Restoration, Sampler, layout
 from emdiffuse.config.settings import Record, parse_record
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.stores.provenance import Link
@@ -20,12 +21,16 @@ REMEDY = "run the stage `decide`"
 
 
 class SavedDecision(Record):
-    """The file ``steps.json``: the `steps` in words, and the entries of `models` and the sampler for them."""
+    """The file ``steps.json``: the `steps` in words, and what the planner needs to execute them.
+
+    `model` and `denoiser` are entries of `models`.
+    """
 
     written_as = "decision"
     steps: tuple[str, ...]
     model: str
     denoiser: str | None = None
+    denoising: DenoisingStep
     sampler: Sampler
     made: Link
 

@@ -79,23 +79,14 @@ class Enlarge:
 
 @dataclass(frozen=True)
 class DenoisingStep:
-    """What the workers do of `Denoise` or `DenoiseForNetwork`; a plan holds this beside its models."""
+    """`Denoise` or `DenoiseForNetwork` as a plan holds it and the workers execute it, without the model."""
 
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
     shown_in_result: bool
 
-    @classmethod
-    def of(cls, sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
-        """Read the step from the keys of a restoration, as `Decision.sampler` or a user has written them."""
-        neighbours = bool(sampler.neighbours)
-        if not fills_gaps:
-            return cls("all" if sampler.strength else "none", neighbours, shown_in_result=True)
-        if sampler.denoise_first is False:
-            return cls("none", neighbours, shown_in_result=has_denoiser)
-        is_forced = has_denoiser and sampler.denoise_first
-        return cls("all" if is_forced else "noisy", neighbours, shown_in_result=has_denoiser)
 
+NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
 
 Step = Correct | Align | Denoise | DenoiseForNetwork | Fill | Enlarge
 Kind = TypeVar("Kind", bound=Step)
@@ -146,8 +137,18 @@ class Decision(Generic[Asked]):
         return align.method if align else None
 
     @property
+    def denoising(self) -> DenoisingStep:
+        """The denoising, for the planner."""
+        denoise = self.step(Denoise)
+        if denoise is not None:
+            return DenoisingStep(denoise.slices, denoise.neighbours, shown_in_result=True)
+        if self.step(DenoiseForNetwork):
+            return DenoisingStep("noisy", neighbours=False, shown_in_result=False)
+        return NO_DENOISING
+
+    @property
     def sampler(self) -> Sampler:
-        """The steps as the keys that a plan records and hashes."""
+        """The settings of the networks. They also name the denoising, so that their hash covers it."""
         asked = self.request.sampler
         rules = self.request.rules
         # The maps of models that users have trained must stay as they were.

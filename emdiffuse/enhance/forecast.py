@@ -51,7 +51,11 @@ class Forecast:
         )
         self.restoration = decision.restoration(data.name)
         self.plan: Plan = RestoredVolume(
-            self.volume, decision.model, self.restoration, denoiser=decision.denoiser
+            self.volume,
+            decision.model,
+            self.restoration,
+            denoiser=decision.denoiser,
+            denoising=decision.denoising,
         ).plan
 
     def check_voxels(self) -> None:

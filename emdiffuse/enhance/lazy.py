@@ -216,6 +216,7 @@ class Restored(_Opened):
             precision=settings.precision,
             tissue_mask=settings.tissue_mask,
             denoiser=decision.denoiser,
+            denoising=decision.denoising,
         )
         if stored:
             _SHARED[token] = restored

@@ -161,8 +161,16 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
     decision = data.decision
     temporary = outputs["restored"][1] is not VolumeFormat.ome_zarr
     settings = decision.restoration(data.name)
-    mask = data.settings.tissue_mask
-    plan = make_plan(volume, decision.model, settings, path, None, temporary, mask, decision.denoiser)
+    plan = make_plan(
+        volume,
+        decision.model,
+        settings,
+        path,
+        temporary=temporary,
+        tissue_mask=data.settings.tissue_mask,
+        denoiser=decision.denoiser,
+        denoising=decision.denoising,
+    )
     _require_outputs(plan, outputs, overwrite)
     return plan
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from emdiffuse.config import Sampler
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.restoration.corrections.earlier_trust import SampledTrust, central_denoising, central_trust
+from emdiffuse.restoration.compat.trust import SampledTrust, central_denoising, central_trust
 from emdiffuse.restoration.corrections.trust import SliceTrust, VolumeAt, initial_trust, volume_denoising
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.volume import Volume

@@ -26,10 +26,10 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, cells_in, relative_to, shape_of
 from emdiffuse.core.tiles import owned
+from emdiffuse.restoration.compat.begun import has_tile_store, remove_used_tile_store
 from emdiffuse.restoration.corrections.empty import BLOCK, CONTRAST, NOISE_FACTOR, EmptyRegions
 from emdiffuse.restoration.planning.plan import (
     Plan,
-    has_tile_store,
     kept_slabs,
     level_spacing,
     open_array_of,
@@ -39,7 +39,7 @@ from emdiffuse.restoration.planning.plan import (
 )
 from emdiffuse.runtime.errors import DamagedError, StoreError
 from emdiffuse.runtime.files.atomic import replaced_file, write_json
-from emdiffuse.runtime.files.moving import discard, move, remove
+from emdiffuse.runtime.files.moving import discard, remove
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import SHARD, Array, create_image_array
 from emdiffuse.stores.facts import EMPTY_LAYER, EmptyFacts, Reliability
@@ -67,7 +67,7 @@ def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> N
     shards = [shard for root in roots for shard in first.below(top, root)]
     label = "stitching" if workers == 1 else f"stitching, worker {worker} of {workers}"
     if has_tile_store(plan):
-        from emdiffuse.restoration.running.tile_store import TileStore  # loads PyTorch
+        from emdiffuse.restoration.compat.tile_store import TileStore  # loads PyTorch
 
         TileStore(plan, volume).write_shards(index for level, index in shards if not level)
     coarser = [(each, level, index) for level, index in shards if level for each in pyramids.values()]
@@ -132,7 +132,8 @@ def pyramid(plan: Plan) -> None:
         summaries.layer.tidy()
         image = _multiscale(plan, EMPTY_LAYER, [(1, summaries.block, summaries.block)])
         _write_image(plan, EMPTY_LAYER, {"multiscales": [image]})
-    _remove_tiles(plan)
+    discard(plan.strips)
+    remove_used_tile_store(plan)
     # Many summaries save later runs from reading the whole volume, and `progress` reports the kept slabs.
     if len(summaries.parts) <= 1 and not kept_slabs(plan):
         remove(plan.work)
@@ -171,15 +172,6 @@ def _multiscale(plan: Plan, name: str, scales: list[tuple[int, int, int]]) -> di
 def _write_image(plan: Plan, name: str, ome: dict[str, Any]) -> None:
     attributes = {"ome": {"version": "0.5", **ome}, "emdiffuse": plan.facts.as_json()}
     write_group(plan.restored / name, attributes, plan.require_current)
-
-
-def _remove_tiles(plan: Plan) -> None:
-    """Delete the remaining strips and a temporary tile store."""
-    discard(plan.strips)
-    if has_tile_store(plan) and Array(plan.tiles).attributes.get("temporary") and not plan.tiles.is_symlink():
-        plan.work.mkdir(exist_ok=True)
-        move(plan.tiles, plan.strips)  # so that a kill leaves no partial store under its name
-        remove(plan.strips)
 
 
 def _name_time_axis(level: Array) -> None:

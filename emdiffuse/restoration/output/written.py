@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.restoration.planning.plan import Plan, has_tile_store, kept_slabs
+from emdiffuse.restoration.compat.begun import has_tile_store, work_of_blocks
+from emdiffuse.restoration.planning.plan import Plan, kept_slabs
 from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.provenance import discard_record
@@ -27,7 +28,6 @@ class Completion(NamedTuple):
 
 def completion(plan: Plan, window: float) -> Completion:
     """Return how far an unfinished restoration has come; its speed is that of the last `window` seconds."""
-    grid = plan.grid
     now = time.time()
     array = Array(plan.finest_level)
     written = array.written()
@@ -35,9 +35,8 @@ def completion(plan: Plan, window: float) -> Completion:
     if plan.skipped or kept_slabs(plan):
         work += Shards(plan).work  # blank and kept shards hardly count
     if has_tile_store(plan) and len(written) < work.size:
-        busy = [float(not grid.idle(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
         written = Array(plan.tiles).written()
-        work = np.broadcast_to(np.reshape(busy, (-1, 1, 1)), (1, *grid.counts))
+        work = work_of_blocks(plan)
     if len(written) < np.count_nonzero(work):
         since = max(now - window, (plan.folder / "plan.json").stat().st_mtime)
         done, total = float(sum(work[index] for index in written)), float(work.sum())

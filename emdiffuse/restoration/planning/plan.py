@@ -29,13 +29,13 @@ from typing import Annotated, Any, Literal, cast
 import numpy as np
 from pydantic import Field
 
-from emdiffuse.compat.plans import had_denoising_step
+from emdiffuse.compat.plans import denoising_in_keys, first_checksum, had_denoising_step
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.restoration.planning.grids import tile_axes
@@ -48,7 +48,7 @@ from emdiffuse.stores.digests import ATTRIBUTE, Digests
 from emdiffuse.stores.facts import CalibrationFacts, RestoredFacts, require_made
 from emdiffuse.stores.header import Header
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.provenance import Link, digest, kept_copy, write_and_keep
+from emdiffuse.stores.provenance import Link, digest, write_and_keep
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -60,7 +60,6 @@ INPUT_CELLS = 18
 """Shape of the cells in which the input is cached, and the fewest of them that a tile needs."""
 SHARED_SLABS = 4
 """Slabs of whole slices that a shard may need: with so many in the cache, tiles are read from them too."""
-NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
 WORK_PREFIX = ".work-"
 MARKS = {"restore": "restored-*.done", "stitch": "stitched-*.done"}
 Share = Annotated[float, Field(ge=0, le=1)]
@@ -247,7 +246,7 @@ class Plan(Record):
 
     @property
     def tiles(self) -> Path:
-        """Path of the tile store, which only plans of earlier versions have; see `tile_store`."""
+        """Path of the tile store, which only plans of earlier versions have; see `compat.tile_store`."""
         return self.folder / "tiles.zarr"
 
     @property
@@ -395,11 +394,6 @@ def restored_origin(plan: Plan, volume: Volume | Header | None = None) -> tuple[
     return (z - first, y - (height - finer[0]) / 2, x - (width - finer[1]) / 2)
 
 
-def has_tile_store(plan: Plan) -> bool:
-    """Return whether an earlier version began this restoration in a tile store."""
-    return matches_plan(plan, plan.tiles)
-
-
 def create_output(plan: Plan, name: str, dtype: np.dtype[Any], digests: Digests | None = None) -> None:
     """Write the metadata of level 0 of an output; `dtype` is that of the input."""
     path = plan.restored / name / "0"
@@ -430,16 +424,6 @@ def open_array_of(plan: Plan, path: Path) -> Array:
     return array
 
 
-def as_begun(plan: Plan, path: Path) -> Plan:
-    """Return a plan with `evened` as in an existing plan that has the same tile hash."""
-    for file in (path, kept_copy(path)):
-        with suppress(StoreError):
-            before = read_plan(file)
-            if before.restored_by.hash == plan.restored_by.hash:
-                plan = plan.model_copy(update={"evened": before.evened})
-    return plan
-
-
 def write_plan(plan: Plan, path: Path) -> None:
     """Write a plan with its checksum."""
     content = plan.as_json()
@@ -462,18 +446,13 @@ def read_plan(path: Path) -> Plan:
         content = text
         checksum = None  # refused below
     plan = parse_record(Plan, content, path, StoreError, "run the stage `plan` again")
-    if checksum != digest(content) and checksum != _first_checksum(plan):
+    if checksum != digest(content) and checksum != first_checksum(plan):
         raise StoreError(
             f"{path}: the checksum does not match the content: the plan was edited; run the stage `plan` "
             "again",
             path,
         )
     if "denoising" not in content:
-        denoising = DenoisingStep.of(plan.sampler, not plan.images, had_denoising_step(plan.restored_by))
+        denoising = denoising_in_keys(plan.sampler, not plan.images, had_denoising_step(plan.restored_by))
         plan = plan.but(denoising=denoising)
     return plan.but(folder=path.parent)
-
-
-def _first_checksum(plan: Plan) -> str:
-    """Return the checksum of version 1 before files had versions: also of the fields without a value."""
-    return digest({"version": 2, **plan.model_dump(mode="json", exclude={"evened"})})

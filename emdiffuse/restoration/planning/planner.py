@@ -17,6 +17,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, cast
 
+from emdiffuse.compat.plans import denoising_in_keys
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import model_file, model_folder, name_of
 from emdiffuse.config.slice_numbers import in_words
@@ -37,20 +38,20 @@ from emdiffuse.models.description import (
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
+from emdiffuse.restoration.compat.begun import as_begun, remove_other_tile_store
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.judges import judges_of, slice_judge
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
-from emdiffuse.restoration.planning.plan import Plan, as_begun, has_tile_store, open_input, write_plan
+from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
 from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
 from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.files.outputs import prepare_output_folder, require_apart, require_free
+from emdiffuse.runtime.files.outputs import require_apart, require_free
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
@@ -80,20 +81,22 @@ def make_plan(
     temporary: bool = False,
     tissue_mask: Any = None,
     denoiser: Path | None = None,
+    denoising: DenoisingStep | None = None,
 ) -> Plan:
     """Plan the restoration of a volume, and create its empty stores.
 
     `dataset` is the registered volume, or its restoration by the model that `real_slices` names. The stores
     are created beside the plan `out`, unless they exist with the same hash. Unless they are `temporary`, they
     list the model's training files, which may be thousands, so that evaluations can exclude them. For the
-    `tissue_mask` see `Volume.masked`. `denoiser` is the folder of the model that the settings name.
+    `tissue_mask` see `Volume.masked`. `denoiser` is the folder of the model that the settings name, and
+    `denoising` the step that was decided; a restoration without a decision spells it out in its keys.
     """
     inputs = [path for path in (dataset, model, calibration, denoiser) if path is not None]
     require_free(out, inputs, overwrite=None)
     volume, description = masked(open_volume(dataset), tissue_mask), read_description(model)
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
-    plan = with_noise(prepare(volume, model, settings, calibration, denoiser), volume)
+    plan = with_noise(prepare(volume, model, settings, calibration, denoiser, denoising), volume)
     plan = as_begun(plan.model_copy(update={"folder": out.parent}), out)
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
@@ -122,6 +125,7 @@ def prepare(
     settings: Restoration,
     calibration: Path | None = None,
     denoiser: Path | None = None,
+    denoising: DenoisingStep | None = None,
 ) -> Plan:
     """Return the plan of a restoration, without a folder; see `make_plan`."""
     dataset = volume.path
@@ -173,7 +177,7 @@ def prepare(
         restored_by=link,
         facts=facts,
         denoiser=str(denoiser) if denoiser else description.denoiser if denoised else None,
-        denoising=DenoisingStep.of(sampler, task.volumetric, has_denoiser=denoiser is not None),
+        denoising=denoising or denoising_in_keys(sampler, task.volumetric, has_denoiser=denoiser is not None),
         denoised=denoised or 1.0,
         trust=trust,
         cubic=cubic,
@@ -387,9 +391,6 @@ def _with_skipped_tiles(plan: Plan, volume: Volume) -> Plan:
 def _make_stores(plan: Plan, volume: Volume) -> None:
     """Create level 0 of the restored volume unless it belongs to this plan, and remove what does not."""
     require_latest_run()
-    inputs = (plan.input, plan.model)
-    for store in (plan.tiles, plan.restored):
-        require_apart(store, inputs)
-    if plan.tiles.exists() and not has_tile_store(plan):
-        remove(prepare_output_folder(plan.tiles, inputs))
+    require_apart(plan.restored, (plan.input, plan.model))
+    remove_other_tile_store(plan)
     renew_store(plan, volume)

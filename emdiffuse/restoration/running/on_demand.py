@@ -23,6 +23,7 @@ from emdiffuse.config import Restoration
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.core.tiles import Bounds, Tile, support, tiles_in
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
@@ -74,12 +75,13 @@ class RestoredVolume:
         precision: str = "auto",
         tissue_mask: Any = None,
         denoiser: Path | None = None,
+        denoising: DenoisingStep | None = None,
     ) -> None:
         self.source = source
         self.cache = MemoryCache(memory)
         header = source.header
         draft = masked(_draft_volume(header), tissue_mask)
-        self.plan = prepare(draft, model, settings, calibration, denoiser)
+        self.plan = prepare(draft, model, settings, calibration, denoiser, denoising)
         self.tissue_mask = tissue = draft.tissue_mask
         # neither refers back to this object, so the tiles are freed as soon as it is
         self._engine = Engine(

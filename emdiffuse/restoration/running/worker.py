@@ -17,14 +17,15 @@ from emdiffuse.core.tiles import Tile
 from emdiffuse.models.description import model_link
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.compat.begun import has_tile_store
+from emdiffuse.restoration.compat.tile_store import TileStore
 from emdiffuse.restoration.output.assembly import Part
-from emdiffuse.restoration.planning.plan import Plan, has_tile_store, open_input
+from emdiffuse.restoration.planning.plan import Plan, open_input
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.regions import Region
 from emdiffuse.restoration.running.shards import Index, Shards, region_of
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import Strips
-from emdiffuse.restoration.running.tile_store import TileStore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import ahead, background_writer

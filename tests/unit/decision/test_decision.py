@@ -6,10 +6,11 @@ from itertools import combinations, product
 
 import pytest
 
+from emdiffuse.compat.plans import denoising_in_keys
 from emdiffuse.compat.rules import CHAIN, SAME_BY_NAME
 from emdiffuse.config.shipped import model_folder, name_of, newest
 from emdiffuse.decision.decision import decide
-from emdiffuse.decision.steps import Align, Correct, Denoise, DenoiseForNetwork, DenoisingStep, Fill
+from emdiffuse.decision.steps import Align, Correct, Denoise, DenoiseForNetwork, Fill
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
@@ -90,12 +91,12 @@ TABLE = [
 def test_steps(options, survey, expected):
     decision = decide(request(**options), survey)
     assert summary(decision) == expected and not decision.unused
-    # the workers get the step through the keys that a plan records and hashes
-    planned = DenoisingStep.of(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
-    if step := decision.step(Denoise):
-        assert planned == DenoisingStep(step.slices, step.neighbours, shown_in_result=True)
+    # the keys that a plan hashes stand for the step that its workers execute
+    hashed = denoising_in_keys(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
+    if decision.step(Denoise) or decision.step(DenoiseForNetwork):
+        assert hashed == decision.denoising
     elif decision.fills_gaps:
-        assert not planned.shown_in_result
+        assert not hashed.shown_in_result
     # `check` restores parts of the input, whose survey must change nothing
     again = decide(decision.spelled_out(), Survey(True, 2 * survey.factor))
     assert again.restoration("a") == decision.restoration("a")

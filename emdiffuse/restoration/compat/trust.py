@@ -1,4 +1,4 @@
-"""The rules that `trust` has replaced. Models of revisions 0 and 1 keep them, and so keep their voxels.
+"""The rules before `corrections.trust`. Models of revisions 0 and 1 keep them, and so keep their voxels.
 
 Revision 0 judges a whole volume by one figure from its centre. Revision 1 judges slices, but samples those
 of a long stack, and either keeps a thin slice or replaces it in full. So does revision 0 if denoising is a
@@ -29,7 +29,7 @@ from emdiffuse.restoration.planning.probes import Window, spread_windows
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.volume import Volume
 
-# Revision 1; the constants mean the same as in `trust`.
+# Revision 1; the constants mean the same as in `corrections.trust`.
 DISTRUST = (0.08, 0.18)
 DENOISE_THICK, DENOISE_THIN = 0.13, 0.17
 DENOISE_CUBIC = (0.1, 0.28)
