@@ -35,10 +35,13 @@ nav:
       - From Python: tutorials/python.md
       - Train on your own pairs: tutorials/training.md
       - Train without ground truth: tutorials/noisy-images.md
-      - Clusters and large projects: tutorials/cluster.md
+      - Train and restore on a cluster: tutorials/cluster.md
   - How to:
       - Judge a result: how-to/check.md
       - Changing a project: how-to/changing-a-project.md
+      - Adjust a run to your cluster: how-to/slurm.md
+      - Many datasets and large volumes: how-to/large-data.md
+      - Choose the steps for a volume: how-to/steps.md
       - Denoise stacks, frames and detectors: how-to/noisy-volumes.md
       - Misaligned, damaged and striped data: how-to/artefacts.md
       - Plug in a network or a loss: how-to/plug-ins.md
@@ -55,6 +58,7 @@ nav:
       - Configuration: reference/configuration.md
       - Commands: reference/commands.md
       - Formats: reference/formats.md
+      - Training data and trained models: reference/training.md
       - Files and guarantees: reference/files.md
       - Python: reference/api.md
       - The shipped models: reference/models.md
