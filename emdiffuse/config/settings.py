@@ -202,7 +202,7 @@ def _first_problem(
     location = _location(values, first["loc"])
     message = first["msg"].removeprefix("Value error, ")
     if first["type"] == "extra_forbidden":
-        known = ExpectedValue.of(section).keys_at(first["loc"][:-1])
+        known = ExpectedValue.of(section).at(first["loc"][:-1]).keys
         similar = difflib.get_close_matches(str(first["loc"][-1]), known, n=1)
         hint = f"did you mean '{similar[0]}'?" if similar else f"known keys: {', '.join(known)}"
         message = f"unknown key; {hint}"
@@ -210,6 +210,10 @@ def _first_problem(
         message = "this key is missing"
     elif first["type"] in _EXPECTED:
         message = f"{_EXPECTED[first['type']]} is expected, but it is {_describe(first['input'])}"
+        required = ExpectedValue.of(section).at(first["loc"]).required
+        if required and first["type"] == "model_type":
+            entries = ", ".join(f"{key}: ..." for key in required)
+            message += f"; write {{{entries}}}"
     elif "input" in first and not isinstance(first["input"], dict | list | tuple | BaseModel):
         message = f"{message[0].lower()}{message[1:]}, but it is {first['input']!r}"
     more = f" (and {len(errors) - 1} more)" if len(errors) > 1 else ""

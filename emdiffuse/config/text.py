@@ -162,14 +162,24 @@ class ExpectedValue:
             )
         return self._inner[name]
 
-    def keys_at(self, location: Sequence[int | str]) -> list[str]:
-        """Return the keys that are known at the location of one of pydantic's errors."""
+    @property
+    def keys(self) -> list[str]:
+        """The keys that a mapping may have."""
+        return list(self._named)
+
+    @property
+    def required(self) -> list[str]:
+        """The keys that a mapping must have."""
+        return [key for option in self._options for key in option.get("required", ())]
+
+    def at(self, location: Sequence[int | str]) -> ExpectedValue:
+        """Return what is expected at the location of one of pydantic's errors."""
         if not location:
-            return list(self._named)
+            return self
         part, *rest = location
         if part in self._tagged:  # a member of a union
-            return ExpectedValue({"$ref": self._tagged[part]}, self._definitions).keys_at(rest)
-        return self.inside(None if isinstance(part, int) else part).keys_at(rest)
+            return ExpectedValue({"$ref": self._tagged[part]}, self._definitions).at(rest)
+        return self.inside(None if isinstance(part, int) else part).at(rest)
 
 
 def _require_within_limits(events: Iterable[yaml.Event]) -> None:

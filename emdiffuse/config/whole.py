@@ -32,6 +32,17 @@ class Config(Entries):
     is_complete: ClassVar[bool] = False
     """Whether the models of all restorations are filled in; see `project.completion`."""
 
+    @field_validator("datasets", mode="before")
+    @classmethod
+    def _no_bare_paths(cls, datasets: object) -> object:
+        if isinstance(datasets, str):
+            raise ValueError("a table of datasets belongs under `sheet`; a mapping is expected here")
+        if isinstance(datasets, dict):
+            for name, entry in datasets.items():
+                if isinstance(entry, str):
+                    raise ValueError(f"{name}: a path needs its key; write {{source: {entry}}}")
+        return datasets
+
     @field_validator("datasets")
     @classmethod
     def _derived_exist(cls, datasets: dict[str, Dataset]) -> dict[str, Dataset]:
