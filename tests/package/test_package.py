@@ -59,6 +59,7 @@ def test_wheel_runs_outside_of_the_checkout(wheel, emdiffuse):
     done = emdiffuse("--version")
     assert done.stdout.split() == ["emdiffuse", PROJECT["version"]], done.stderr
     assert wheel.name.split("-")[1] == PROJECT["version"]
+    assert wheel.with_name(f"emdiffuse-{PROJECT['version']}.tar.gz").is_file()
     assert str(ROOT) not in emdiffuse("restore", "nowhere.json").stderr
 
 
@@ -168,6 +169,13 @@ def test_citation_file_is_complete():
     assert {"cff-version", "message", "title", "authors"} <= citation.keys()
     assert citation["license"] == PROJECT["license"]
     assert citation["references"][0]["doi"] in (ROOT / "README.md").read_text()
+
+
+def test_citation_and_changelog_state_the_version():
+    citation = yaml.safe_load((ROOT / "CITATION.cff").read_text())
+    assert citation["version"] == PROJECT["version"]
+    entries = re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
+    assert entries[0] == PROJECT["version"]
 
 
 def test_catalog_finds_the_workflow():
