@@ -52,7 +52,7 @@ nav:
   - Explanation:
       - The method: explanation/method.md
       - The rules of the workflow: explanation/pipeline.md
-      - Samples and uncertainty: explanation/uncertainty.md
+      - Diffusion samples and uncertainty: explanation/uncertainty.md
       - Coming from EMDiffuse: explanation/coming-from-emdiffuse.md
   - Reference:
       - Configuration: reference/configuration.md
