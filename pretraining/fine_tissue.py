@@ -135,7 +135,7 @@ def train(network: Network, next_loss: Callable[[Network], Tensor], steps: int, 
 
 def save_like(teacher: Path, network: nn.Module, out: Path) -> None:
     """Write a network with the description and the sources of its teacher."""
-    description = read_description(teacher).model_copy(update={"sources": training_sources(teacher)})
+    description = read_description(teacher).but(sources=training_sources(teacher))
     save_model(out, network.half(), description)
 
 

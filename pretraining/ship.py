@@ -61,12 +61,12 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
     description = read_description(source)
     if description.task != SHIPPED[name]:
         sys.exit(f"{source}: its task is {description.task}, but {name} needs {SHIPPED[name]}")
-    sources = (file.model_copy(update={"path": in_raw(file.path)}) for file in training_sources(source))
+    sources = (file.but(path=in_raw(file.path)) for file in training_sources(source))
     training, current = description.training or {}, read_description(SHIPPED_FOLDER / name)
     initial = training.get("init_from") and Path(str(training["init_from"])).name
     spec = description.network
     if (mean := getattr(spec, "mean", None)) and (filtered := getattr(current.network, "mean", None)):
-        spec = spec.model_copy(update={"mean": mean.model_copy(update=filtered.model_dump(include=FILTERS))})
+        spec = spec.but(mean=mean.but(**filtered.model_dump(include=FILTERS)))
     updates = {
         **current.model_dump(include=SWITCHES - {"denoiser"} if description.sees_removed else SWITCHES),
         "name": name,
@@ -74,7 +74,7 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
         "sources": tuple(dict.fromkeys(sources)),  # several datasets may share one file
         "training": training | {"init_from": initial},
     }
-    shipped = description.model_copy(update=updates)
+    shipped = description.but(**updates)
     network = load_network(source)
     weights = [load_network(folder).state_dict() for folder in rounds]
     network.load_state_dict({key: sum(each[key] for each in weights) / len(weights) for key in weights[0]})

@@ -114,7 +114,7 @@ def _conditions(volume: Volume) -> Iterator[tuple[str, dict[str, list[Volume]]]]
         restored = np.asarray(emdiffuse.restore(slices, "vemdiffuse", factor=factor))
         interpolated = list(smoothed_interpolations(slices, grid, SIGMAS))
         yield f"every {factor}th slice", {"interpolation": interpolated, "vemdiffuse": [restored]}
-    disturbed = CONDITIONS["the same, and warp 0.6"].model_copy(update={"noise": 0.3})
+    disturbed = CONDITIONS["the same, and warp 0.6"].but(noise=0.3)
     slices = thick_slices(np.pad(volume, [(0, -len(volume) % 6), (0, 0), (0, 0)], "reflect"), 6, disturbed)
     grid = SliceGrid(len(slices), Fraction(6), thickness=Fraction(1))
     restored = np.asarray(emdiffuse.restore(slices, "vemdiffuse", factor=6, thickness=1))

@@ -220,8 +220,8 @@ def by_care(problem: Problem, python: str, seconds: float, seed: int) -> float:
 
 def by_recipe(problem: Problem, model: Model, seconds: float, seed: int) -> tuple[float, dict[str, Any]]:
     """Train a model for a CPU time, and return its PSNR and its ``metrics.json``."""
-    limits = {"steps": 10**6, "minutes": seconds / 60, "patience": None, "seed": seed}
-    model = model.model_copy(update={"training": model.training.model_copy(update=limits)})
+    training = model.training.but(steps=10**6, minutes=seconds / 60, patience=None, seed=seed)
+    model = model.but(training=training)
     bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
     with temporary_folder() as folder:
         train(problem.patches(model), model, "mine", folder, "cpu")

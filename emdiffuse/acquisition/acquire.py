@@ -183,7 +183,7 @@ def acquire(
         facts, corrections = _convert(slices, array, conversion, name, files, store.journal, threads)
         if share is None:
             provenance = made_by("acquire", name, settings | corrections, raw(facts.sources))
-            facts = facts.model_copy(update={"made": provenance, "survey": survey})
+            facts = facts.but(made=provenance, survey=survey)
             write_image(store.path, name, size, facts, _origin(slices, size, reading))
             require_state(slices.files, state, slices.name)
             store.finish()
@@ -324,8 +324,7 @@ def keep_every(
         raise ConfigError(f"factor: {factor} leaves nothing out; give 2 or more")
     original = open_volume(volume)
     provenance = thinning_link(name, factor, thickness, original.made, disturbances)
-    update = {"kept_every": factor}
-    sources = tuple(source.model_copy(update=update) for source in original.facts.sources)
+    sources = tuple(source.but(kept_every=factor) for source in original.facts.sources)
     parent = original.facts.dataset or volume.name
     names = {"dataset": name, "derived_from": parent, "sources": sources_as_json(sources)}
     if reuse(out, lambda: provenance, lambda: names):

@@ -128,7 +128,7 @@ def _write_images(
     facts = VolumeFacts(
         **common,
         kind="images",
-        sources=tuple(file.model_copy(update={"seen_as": "degraded"}) for file in origin.facts.sources),
+        sources=tuple(file.but(seen_as="degraded") for file in origin.facts.sources),
         intensity=statistics.intensity(name, images=True, invert=origin.intensity.invert),
         valid=None if origin.facts.valid is None else (0, rows.stop, 0, columns.stop),
         placement=origin.facts.placement_after(step),

@@ -157,9 +157,7 @@ def acquire_pairs(
             made=made_by("acquire", name, settings, raw(sources())),
             scale=whole,
             sources=tuple(
-                file.model_copy(update={"pages": tuple(pages[path])})
-                for file in sources()
-                if (path := Path(file.path)) in pages
+                file.but(pages=tuple(pages[path])) for file in sources() if (path := Path(file.path)) in pages
             ),
             skipped=skipped,
             scans=tuple(scans) if scans else None,

@@ -270,7 +270,7 @@ def viewing_options(
         thin = not (fields["instrument"] or denoiser) and fields["thickness"] != 1
         even = model is not None and thin and read_description(model).fills_gaps
     if uncertainty and sampler.samples == 1:
-        sampler = sampler.model_copy(update={"uncertainty": True})
+        sampler = sampler.but(uncertainty=True)
     fields |= {"sampler": sampler, "align": align, "denoiser": denoiser}
     return _enhancement(context, model or denoiser or Path(), even, frames, **fields)
 

@@ -134,7 +134,7 @@ class Entries(Section):
         others = self.restorations_of(item.calibration.dataset)
         by_same_model = [other for other in others if other.model == item.model]
         for other in by_same_model:
-            if other.sampler.model_copy(update={"seed": item.sampler.seed}) == item.sampler:
+            if other.sampler.but(seed=item.sampler.seed) == item.sampler:
                 return other
         return next(iter(by_same_model), None)  # which `references` refuses, naming the sampler
 
@@ -162,15 +162,17 @@ class Entries(Section):
     def alignment(self, dataset: str) -> Alignment:
         """Return the alignment of a dataset; degraded data are aligned by construction, and only checked."""
         settings = self.datasets[dataset]
-        return settings.alignment.model_copy(update={"method": "check"} if settings.degrade else {})
+        if settings.degrade:
+            return settings.alignment.but(method="check")
+        return settings.alignment
 
     def model_to_train(self, name: str, run: Path) -> Model:
         """Return a model's settings, with the folder of its starting model if that is made in this run."""
         model = self.models[name]
         if (start := model.training.init_from) is None or start not in self.models:
             return model
-        training = model.training.model_copy(update={"init_from": layout.model(run, start).as_posix()})
-        return model.model_copy(update={"training": training})
+        training = model.training.but(init_from=layout.model(run, start).as_posix())
+        return model.but(training=training)
 
     def lineage(self, model: str) -> list[str]:
         """Return a model, the model it starts from, and so on to the first."""

@@ -243,7 +243,7 @@ class Training(Section):
         """Return the settings for a share of the steps and of the minutes; it has at least one step."""
         steps = max(round(share * self.steps), 1)
         minutes = share * (self.minutes or 0) or None
-        return self.model_copy(update={"steps": steps, "minutes": minutes, "uncertainty_share": 0.0})
+        return self.but(steps=steps, minutes=minutes, uncertainty_share=0.0)
 
     @field_validator("extra_steps")
     @classmethod

@@ -92,7 +92,7 @@ def _located(section: SectionType, folders: Folders) -> SectionType:
         text = getattr(section, key)
         if text is not None and (key, text) not in NAMED_WEIGHTS:
             updates[key] = existing_path(text, folders, lambda text: parse_source(text).exists) or text
-    return section.model_copy(update=updates)
+    return section.but(**updates)
 
 
 def missing_raw_data(name: str, dataset: Dataset, folders: Folders, where: str) -> str | None:
@@ -117,7 +117,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
         raise ConfigError(
             f"{key}.plugins: there is no file '{file}'{searched(file, folders)}; check the path"
         )
-    model = model.model_copy(update={"plugins": tuple(plugins)})
+    model = model.but(plugins=tuple(plugins))
     weights = model.weights
     init_from = model.training.init_from
     shipped = ", ".join(SHIPPED)
@@ -134,7 +134,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
                 raise ConfigError(
                     f"{key}.weights: '{weights}' is not the folder of a model: it has no {name}"
                 )
-        return model.model_copy(update={"weights": path})
+        return model.but(weights=path)
     if init_from is None or init_from in config.models:
         return model
     if str(init_from).partition("@")[0] == "linear":
@@ -147,8 +147,8 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
             f"{key}.training.init_from: '{init_from}' is neither a model of this configuration, nor a "
             f"shipped one ({shipped}), nor the folder of one{searched(init_from, folders)}; check the name"
         )
-    training = model.training.model_copy(update={"init_from": path})
-    return model.model_copy(update={"training": training})
+    training = model.training.but(init_from=path)
+    return model.but(training=training)
 
 
 def require_lpips(weights: Path, key: str) -> None:

@@ -257,7 +257,7 @@ def _check_calibration(config: Entries, key: str, item: Restoration) -> None:
         )
     if config.origin(other.dataset) == config.origin(item.dataset):
         raise ValueError(f"{key}: '{other.dataset}' is the dataset being restored; calibrate on other data")
-    if other.sampler.model_copy(update={"seed": item.sampler.seed}) != item.sampler:
+    if other.sampler.but(seed=item.sampler.seed) != item.sampler:
         raise ValueError(f"{key}: '{other.dataset}' is restored with a different `sampler`; use the same")
     if len(other.models) > 1:
         raise ValueError(f"{key}: '{other.dataset}' has `real_slices` or a `denoiser`; remove it there")

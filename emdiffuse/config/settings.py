@@ -6,6 +6,7 @@ Conventions
 * A user writes a `Section`; a stage writes a `Record` that another stage reads. Records have strict types and
   finite numbers.
 * A user's mistake raises `ConfigError`, whose text is one sentence that names the key.
+* `Section.but` makes a changed copy, and refuses a misspelt key.
 * A new key of a section or record is declared with `added_field`: until it is used, it is neither written
   nor hashed, so that everything made before it is still recognized.
 """
@@ -13,13 +14,14 @@ Conventions
 from __future__ import annotations
 
 import difflib
+import functools
 import json
 import os
 from inspect import Signature
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self, TypeVar, get_args
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter, ValidationError
 
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.text import ExpectedValue, read_text
@@ -45,11 +47,25 @@ class Section(BaseModel):
         cls.__signature__ = _DeferredSignature()  # type: ignore[assignment]
 
     def but(self, **values: Any) -> Self:
-        """Return a copy with some values changed. Unlike `model_copy`, this refuses a misspelt key."""
-        unknown = values.keys() - type(self).model_fields.keys()
-        if unknown:
-            raise TypeError(f"{type(self).__name__} has no key {min(unknown)}")
+        """Return a copy with some values changed.
+
+        This is the only way in which the package changes a section, because pydantic's `model_copy` accepts
+        any key and any value. The values are kept as they are given, so that the check changes no hash.
+        """
+        for key, value in values.items():
+            if key not in type(self).model_fields:
+                raise TypeError(f"{type(self).__name__} has no key {key}")
+            self._check_value(key, value)
         return self.model_copy(update=values)
+
+    def _check_value(self, key: str, value: Any) -> None:
+        """Refuse a value of the wrong type, or one outside the range of its key."""
+        if _consists_of_sections(value):
+            return  # they were checked when they were made
+        try:
+            _validator_of(type(self), key).validate_python(value)
+        except ValidationError as error:
+            raise SettingError(key, *_first_problem(type(self), value, error)) from None
 
     def canonical(self, only: set[str] | None = None) -> str:
         """Return the section, or only some of its keys, as JSON with sorted keys.
@@ -59,6 +75,25 @@ class Section(BaseModel):
         return json.dumps(self.model_dump(mode="json", include=only), sort_keys=True)
 
 
+def _consists_of_sections(value: Any) -> bool:
+    """Return whether a value is a section, or a collection of sections."""
+    if isinstance(value, dict):
+        value = tuple(value.values())
+    if isinstance(value, tuple):
+        return all(isinstance(member, Section) for member in value)
+    return isinstance(value, Section)
+
+
+@functools.cache
+def _validator_of(section: type[Section], key: str) -> TypeAdapter[Any]:
+    """Return the validator of one key's type and range, without the rules that involve other keys."""
+    field = section.model_fields[key]
+    annotation: Any = field.annotation
+    if field.metadata:
+        annotation = Annotated[annotation, *field.metadata]
+    return TypeAdapter(annotation)
+
+
 class Record(Section):
     """A file, or part of one, that one stage writes and another reads.
 
@@ -66,6 +101,9 @@ class Record(Section):
     """
 
     written_as: ClassVar[str | None] = None
+
+    def _check_value(self, key: str, value: Any) -> None:
+        """Accept any value: those of a record can be long, and `parse_record` checks them on reading."""
 
     def as_json(self) -> dict[str, Any]:
         """Return the content of the file as JSON data, without unknown values."""

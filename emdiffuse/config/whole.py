@@ -102,7 +102,7 @@ def validate(
     if config.lpips is not None:
         updates["lpips"] = find_file(config.lpips)
         require_lpips(Path(updates["lpips"]), f"{where}: lpips")
-    return config.model_copy(update=updates)
+    return config.but(**updates)
 
 
 def read_config(path: PathLike) -> Config:

@@ -132,7 +132,7 @@ def _adapt_to_pairs(
     settings = resumed_adaptation(requested, out)
     model = settings_for_pairs(task, settings, min(target.shape), limits)
     if model.augmentation.scan_noise and not _parts(out).other_noise:
-        model = model.model_copy(update={"augmentation": Augmentation(transposition=False)})
+        model = model.but(augmentation=Augmentation(transposition=False))
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
     recorded = _interrupted(out)

@@ -86,7 +86,7 @@ def settings_for(
         keys = {"task": "emdiffuse-n", "patches": patches}
         learning = {"blind_spot": getattr(spec, "blind_spot", None)}
         if distils(description):
-            keys["patches"] = patches.model_copy(update={"overlap": 0.0})
+            keys["patches"] = patches.but(overlap=0.0)
             keys["augmentation"] = Augmentation(transposition=False)  # scan noise has a direction
             learning = {
                 "mean_share": 1.0 if getattr(spec, "mean", None) or description.has_variance else 0.75
@@ -116,8 +116,8 @@ def without_uncertainty(model: Model, device: str) -> Model:
     share = 1.0 if model.network.mean else 0.75
     if resolve_device(device).startswith("cuda"):
         share = 0.5
-    training = model.training.model_copy(update={"uncertainty_share": 0.0, "mean_share": share})
-    return model.model_copy(update={"training": training})
+    training = model.training.but(uncertainty_share=0.0, mean_share=share)
+    return model.but(training=training)
 
 
 def distils(description: Description) -> bool:

@@ -80,7 +80,7 @@ def _measured(restored: Restored) -> Volume:
         return source.measured_around(0, shape[0] - 1)
     volume = source.measured_around(0, 0)
     missing = tuple(sorted({*volume.facts.missing, *restored.scan.source.missing}))
-    return replace(volume, facts=volume.facts.model_copy(update={"missing": missing}))
+    return replace(volume, facts=volume.facts.but(missing=missing))
 
 
 def check_volume(

@@ -96,7 +96,7 @@ def keep_better(volume: Volume, start: RestorationModel, folder: Path) -> str:
         for key in ("network", "student", "pixels", "input_noise", "shortfall")
     }
     keys |= {"neighbours": True, "sources": training_sources(folder)}
-    save_model(folder, better.network, trained.description.model_copy(update=keys))
+    save_model(folder, better.network, trained.description.but(**keys))
     card = (folder / CARD_FILE).read_text(encoding="utf-8")
     write_atomically(
         folder / CARD_FILE, f"{card}\nThe targets were estimated from a noisy volume; {sentence}.\n"

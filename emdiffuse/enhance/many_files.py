@@ -93,7 +93,7 @@ def _ends_with_output(paths: Sequence[str]) -> bool:
 
 def _is_single_image(source: str, reading: Reading) -> bool:
     channel = 0 if reading.channel == ALL_CHANNELS else reading.channel
-    as_stored = reading.model_copy(update={"channel": channel, "frames": False, "without": ()})
+    as_stored = reading.but(channel=channel, frames=False, without=())
     return open_source(source, reading=as_stored, images=True).shape[0] == 1
 
 

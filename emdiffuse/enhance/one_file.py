@@ -273,7 +273,7 @@ def _uncertainty(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> Output
         picture,
         voxels=Array(plan.restored / "uncertainty" / "0"),
         history=history_of_result(plan, "uncertainty", input_stamp),
-        display=picture.display.model_copy(update={"window": None}),
+        display=picture.display.but(window=None),
         tiff_metadata=without_calibration(picture.tiff_metadata) if picture.tiff_metadata else None,
     )
 

@@ -61,7 +61,7 @@ class ResolvedSettings(Record):
         """Return the record of a request, and of the models that were chosen for it."""
         denoiser = model_link(decision.denoiser).hash if decision.denoiser else None
         record = cls.of(requested, replace(decision.request, model=decision.model))
-        return record.model_copy(update={"denoiser": denoiser})
+        return record.but(denoiser=denoiser)
 
     def continued(self, settings: Enhancement, work: Path, instruction: str) -> Enhancement | None:
         """Return the settings with which the work continues; None if others are requested now."""
@@ -70,7 +70,7 @@ class ResolvedSettings(Record):
         model = model_with_hash(settings.model, self.model, work, instruction)
         if model_link(model).hash != self.model:
             return None
-        reading = settings.reading.model_copy(update={"odd_slices": self.odd_slices})
+        reading = settings.reading.but(odd_slices=self.odd_slices)
         return replace(
             settings, model=model, default_switches=self.default_switches, tiling=self.tiling, reading=reading
         )
@@ -142,9 +142,9 @@ def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhanceme
     )
     if (defaults := defaults_with(model)) is None:
         return None
-    reading = settings.reading.model_copy(
-        update={} if defaults.looks_for_odd_slices else {"odd_slices": "keep"}
-    )
+    reading = settings.reading
+    if not defaults.looks_for_odd_slices:
+        reading = reading.but(odd_slices="keep")
     return replace(
         settings, model=model, default_switches=defaults.switches, tiling=defaults.tiling, reading=reading
     )

@@ -51,8 +51,8 @@ def shortened(link: Link, weights: Mapping[str, str]) -> Link:
     """Return a provenance without unused settings and the history of models; see `cited_weights`."""
     if link.stage == "model":
         checksum = {"weights": weights[link.hash]} if link.hash in weights else {}
-        return link.model_copy(update={"settings": checksum, "inputs": ()})
+        return link.but(settings=checksum, inputs=())
     settings = {key: value for key, value in link.settings.items() if value not in (None, "", [], {})}
     name = link.name.rpartition(" by ")[0] if link.stage in ("restore", "intervals") else link.name
     inputs = tuple(shortened(earlier, weights) for earlier in link.inputs)
-    return link.model_copy(update={"name": name, "settings": settings, "inputs": inputs})
+    return link.but(name=name, settings=settings, inputs=inputs)

@@ -273,7 +273,7 @@ class Description(Record):
         if sampler.empty is None:
             smooth = self.native and not (self.fills_gaps or resolved["texture"] or sampler.sharpen)
             resolved["empty"] = "mark" if smooth else "plain"
-        return sampler.model_copy(update=resolved)
+        return sampler.but(**resolved)
 
     def require_variance(self) -> None:
         """Refuse an uncertainty without samples, unless the model has a variance head."""

@@ -53,13 +53,13 @@ def import_model(source: Path, task: str, out: Path, overwrite: bool = False) ->
         require_model_folder(out, [source], overwrite)
         provenance = import_link(description.name or task, task, raw(description.sources))
         _keep_other_model(out, lambda: overwrite or read_description(out).sources == description.sources)
-        save_model(out, published, description.model_copy(update={"made": provenance}))
+        save_model(out, published, description.but(made=provenance))
         write_card(out)
         return
     description = _for_task(read_description(source), task)
     if description.task != task:
         raise ModelError(f"{source}: its task is {description.task}, not {task}; correct `task`", source)
-    description = description.model_copy(update={"sources": training_sources(source)})
+    description = description.but(sources=training_sources(source))
     network = load_network(source)
     require_model_folder(out, [source, *source.iterdir()], overwrite)
     _keep_other_model(out, lambda: overwrite or is_copy(out, source))
@@ -81,7 +81,7 @@ def _keep_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
 def _for_task(description: Description, task: str) -> Description:
     """Return a description unchanged, except that the baseline `linear` serves any volume task."""
     serves = isinstance(description.network, LinearSpec) and TASKS[task].volumetric
-    return description.model_copy(update={"task": task}) if serves else description
+    return description.but(task=task) if serves else description
 
 
 def import_link(name: str, task: str, checkpoint: Link) -> Link:

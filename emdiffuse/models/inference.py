@@ -69,7 +69,7 @@ class RestorationModel:
         with exclusive(target), device_errors("choose another GPU"):
             network, memory = load_network(directory, device), total_memory(target)
         if description.student and not _has_student(Path(directory)):
-            description = description.model_copy(update={"student": False})
+            description = description.but(student=False)
         process, uncertainty = process_of(description), getattr(network, "uncertainty", None)
         return cls(network, process, description, target, directory, precision, memory, uncertainty)
 

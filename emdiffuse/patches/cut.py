@@ -204,7 +204,7 @@ def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[So
     """Return the files that the model learns from, with noisy ones marked."""
     files = [file for source in sources if not source.validation_only for file in source.facts.sources]
     if noisy:
-        files = [file.model_copy(update={"seen_as": file.seen_as or "noisy"}) for file in files]
+        files = [file.but(seen_as=file.seen_as or "noisy") for file in files]
     return tuple(files)
 
 

@@ -33,6 +33,5 @@ def pass_images(volume: Path, out: Path, quality: Path, figure: Path) -> None:
     with replaced(out, [volume]) as partial:
         link(opened.array.path, partial / "0")
         provenance = made_by("register", name, {"kind": "images"}, opened.made)
-        update = {"stage": "register", "made": provenance, "alignment": {"conclusion": conclusion}}
-        facts = opened.facts.model_copy(update=update)
+        facts = opened.facts.but(stage="register", made=provenance, alignment={"conclusion": conclusion})
         write_image(partial, name, opened.voxel_size, facts, opened.translation)

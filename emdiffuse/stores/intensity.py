@@ -124,9 +124,7 @@ class Intensity(BaseModel):
 
     def stretched(self, factor: float, start: float = 0.0) -> Intensity:
         """Return the facts of a volume with `factor` slices from one entry to the next, after `start`."""
-        return self.model_copy(
-            update={"distance": self.distance * factor, "start": self.start * factor + start}
-        )
+        return self._replace(distance=self.distance * factor, start=self.start * factor + start)
 
     def as_facts(self) -> dict[str, Any]:
         """Return JSON data, without default values."""

@@ -167,13 +167,13 @@ class Placement(Record):
     def then(self, step: Step) -> Placement:
         """Return the placement after one more step."""
         is_identity = step == Step(shape=self.shape)
-        return self if is_identity else self.model_copy(update={"steps": (*self.steps, step)})
+        return self if is_identity else self.but(steps=(*self.steps, step))
 
     def of_copy(self) -> Placement:
         """Return the placement for a mere copy of the file, which has the same raw data."""
         if self.earlier is None:
             return self
-        return self.earlier.model_copy(update={"steps": (*self.earlier.steps, *self.steps)})
+        return self.earlier.but(steps=(*self.earlier.steps, *self.steps))
 
     def with_voxel_size(self, size: Sequence[float | None]) -> Placement:
         """Return the placement of a volume whose voxel size the user has completed or corrected."""
@@ -182,11 +182,11 @@ class Placement(Record):
         scales = np.prod([(1.0, 1.0, 1.0), *(step.scale for step in self.steps)], axis=0).tolist()
         sides = zip(size, scales, self.raw.voxel_size, strict=True)
         raw_size = tuple(side / scale if side else stated for side, scale, stated in sides)
-        return self.model_copy(update={"raw": self.raw.model_copy(update={"voxel_size": raw_size})})
+        return self.but(raw=self.raw.but(voxel_size=raw_size))
 
     def of_one_slice(self) -> Placement:
         """Return the placement of the average of the slices, which are frames of one field."""
-        raw = self.raw.model_copy(update={"shape": (1, *self.raw.shape[1:])})
+        raw = self.raw.but(shape=(1, *self.raw.shape[1:]))
         steps = [
             Step(shape=(1, *step.shape[1:]), start=(0, *step.start[1:]), scale=step.scale)
             for step in self.steps

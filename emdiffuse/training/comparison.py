@@ -302,7 +302,7 @@ def _leaving_out(volume: Volume, path: Path) -> Trial:
     factor = min(ceil(volume.voxel_size[0] / volume.voxel_size[2]), WIDEST_GAP // 2)
     keep_every(volume.path, 2, path, "held_out")
     kept = open_volume(path)
-    kept = replace(kept, facts=kept.facts.model_copy(update={"thickness": volume.facts.thickness / 2}))
+    kept = replace(kept, facts=kept.facts.but(thickness=volume.facts.thickness / 2))
     grid = SliceGrid(2 * kept.array.shape[0] - 1, Fraction(factor), thickness=_thickness(volume))
     left_out = list(range(1, grid.slices, 2))
     weights = _slice_weights(grid, left_out, (grid.slices - 1) * factor)

@@ -107,7 +107,7 @@ def draw_batch(
         condition = torch.where(draws(OTHER_NOISE).uniform(1, 1, 1) < scan_noise.share, target, condition)
     clean = _is_target(condition, target)
     if axis or (spot and spot[0] != spot[1]):  # rows and columns are not interchangeable
-        settings = settings.model_copy(update={"transposition": False})
+        settings = settings.but(transposition=False)
     if axis and axis.transposed:
         condition, target = condition.mT, target.mT
     choices = draws(AUGMENTATION, "cpu").uniform(CHOICES)

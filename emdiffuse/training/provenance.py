@@ -67,10 +67,10 @@ def round_links(model: Model, name: str, patches: Link, experiment: Path) -> lis
     Earlier versions hashed the keys of `ROUNDING`. What they began keeps the values that it recorded.
     """
     extra = model.training.rounds[1:]
-    sections = [model.training.model_copy(update={"extra_steps": extra[:n]}) for n in range(len(extra) + 1)]
+    sections = [model.training.but(extra_steps=extra[:n]) for n in range(len(extra) + 1)]
 
     def links(rounding: Mapping[str, Any] | None = None) -> list[Link]:
-        models = (model.model_copy(update={"training": training}) for training in sections)
+        models = (model.but(training=training) for training in sections)
         return [training_link(shorter, name, patches, rounding) for shorter in models]
 
     for recorded in _recorded_links(experiment):
@@ -116,8 +116,8 @@ def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> 
 
 def starting_from(model: Model, start: Path | str) -> Model:
     """Return the settings of a training with another starting model."""
-    training = model.training.model_copy(update={"init_from": str(start)})
-    return model.model_copy(update={"training": training})
+    training = model.training.but(init_from=str(start))
+    return model.but(training=training)
 
 
 def pin_starting_model(model: Model, name: str, patches: Link, experiment: Path) -> Model:

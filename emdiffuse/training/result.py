@@ -116,7 +116,7 @@ def finish(run: Run, best: Path) -> None:
                 network, description
             )
     remove(work)
-    description = description.model_copy(update={"shortfall": shortfall, "sources": sources})
+    description = description.but(shortfall=shortfall, sources=sources)
     save_model(best, network, description)
     assessment = outlook(state.history, run.stop_reason, choice)
     metrics = {
@@ -252,14 +252,14 @@ def _with_periodic_filter(trained: Description, start: Description) -> Descripti
     mean, inherited = (getattr(each.network, "mean", None) for each in (trained, start))
     if not (mean and inherited and inherited.keep_periodic):
         return None
-    network = trained.network.model_copy(update={"mean": mean.model_copy(update={"keep_periodic": True})})
-    return trained.model_copy(update={"network": network})
+    network = trained.network.but(mean=mean.but(keep_periodic=True))
+    return trained.but(network=network)
 
 
 def _as_starting_model(trained: Description, start: Description) -> Description:
     """Return the description of the starting model, with the name and the history of a trained one."""
     own = ("name", "made", "task", "training", "augmentation", "emdiffuse")
-    return start.model_copy(update={key: getattr(trained, key) for key in own})
+    return start.but(**{key: getattr(trained, key) for key in own})
 
 
 def _description(run: Run) -> Description:

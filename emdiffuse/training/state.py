@@ -97,7 +97,7 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
         start = RestorationModel.load(model_folder(training.init_from), str(device))
     initial = start.description.network if start else None
     if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):
-        initial = initial.model_copy(update={"uncertainty": False})  # its errors are those of another zoom
+        initial = initial.but(uncertainty=False)  # its errors are those of another zoom
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
     for message in self_supervision_summary(patches, training).values():
@@ -187,7 +187,7 @@ def network_spec(
             sees_whole_image = blind_spot is None and not model.patches.context
             mean = mean or (initial.mean if sees_whole_image else None)
             if mean and initial.mean:
-                mean = mean.model_copy(update={"drop_faint": initial.mean.drop_faint, "keep_periodic": False})
+                mean = mean.but(drop_faint=initial.mean.drop_faint, keep_periodic=False)
             residual_scale = initial.residual_scale
             factors, thickness = [*factors, *initial.factors], [*thickness, *initial.thickness]
         spec = NativeSpec(
@@ -219,7 +219,7 @@ def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:
     levels = len(spec.multipliers)
     pairs = zip(blocks_per_level(spec.blocks, levels), blocks_per_level(initial.blocks, levels), strict=True)
     deepest = tuple(max(pair) for pair in pairs)
-    return spec.model_copy(update={"blocks": deepest[0] if len(set(deepest)) == 1 else deepest})
+    return spec.but(blocks=deepest[0] if len(set(deepest)) == 1 else deepest)
 
 
 def save(run: Path, identity: str, state: TrainingState) -> None:

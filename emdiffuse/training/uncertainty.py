@@ -46,6 +46,8 @@ from emdiffuse.training.optimizers import new_optimizer
 from emdiffuse.training.run import Run
 from emdiffuse.training.state import TrainingState, resume
 
+NO_EXAMPLES = 1e-9
+"""A `mean_share` that rounds to no example of any batch; the key does not allow 0."""
 SETTINGS = {"optimizer": "muon", "learning_rate": 3e-3, "warmup": 10, "weight_decay": 0.01, "ema": 0.98}
 """The settings of the round that do not depend on those of the mean."""
 COVERAGE, HALF_WIDTH = 0.9, 1.645
@@ -65,8 +67,8 @@ class UncertaintyRound(Run):
         mean = RestorationModel.load(run.folder / "mean", str(run.ranks.device))
         assert isinstance(mean.process, NativeProcess)
         asked, device = run.model.training, run.ranks.device
-        own = {"extra_steps": (), "patience": None, "mean_share": 0, "seed": asked.seed + 1}
-        training = asked.part(asked.uncertainty_share).model_copy(update=SETTINGS | own)
+        training = asked.part(asked.uncertainty_share).but(**SETTINGS)
+        training = training.but(extra_steps=(), patience=None, mean_share=NO_EXAMPLES, seed=asked.seed + 1)
         torch.manual_seed(training.seed)
         network = (mean.uncertainty or UncertaintyNetwork(not mean.description.fills_gaps)).to(device)
         process = UncertaintyProcess(partial(mean.process.mean, mean.network), network)
@@ -85,7 +87,7 @@ class UncertaintyRound(Run):
         resume(folder, link.hash, state)
         run.ranks.share_weights(network)
         logger.info("%s: learning the errors of the mean, for the uncertainty", link.name)
-        model = run.model.model_copy(update={"training": training})
+        model = run.model.but(training=training)
         return cls(state, model, run.patches, folder, [link], run.ranks, run.stop)
 
     @property
@@ -103,9 +105,9 @@ class UncertaintyRound(Run):
         if self.ranks.first:
             mean = RestorationModel.load(self.folder.with_name("mean"), str(self.ranks.device))
             mean.network.uncertainty = network = self.state.average
-            spec = mean.description.network.model_copy(update={"uncertainty": True})
+            spec = mean.description.network.but(uncertainty=True)
             sources = training_sources(mean.directory)
-            description = mean.description.model_copy(update={"network": spec, "sources": sources})
+            description = mean.description.but(network=spec, sources=sources)
             save_model(self.folder / "model", mean.network, description)
             network.get_buffer("gain").mul_(self._scaling(self.folder / "model"))
             for name in ("batch.png", "metrics.json"):

@@ -81,7 +81,7 @@ def _levels_of(source: Path | str, settings: Enhancement) -> Iterator[Scan]:
         return
     reading = settings.reading
     while reading.crop is None:  # a crop refers to a single level
-        reading = reading.model_copy(update={"level": reading.level + 1})
+        reading = reading.but(level=reading.level + 1)
         try:
             yield Scan(str(source), replace(settings, reading=reading))
         except DataError:

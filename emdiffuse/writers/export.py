@@ -185,7 +185,7 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
         (None if separate else z, y, x),
         (origin[0], origin[1], origin[2]),
         volume=not (separate or display.frames),
-        display=display.model_copy(update={"window": display.window or image.contrast}),
+        display=display.but(window=display.window or image.contrast),
         name=image.name,
         objects=levels[0].dtype.kind in "iu" and levels[0].dtype.itemsize > 2,
         history=history,
@@ -275,7 +275,7 @@ def with_bits(image: OutputImage, bits: int, span: tuple[float, float] | None) -
         image,
         voxels=rescale_intensity(image.voxels, low, high, dtype),
         coarser=[rescale_intensity(level, low, high, dtype) for level in image.coarser],
-        display=image.display.model_copy(update={"window": (0.0, float(largest))}),
+        display=image.display.but(window=(0.0, float(largest))),
         history=f"{image.history}; {mapping}",
         tiff_metadata=without_calibration(image.tiff_metadata) if image.tiff_metadata else None,
     )

@@ -27,7 +27,7 @@ def mapping_to_labels(
     `measured_size` is the voxel size of the measured slices, for a file that does not state it.
     """
     if drawn_on is not None:
-        layer = labels.placement.model_copy(update={"earlier": None})
+        layer = labels.placement.but(earlier=None)
         remedy = f"give them the shape of {drawn_on.name}, or save them with their voxel size and position"
         within = locate(layer, Placement(raw=drawn_on.placement.raw), labels.name, remedy=remedy)
         return Mapping((*mapping_to_labels(volume, drawn_on, measured_size).moves, *within.moves))

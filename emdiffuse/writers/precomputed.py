@@ -99,7 +99,7 @@ def _origin_beside_raw_data(image: OutputImage, size: Sequence[float]) -> Sequen
     raw = image.placement.raw
     sides = zip(raw.origin, raw.voxel_size, strict=True)
     moved = [(_voxel_at(centre, side) + 0.5) * side if side else centre for centre, side in sides]
-    grid = image.placement.model_copy(update={"raw": raw.model_copy(update={"origin": moved})}).grids[-1]
+    grid = image.placement.but(raw=raw.but(origin=moved)).grids[-1]
     has_moved = np.abs(np.subtract(image.origin, grid.origin)) <= 0.501 * np.array(size)  # it is precomputed
     return np.where(has_moved, grid.origin, np.add(image.origin, moved) - raw.origin).tolist()
 

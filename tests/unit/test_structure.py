@@ -145,6 +145,23 @@ def test_every_dependency_is_imported_by_the_package():
     assert needed == {name for name in needed if any(name in owned.get(module, ()) for module in used)}
 
 
+def calls_of(method):
+    """Yield the file and the node of each call of a method, in the package and in the programs beside it."""
+    for folder in ("emdiffuse", "pretraining", "benchmarks"):
+        for path in (ROOT / folder).rglob("*.py"):
+            text = path.read_text(encoding="utf-8")
+            if f".{method}(" not in text:
+                continue
+            for node in ast.walk(ast.parse(text)):
+                if isinstance(node, ast.Call) and getattr(node.func, "attr", None) == method:
+                    yield path, node
+
+
+def test_sections_are_only_copied_with_a_check():
+    """`model_copy` accepts misspelt keys and any value; use `Section.but` instead."""
+    assert {path for path, _ in calls_of("model_copy")} == {PACKAGE / "config/settings.py"}
+
+
 def test_new_keys_do_not_change_hashes():
     """Hashing a new key at its default would invalidate every existing result."""
     known = json.loads(RECORDED.read_text())

@@ -34,7 +34,7 @@ def open_combined(
 
     if several and not data:
         raise DataError("the list of frames is empty; give two or more")
-    as_stored = reading.model_copy(update={"frames": False, "without": ()})
+    as_stored = reading.but(frames=False, without=())
     stacks = [_open_channels(item, as_stored, False, True) for item in (data if several else [data])]
     return AveragedFrames(stacks, reading)
 
@@ -48,12 +48,12 @@ def open_dataset(dataset: Dataset) -> Source:
 
 def open_side(path: Path, reading: Reading) -> Source:
     """Open a file of an image pair, without the options that select the same part of both files."""
-    return open_combined(path, reading.model_copy(update={"crop": None, "without": ()}), images=True)
+    return open_combined(path, reading.but(crop=None, without=()), images=True)
 
 
 def _open_channels(data: Any, reading: Reading, repair: bool, images: bool, canvas: bool = False) -> Source:
     def open_channel(channel: int | str | None) -> Source:
-        choice = reading.model_copy(update={"channel": channel})
+        choice = reading.but(channel=channel)
         if isinstance(data, str | Path):
             return open_source(str(data), repair, choice, images, canvas)
         return open_array(data, choice)

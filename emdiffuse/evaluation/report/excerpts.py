@@ -74,7 +74,7 @@ def keep_excerpt(config: Config, item: Restoration, results: Path, view: View) -
             shape=volume.array.shape,
             corner=tuple(side.start for side in region),
             voxel_size=volume.voxel_size,
-            facts=volume.facts.model_copy(update={"sources": ()}).as_json(),
+            facts=volume.facts.but(sources=()).as_json(),
         )
     if view.sample is not None:
         arrays["sample"] = view.sample

@@ -199,7 +199,7 @@ def _with_denoising(restored: Volume, plan: Path) -> Volume:
     """Return a result with the denoising that earlier versions recorded only in its plan."""
     with suppress(EmdiffuseError):
         step = restored.restoration.denoising or denoising_of(read_plan(plan))
-        return replace(restored, facts=restored.facts.model_copy(update={"denoising": step}))
+        return replace(restored, facts=restored.facts.but(denoising=step))
     return restored
 
 

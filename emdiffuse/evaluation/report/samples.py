@@ -28,11 +28,11 @@ def diffusion_sample(view: View) -> NDArray[np.float32] | None:
     try:
         plan = read_plan(view.volumes["restored"].path.with_name("plan.json"))
         model, volume = RestorationModel.load(plan.model), open_input(plan)
-        sampler = model.description.resolve(asked.model_copy(update={"steps": None, "texture": 1.0}))
+        sampler = model.description.resolve(asked.but(steps=None, texture=1.0))
     except EmdiffuseError:  # a report also describes results whose model is gone, or draws no samples
         return None
-    facts = plan.facts.model_copy(update={"sampler": sampler})
-    plan = plan.model_copy(update={"facts": facts, "tiling": SMALL_TILES})
+    facts = plan.facts.but(sampler=sampler)
+    plan = plan.but(facts=facts, tiling=SMALL_TILES)
     box = slice(view.middle[0], view.middle[0] + 1), *(slice(r.start, r.stop) for r in view.box[1:])
     tiles = list(tiles_in(plan.grid, required_box(plan, box)))
     parts = dict(zip(tiles, Engine(lambda: model).compute(plan, volume, tiles, lambda _: None), strict=True))

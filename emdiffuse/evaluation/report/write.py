@@ -114,7 +114,7 @@ def write_report(
 def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path) -> None:
     """Keep the excerpts that a report of the finished restorations would, without writing it."""
     shown = tuple(item for item in finished if has_stores(config, item, results))
-    config = config.model_copy(update={"restorations": shown})
+    config = config.but(restorations=shown)
     gather(config, results, IMAGE_BUDGET * 3 // 4, tested={})
 
 

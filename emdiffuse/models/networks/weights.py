@@ -58,7 +58,7 @@ def save_model(directory: Path | str, network: nn.Module, description: Descripti
     if separate_sources:
         sources = ",\n".join(json.dumps(source.as_json()) for source in description.sources)
         write_atomically(directory / SOURCES_FILE, f"[\n{sources}\n]\n")
-        description = description.model_copy(update={"sources": ()})
+        description = description.but(sources=())
     keys = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
     text = "{\n" + ",\n".join(keys) + "\n}\n"
     with replaced_file(directory / DESCRIPTION_FILE) as new_text:  # renamed last

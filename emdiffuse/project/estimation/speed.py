@@ -147,7 +147,7 @@ def restoration_speed(cost: RestorationCost, device: str, all_threads: bool = Fa
     size = cost.extent.size or (1.0, 1.0, 1.0)
     provenance = made_by("trial", "", {})
     lazy = SourceVolume(source, size, provenance, not cost.description.fills_gaps, cost.extent.thickness)
-    item = cost.item.model_copy(update={"tiling": cost.tiling, "real_slices": None})
+    item = cost.item.but(tiling=cost.tiling, real_slices=None)
     stopwatch = _Stopwatch(target, wall=all_threads)
     with tempfile.TemporaryDirectory() as temporary, _like_a_worker(all_threads):
         folder = cost.folder or Path(temporary)

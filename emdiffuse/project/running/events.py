@@ -327,7 +327,7 @@ class MainProcess(Listener):
         failures = [
             {"name": job.name, "stage": job.rule, "reason": job.reason, "log": job.log} for job in failed
         ]
-        settings = config.model_copy(update={"restorations": finished}).canonical()
+        settings = config.but(restorations=finished).canonical()
         report = layout.report(results)
         command = ["emdiffuse", "--threads", "1", "report", results, self.run.folder / "experiments", report]
         command += ["--settings", as_argument(settings), "--failures", as_argument(json.dumps(failures))]

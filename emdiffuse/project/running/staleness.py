@@ -203,13 +203,11 @@ class Staleness:
             return "its steps have yet to be decided"
         description = self._description(item.model)
         denoised = bool(item.sampler.denoise_first and plan.denoiser)
-        final = {
-            "sampler": complete_sampler(item, description, denoised, plan.grid.z.thick),
-            "tiling": fit_tiling(item.tiling, plan.shape[1:], description.network),
-        }
+        sampler = complete_sampler(item, description, denoised, plan.grid.z.thick)
+        tiling = fit_tiling(item.tiling, plan.shape[1:], description.network)
         tissue = self._tissue(self.config.restoration_mask(item), dataset)
         expected = restoration_link(
-            item.model_copy(update=final),
+            item.but(sampler=sampler, tiling=tiling),
             self._source(item),
             self._model_link(item.model),
             tissue,
@@ -321,7 +319,7 @@ class Staleness:
     def _read_plan(self, dataset: str, model: str) -> Plan:
         """Read a plan for keeping: without the model's training files, which take megabytes per row."""
         plan = read_plan(layout.plan(self.results, dataset, model))
-        return plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": ()})})
+        return plan.but(facts=plan.facts.but(training_sources=()))
 
     def _read_result(self, dataset: str, model: str) -> dict[str, Any]:
         return read_record(layout.restored(self.results, dataset, model)) | {"training_sources": ()}

@@ -64,12 +64,12 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
             result = None
             try:
                 result = register(scan, target)
-                entry = field.model_copy(update={"quality": result.quality})
+                entry = field.but(quality=result.quality)
                 if alignment.equal_brightness:
                     fitted = fit_intensity(result.moving, scan[*map(slice, result.mask.shape)], result.mask)
-                    entry = entry.model_copy(update={"likeness": fitted})
+                    entry = entry.but(likeness=fitted)
             except NotRegistered as error:
-                entry = field.model_copy(update={"excluded": str(error)})
+                entry = field.but(excluded=str(error))
                 logger.warning("%s: %s: %s; excluded from training", store, field.name, error)
             _write(partial / field.group, pairs, entry, result)
             fields.append(entry)
@@ -96,8 +96,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
                 "these images really of the same fields?"
             )
         logger.info("%s: %s", report["dataset"], report["conclusion"])
-        update = {"stage": "register", "made": provenance, "fields": tuple(fields)}
-        finish_pairs(partial, pairs.facts.model_copy(update=update))
+        finish_pairs(partial, pairs.facts.but(stage="register", made=provenance, fields=tuple(fields)))
 
 
 def registration_method(alignment: Alignment) -> Register:
@@ -139,7 +138,7 @@ def _write(group: Path, pairs: PairStore, field: PairField, result: Registered |
             write_plane(group / role / "0", _warped(image.array[:, :, :][0], moved.displacement, pairs.scale))
         else:
             link(image.array.path, group / role / "0")
-        facts = image.facts.model_copy(update={"stage": "register"})
+        facts = image.facts.but(stage="register")
         write_image(group / role, field.name, image.voxel_size, facts, image.translation)
     if moved:
         fixed = pairs.image(field, "fixed")

@@ -132,4 +132,4 @@ def _write_stack(out: Path, files: list[Path], like: Volume, facts: VolumeFacts)
         array[box] = np.stack([np.array(np.load(file, mmap_mode="r")[box[1:]]) for file in files[box[0]]])
     name = facts.dataset or ""
     intensity = statistics.intensity(name, images=True, invert=like.intensity.invert)
-    write_image(out, name, like.voxel_size, facts.model_copy(update={"intensity": intensity}))
+    write_image(out, name, like.voxel_size, facts.but(intensity=intensity))

@@ -152,8 +152,8 @@ def link_registered(
         link(volume.array.path, partial / "0")
         if memory is not None:
             memory.hand_over(partial)
-        update = {"stage": "register", "made": provenance or made_by("register", name, {}, volume.made)}
-        facts = volume.facts.model_copy(update={**update, "alignment": summary})
+        made = provenance or made_by("register", name, {}, volume.made)
+        facts = volume.facts.but(stage="register", made=made, alignment=summary)
         write_image(partial, name, volume.voxel_size, facts, volume.translation)
 
 

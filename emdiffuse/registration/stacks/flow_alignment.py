@@ -78,8 +78,7 @@ def align_slices(volume: Path, alignment: Alignment, out: Path, quality: Path, f
         depth, height, width = shape = opened.array.shape
         transforms = replace(Transforms.still(depth, (height, width)), bends=moves)
         placement = opened.facts.placement_after(Step(shape=shape, alignment=transforms.packed()))
-        update = {"slices_moved": {"reason": before, "largest": largest}, "placement": placement}
-        facts = opened.facts.model_copy(update=update)
+        facts = opened.facts.but(slices_moved={"reason": before, "largest": largest}, placement=placement)
         write_image(candidate, volume.name, opened.voxel_size, facts, opened.translation)
         try:
             check_alignment(candidate, alignment, out, quality, figure, provenance)

@@ -208,8 +208,10 @@ class AlignmentJob:
         largest = max(float(np.hypot(*alignment.transforms.displacement(z)).max()) for z in depth)
         moved = {"largest": largest, "slices": sum(map(alignment.transforms.moves, depth))}
         step = Step(shape=self.source.shape, alignment=alignment.transforms.packed())
-        update = {"slices_moved": moved, "placement": self.volume.facts.placement_after(step)}
-        facts = self.volume.facts.model_copy(update=update | {"intensity": intensity, "missing": missing})
+        placement = self.volume.facts.placement_after(step)
+        facts = self.volume.facts.but(
+            slices_moved=moved, placement=placement, intensity=intensity, missing=missing
+        )
         write_image(
             self.work_folder, self.volume.path.name, self.volume.voxel_size, facts, self.volume.translation
         )

@@ -83,7 +83,7 @@ class SampledTrust:
             verdicts["denoiser"] = plan.denoiser or self.description.denoiser
             verdicts["denoised"] = per_slice(denoised)
             verdicts["replaced"] = per_slice(replaced)
-        return plan.model_copy(update=verdicts)
+        return plan.but(**verdicts)
 
     def noise(self, z: int) -> float:
         """Return the noise of a slice, or in a long stack that of one nearby; 0 if it is blank."""

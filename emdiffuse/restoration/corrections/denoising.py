@@ -63,7 +63,7 @@ def restore_with_neighbours(
     The variance head and the sampler see the average of the slices, in which less noise is left.
     """
     restored, average, _ = fuse_tensors(model, stack, sampler.ensemble)
-    deviation, in_full = torch.zeros_like(restored), sampler.model_copy(update={"strength": 1.0})
+    deviation, in_full = torch.zeros_like(restored), sampler.but(strength=1.0)
     if model.description.draws_residuals:
         restored, deviation = _run(model, average, in_full, white, restored)
     elif sampler.draws:

@@ -48,7 +48,7 @@ def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
     steady = np.median(sliding_window_view(padded, 2 * REACH + 1, axis=1), -1)
     lows, highs = np.where([plan.corrects(z) for z in range(ranges.shape[1])], steady, ranges).tolist()
     intensity = Intensity.model_validate(volume.intensity.as_facts() | {"lows": lows, "highs": highs})
-    return replace(volume, facts=volume.facts.model_copy(update={"intensity": intensity}))
+    return replace(volume, facts=volume.facts.but(intensity=intensity))
 
 
 def result_intensity(plan: Plan, volume: Volume) -> Intensity:

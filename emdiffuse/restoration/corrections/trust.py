@@ -121,7 +121,7 @@ class SliceTrust:
             verdicts["denoiser"] = plan.denoiser or self.description.denoiser
             verdicts["denoised"] = for_all(denoised)
             verdicts["replaced"] = for_all(map(self._replaced, noise))
-        return plan.model_copy(update=verdicts)
+        return plan.but(**verdicts)
 
     def noise(self, z: int) -> float:
         """Return the noise of a slice relative to the contrast of its tissue; 0 if it is blank.

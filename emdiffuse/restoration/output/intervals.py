@@ -45,7 +45,7 @@ def read_calibration(
     except FileNotFoundError:
         raise StoreError(f"{path}: there is no calibration; run the stage `calibrate`", path) from None
     calibration = parse_record(CalibrationFacts, text, path, StoreError, "run the stage `calibrate` again")
-    same_sampler = calibration.sampler.model_copy(update={"seed": sampler.seed}) == sampler
+    same_sampler = calibration.sampler.but(seed=sampler.seed) == sampler
     if calibration.weights != weights or not same_sampler:
         raise StoreError(
             f"{path}: made with other weights or another sampler than this restoration; run the stage "

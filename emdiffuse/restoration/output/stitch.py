@@ -124,7 +124,7 @@ def pyramid(plan: Plan) -> None:
         for each in pyramids.values():
             each.levels[0].require_whole()
             each.complete()
-        facts = plan.facts.model_copy(update=summaries.facts())
+        facts = plan.facts.but(**summaries.facts())
     except DamagedError as error:
         raise _lost_shards(plan, [error]) from None
     images = [_finish_image(plan, name, each) for name, each in pyramids.items()]
@@ -186,7 +186,7 @@ def _contrast(plan: Plan, name: str, array: Array) -> dict[str, Any]:
         return {}
     display = plan.facts.display
     (low, high) = (plan.intensity.low, plan.intensity.high)
-    return omero(display.model_copy(update={"window": display.window or (low, high)}), array.dtype)
+    return omero(display.but(window=display.window or (low, high)), array.dtype)
 
 
 def describe_origin(plan: Plan) -> str:

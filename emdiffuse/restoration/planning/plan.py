@@ -223,7 +223,7 @@ class Plan(Record):
         if not self.matched_ranges or measured.matched in (None, (measured.lows, measured.highs)):
             return volume
         intensity = measured.with_ranges(np.array(measured.matched))
-        return replace(volume, facts=volume.facts.model_copy(update={"intensity": intensity}))
+        return replace(volume, facts=volume.facts.but(intensity=intensity))
 
     def annotations(self, array: Voxels, valid: tuple[slice, slice], path: Path) -> Annotations:
         """Return the annotations of the input, which are hidden from the network."""

@@ -97,12 +97,12 @@ def make_plan(
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
     plan = with_noise(prepare(volume, model, settings, calibration, denoiser, denoising), volume)
-    plan = as_begun(plan.model_copy(update={"folder": out.parent}), out)
+    plan = as_begun(plan.but(folder=out.parent), out)
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
         files += training_sources(denoiser) if denoiser and plan.facts.denoising else ()
         sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages): f for f in files}.values())
-        plan = plan.model_copy(update={"facts": plan.facts.model_copy(update={"training_sources": sources})})
+        plan = plan.but(facts=plan.facts.but(training_sources=sources))
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)
     if plan.facts.shown_inverted:
@@ -155,7 +155,7 @@ def prepare(
     shape = (grid.length, height * description.scale, width * description.scale)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
     sampler, denoised = resolve_sampler(settings, volume, model, grid)
-    settings = settings.model_copy(update={"tiling": tiling, "sampler": sampler})
+    settings = settings.but(tiling=tiling, sampler=sampler)
     others = volume.tissue_link, _denoiser_link(settings, denoiser)
     link = restoration_link(settings, volume.made, model_link(model), *others)
     facts = _facts(volume, model, link, settings, grid, calibration, cubic)
@@ -189,7 +189,7 @@ def prepare(
     )
     blocks = plan.grid
     estimates = {"blocks": len(blocks), "memory_mb": memory_mb(blocks, len(plan.quantities), description)}
-    return with_facts(plan.model_copy(update=estimates), volume)
+    return with_facts(plan.but(**estimates), volume)
 
 
 def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int]) -> None:
@@ -208,7 +208,7 @@ def with_noise(plan: Plan, volume: Volume) -> Plan:
     cached = replace(volume, array=cast(Array, CachedArray(volume.array, JUDGED_CELL)))
     plan = with_facts(slice_judge(plan, lambda z: cached).plan_for(range(plan.slices)), volume)
     verdicts = {"denoising": denoising_of(plan), "shown_inverted": sum(map(plan.inverts, range(plan.slices)))}
-    return plan.model_copy(update={"facts": plan.facts.model_copy(update=verdicts)})
+    return plan.but(facts=plan.facts.but(**verdicts))
 
 
 def denoising_of(plan: Plan) -> Denoising | None:
@@ -242,9 +242,9 @@ def _denoiser_link(settings: Restoration, folder: Path | None) -> Link | None:
 
 def with_facts(plan: Plan, volume: Volume) -> Plan:
     """Return a plan with the missing slices and intensity ranges of a volume, or of its measured part."""
-    plan = plan.model_copy(update={"missing": volume.facts.missing})
+    plan = plan.but(missing=volume.facts.missing)
     intensity = output_intensity(result_intensity(plan, volume), plan.grid.z)
-    return plan.model_copy(update={"facts": plan.facts.model_copy(update={"intensity": intensity})})
+    return plan.but(facts=plan.facts.but(intensity=intensity))
 
 
 def _facts(
@@ -267,7 +267,7 @@ def _facts(
     if calibration is not None:
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
         provenance = intervals_link(link, require_made(intervals, calibration))
-        calibrated = intervals.model_copy(update={"made": None})  # already part of `made`
+        calibrated = intervals.but(made=None)  # already part of `made`
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
     estimator = description.estimator(sampler) + neighbours
     if cubic:
@@ -385,7 +385,7 @@ def _with_skipped_tiles(plan: Plan, volume: Volume) -> Plan:
         return plan
     keep_expected(plan, expected)
     announce("about %.3g %% of the tiles hold tissue; the others are skipped", 100 * expected.mean())
-    return plan.model_copy(update={"skipped": float(1 - expected.mean())})
+    return plan.but(skipped=float(1 - expected.mean()))
 
 
 def _make_stores(plan: Plan, volume: Volume) -> None:

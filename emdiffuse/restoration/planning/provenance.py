@@ -16,12 +16,12 @@ def complete_sampler(settings: Restoration, description: Description, denoised: 
     replaced = bool(settings.denoiser and sampler.denoise_first) or (denoised and sampler.even)
     cleaned = replaced or denoised or description.weighs_thick_slices(bool(settings.denoiser))
     if cleaned and sampler.empty is None and description.native and not sampler.draws:
-        sampler = sampler.model_copy(update={"empty": "mark"})  # interpolated resin would stay noisy
+        sampler = sampler.but(empty="mark")  # interpolated resin would stay noisy
     sampler = description.resolve(sampler)
     weighed = thick and description.weighs_thick_slices(bool(settings.denoiser))
     if sampler.consistent is None and not weighed:
         # matching the measured slices brings their noise back
-        sampler = sampler.model_copy(update={"consistent": thick and not replaced})
+        sampler = sampler.but(consistent=thick and not replaced)
     return sampler
 
 

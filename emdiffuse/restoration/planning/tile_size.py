@@ -44,15 +44,14 @@ def fit_tiling(tiling: Tiling, shape: Sequence[int], network: NetworkSpec) -> Ti
         _, height, width = min(candidates, default=(0, height, width))
     gaps, rows, columns = tiling.block
     block = (gaps, max(rows * tiling.tile // height, 1), max(columns * tiling.tile // width, 1))
-    update = {"fit": False, "tile": height, "width": None if width == height else width, "block": block}
-    return tiling.model_copy(update=update)
+    return tiling.but(fit=False, tile=height, width=None if width == height else width, block=block)
 
 
 def _with_halo(tiling: Tiling, halo: int) -> Tiling:
     """Return a tiling with a wider halo, whose tiles grow so that they keep as many pixels."""
     growth = -(-2 * (halo - tiling.halo) // TILE_MULTIPLE) * TILE_MULTIPLE
-    sizes = {"tile": tiling.tile + growth, "width": tiling.width and tiling.width + growth}
-    return tiling.model_copy(update={"halo": halo, **sizes})
+    width = None if tiling.width is None else tiling.width + growth
+    return tiling.but(halo=halo, tile=tiling.tile + growth, width=width)
 
 
 def _axes(tiling: Tiling, length: int, longest: int) -> list[TileAxis]:
