@@ -15,13 +15,13 @@ import itertools
 import mmap
 import threading
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict
 from collections.abc import Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+from cachetools import LRUCache
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
@@ -188,6 +188,11 @@ def _location_of(array: Any) -> Location | None:
     return Location(path, path, "zarr")
 
 
+def _cached_size(block: NDArray[Any]) -> int:
+    """Return the bytes that a block counts for; one that is larger than the cache is kept alone."""
+    return min(block.nbytes, CACHE_BYTES)
+
+
 class DaskBlocks:
     """A dask array with a least-recently-used cache of computed blocks; `chunks` is the largest of them."""
 
@@ -197,7 +202,7 @@ class DaskBlocks:
         self.chunks = tuple(max(lengths) for lengths in array.chunks)
         self._blocks = array.blocks
         self._edges = [np.cumsum((0, *lengths)) for lengths in array.chunks]
-        self._cache: OrderedDict[tuple[int, ...], NDArray[Any]] = OrderedDict()
+        self._cache: LRUCache[tuple[int, ...], NDArray[Any]] = LRUCache(CACHE_BYTES, _cached_size)
         self._lock = threading.Lock()  # dask itself computes blocks in parallel
 
     def __getitem__(self, index: Sequence[int | slice]) -> NDArray[Any]:
@@ -217,10 +222,9 @@ class DaskBlocks:
         import dask
 
         missing = [position for position in positions if position not in self._cache]
-        blocks = {position: self._cache.pop(position) for position in positions if position in self._cache}
-        blocks |= zip(missing, dask.compute(*(self._blocks[position] for position in missing)), strict=True)
-        self._cache |= blocks
-        size = sum(block.nbytes for block in self._cache.values())
-        while size > CACHE_BYTES and len(self._cache) > 1:
-            size -= self._cache.popitem(last=False)[1].nbytes
+        blocks = {position: self._cache[position] for position in positions if position in self._cache}
+        computed = dask.compute(*(self._blocks[position] for position in missing))
+        for position, block in zip(missing, computed, strict=True):
+            blocks[position] = block
+            self._cache[position] = block
         return blocks

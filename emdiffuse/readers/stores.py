@@ -15,7 +15,6 @@ import os
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from http.client import HTTPException
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote, urlsplit, urlunsplit
@@ -58,13 +57,16 @@ def while_busy(path: str, action: Callable[[], Result]) -> Result:
     """Repeat an action of tensorstore, which ignores the ``Retry-After`` of a busy web server."""
     if not is_http(path):
         return action()
-    for _ in web.BACKOFF:
+    for _ in range(web.RETRIES):
         try:
             return action()
         except ValueError as error:
-            if (busy := GAVE_UP.search(str(error))) is None or STALLED.search(str(error)):
+            busy = GAVE_UP.search(str(error))
+            if busy is None or STALLED.search(str(error)):
                 raise
-            web.wait_until_served(urlsplit(busy[1])._replace(query=urlsplit(path).query).geturl())
+            # The message omits the query, which may hold a signature.
+            file = urlsplit(busy[1])._replace(query=urlsplit(path).query)
+            web.wait_until_served(file.geturl())
     return action()
 
 
@@ -208,7 +210,7 @@ def store_errors(path: str) -> Iterator[None]:
         raise
     except TimeoutError:
         raise NoResponseError from None
-    except (ValueError, OSError, RuntimeError, HTTPException) as error:
+    except (ValueError, OSError, RuntimeError) as error:
         text = str(error)
         if REDIRECTED.search(text):
             raise RedirectError from None

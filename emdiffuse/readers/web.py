@@ -5,104 +5,149 @@ Unlike tensorstore, these follow redirects, and an unanswered request does not d
 
 from __future__ import annotations
 
-import gzip
 import logging
-from email.utils import mktime_tz, parsedate_tz
-from http.client import HTTPResponse, IncompleteRead
 from ssl import SSLEOFError
-from time import sleep, time
-from typing import Any
-from urllib.error import HTTPError, URLError
-from urllib.parse import urlsplit
-from urllib.request import HTTPRedirectHandler, Request, build_opener
+from typing import Any, Self
+from urllib.parse import unquote, urljoin, urlsplit
+from urllib.request import getproxies, proxy_bypass
+
+from urllib3 import BaseHTTPResponse, PoolManager, ProxyManager, Retry, exceptions, make_headers
+from urllib3.util import parse_url
 
 TIMEOUT = 30.0
 """Seconds within which a server must respond."""
-BACKOFF = (0.1, 0.4, 1.5, 4.0)
-"""Seconds before each retry, unless the server asks for longer with ``Retry-After``."""
+RETRIES = 4
+BACKOFF = 0.4
+"""Half the seconds before the second retry. Later waits double, and ``Retry-After`` takes precedence."""
 LONGEST_WAIT = 300
 """Seconds of ``Retry-After`` beyond which we give up at once."""
-DROPPED = (ConnectionResetError, ConnectionAbortedError, IncompleteRead, SSLEOFError)
+MAX_REDIRECTS = 10
 TRANSIENT = (408, 429, 500, 502, 503, 504)
 NOT_FOUND = (404, 410)
 HEAD_REJECTED = (400, 403, 405, 501)
 """Responses to HEAD from servers that lack it, and for URLs that are signed for GET only."""
+FIRST_BYTE = slice(0, 1)
 logger = logging.getLogger(__name__)
 
 
-class _KeepMethod(HTTPRedirectHandler):
-    """Redirects HEAD as HEAD; before Python 3.13, urllib turns it into a GET of the whole file."""
+class StatusError(OSError):
+    """A response that is neither a file nor "not found"."""
 
-    def redirect_request(self, req: Request, *arguments: Any, **options: Any) -> Request | None:
-        redirected = super().redirect_request(req, *arguments, **options)
-        if redirected is not None:
-            redirected.method = req.get_method()
-        return redirected
+    def __init__(self, response: BaseHTTPResponse) -> None:
+        super().__init__(f"HTTP Error {response.status}: {response.reason}")
+        self.status = response.status
 
 
-_OPENER = build_opener(_KeepMethod)
+class _RetryWhileBusy(Retry):
+    """Retries while a server is overloaded or drops connections, but not if it is silent or unreachable."""
+
+    def increment(self, *arguments: Any, **options: Any) -> Self:
+        error = options.get("error")
+        if error is not None and not _is_dropped_connection(error):
+            raise error
+        return super().increment(*arguments, **options)
+
+    def get_retry_after(self, response: BaseHTTPResponse) -> float | None:
+        try:
+            seconds = super().get_retry_after(response) or 0
+        except exceptions.InvalidHeader:
+            return None
+        if seconds > LONGEST_WAIT:
+            raise OSError(f"the server is busy, and asks to wait for more than {LONGEST_WAIT} seconds")
+        if seconds > TIMEOUT:
+            logger.warning("the server is busy; waiting for %.0f seconds", seconds)
+        return seconds
 
 
 def download(url: str, part: slice | None = None) -> bytes | None:
     """Return a file or a byte range of it (a negative start counts from the end); None if it is missing."""
-    if (answer := _request(url, "GET", part)) is None:
+    response = _request(url, "GET", part)
+    if response is None:
         return None
-    response, content = answer
-    if response.headers.get("Content-Encoding") == "gzip":
-        content = gzip.decompress(content)
-    return content if part is None or response.status == 206 else content[part]  # servers may ignore ranges
+    if part is None or response.status == 206:
+        return response.data
+    return response.data[part]  # servers may ignore ranges
 
 
 def resolve(url: str) -> str | None:
     """Return the URL of a file after all redirects, without downloading it; None if it is missing."""
     try:
-        answer = _request(url, "HEAD", body=False)
-    except HTTPError as error:
-        if error.code not in HEAD_REJECTED:
+        response = _request(url, "HEAD", body=False)
+    except StatusError as error:
+        if error.status not in HEAD_REJECTED:
             raise
-        answer = _request(url, "GET", slice(0, 1), body=False)
-    return None if answer is None else answer[0].url
+        response = _request(url, "GET", FIRST_BYTE, body=False)
+    if response is None:
+        return None
+    for earlier in response.retries.history if response.retries else ():
+        if earlier.redirect_location:
+            url = urljoin(url, earlier.redirect_location)
+    return url
 
 
 def wait_until_served(url: str) -> None:
     """Return as soon as a busy server answers a request for a file."""
-    _request(url, "GET", slice(0, 1), body=False)
+    _request(url, "GET", FIRST_BYTE, body=False)
 
 
-def _request(
-    url: str, method: str, part: slice | None = None, body: bool = True
-) -> tuple[HTTPResponse, bytes] | None:
-    """Return a response and its body, retrying while the server is overloaded or drops the connection."""
+def _request(url: str, method: str, part: slice | None = None, body: bool = True) -> BaseHTTPResponse | None:
+    """Return the final response to a request; None if the file is missing. Any failure is an `OSError`."""
     headers = {} if part is None else {"Range": _range_header(part)}
-    delays = list(BACKOFF)
-    while True:
-        try:
-            with _OPENER.open(Request(url, headers=headers, method=method), timeout=TIMEOUT) as response:
-                return response, response.read() if body else b""
-        except HTTPError as error:
-            error.close()
-            if error.code in NOT_FOUND:
-                return None
-            requested = _seconds_until(error.headers.get("Retry-After", ""))
-            if error.code not in TRANSIENT or not delays:
-                raise
-            if requested > LONGEST_WAIT:
-                raise OSError(f"the server is busy, and asks to wait for {requested:.0f} seconds") from None
-            if requested > TIMEOUT:
-                logger.warning("%s is busy; waiting for %.0f seconds", urlsplit(url).netloc, requested)
-            delays[0] = max(delays[0], requested)
-        except (URLError, *DROPPED) as error:
-            if not isinstance(getattr(error, "reason", error), DROPPED) or not delays:
-                raise
-        sleep(delays.pop(0))
+    retries = _RetryWhileBusy(
+        total=None,
+        status=RETRIES,
+        read=RETRIES,
+        other=RETRIES,
+        redirect=MAX_REDIRECTS,
+        status_forcelist=TRANSIENT,
+        backoff_factor=BACKOFF,
+        raise_on_status=False,
+    )
+    try:
+        with _connections_for(url) as connections:
+            response = connections.request(
+                method, url, headers=headers, timeout=TIMEOUT, retries=retries, preload_content=body
+            )
+            response.close()
+    except exceptions.HTTPError as error:
+        raise _as_os_error(error) from None
+    if response.status in NOT_FOUND:
+        return None
+    if response.status >= 300:
+        raise StatusError(response)
+    return response
 
 
-def _seconds_until(retry_after: str) -> float:
-    """Parse ``Retry-After``, which is a number of seconds or a date (RFC 9110); 0 if it is neither."""
-    if retry_after.strip().isdecimal():
-        return float(retry_after)
-    date = parsedate_tz(retry_after)
-    return 0 if date is None else mktime_tz(date) - time()
+def _connections_for(url: str) -> PoolManager:
+    """Return a client that uses the proxy named by the environment, which urllib3 does not look up itself."""
+    target = urlsplit(url)
+    proxy = getproxies().get(target.scheme)
+    if not proxy or proxy_bypass(target.netloc):
+        return PoolManager()
+    if "://" not in proxy:
+        proxy = f"http://{proxy}"
+    address = parse_url(proxy)
+    account = unquote(address.auth) if address.auth else None
+    return ProxyManager(address._replace(auth=None).url, proxy_headers=make_headers(proxy_basic_auth=account))
+
+
+def _is_dropped_connection(error: Exception) -> bool:
+    if isinstance(error, exceptions.SSLError):
+        return any(isinstance(cause, SSLEOFError) for cause in error.args)
+    return isinstance(error, exceptions.ProtocolError)
+
+
+def _as_os_error(error: Exception) -> OSError:
+    """Return the cause of a failure, without the layers that urllib3 wraps around it."""
+    if isinstance(error, exceptions.MaxRetryError) and error.reason is not None:
+        return _as_os_error(error.reason)
+    if isinstance(error, exceptions.ProxyError):
+        return OSError(f"the proxy cannot be reached: {_as_os_error(error.original_error)}")
+    if isinstance(error, exceptions.NewConnectionError):  # which urllib3 counts among the timeouts
+        return OSError(str(error.__cause__ or error))
+    if isinstance(error, exceptions.TimeoutError):
+        return TimeoutError(str(error))
+    return OSError(str(error))
 
 
 def _range_header(part: slice) -> str:

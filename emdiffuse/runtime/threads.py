@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 import threading
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from itertools import repeat, takewhile
 from typing import Any, Generic, TypeVar
+
+from cachetools import LRUCache
 
 from emdiffuse.runtime.errors import DataError
 
@@ -75,11 +77,14 @@ Value = TypeVar("Value")
 
 
 class Memo(Generic[Value]):
-    """The values of the `capacity` most recently used keys; different keys are computed in parallel."""
+    """The values of the `capacity` most recently used keys; different keys are computed in parallel.
+
+    Unlike with `cachetools.cached`, a thread can see that another is computing a key, and turn to other work.
+    """
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
-        self._entries: OrderedDict[Hashable, tuple[threading.Lock, list[Value]]] = OrderedDict()
+        self._entries: LRUCache[Hashable, tuple[threading.Lock, list[Value]]] = LRUCache(max(capacity, 1))
         self._lock = threading.Lock()
 
     def __contains__(self, key: Hashable) -> bool:
@@ -90,15 +95,13 @@ class Memo(Generic[Value]):
         """Return the value of a key, computing it or waiting for it if necessary."""
         with self._lock:
             computing, result = self._entries.setdefault(key, (threading.Lock(), []))
-            self._entries.move_to_end(key)
-            if len(self._entries) > self.capacity:
-                self._entries.popitem(last=False)
         with computing:
             if not result:
                 result.append(compute())
         return result[0]
 
 
+# A forked process inherits tensorstore's state, but not its threads, so a read would wait for ever.
 _threads_started = _threads_lost = False
 
 

@@ -16,6 +16,7 @@ dependencies:
       - "argparse-dataclass==2.0.0"
       - "atomicwrites==1.4.1"
       - "attrs==26.1.0"
+      - "cachetools==8.0.5"
       - "certifi==2026.10.19.post1"
       - "cffi==2.1.1"
       - "charset-normalizer==3.5.3"

@@ -6,12 +6,13 @@ import re
 import sys
 from collections import Counter
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 
 import numcodecs
 import numpy as np
 import pytest
 import tensorstore as ts
+import urllib3
 import zarr
 from microscope_files import n5
 from serving import Files, served_folder
@@ -56,9 +57,18 @@ def root(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def no_account_and_no_waiting(monkeypatch):
-    monkeypatch.setattr(web, "BACKOFF", (0, 0))
+    monkeypatch.setattr(web, "RETRIES", 2)
+    monkeypatch.setattr(web, "BACKOFF", 0)
     for name in [name for name in os.environ if name.startswith(("AWS_", "GOOGLE_"))]:
         monkeypatch.delenv(name)
+
+
+@pytest.fixture
+def delays(monkeypatch):
+    """The waits between retries, on a clock that stands still at the start of 1970."""
+    delays = []
+    monkeypatch.setattr(urllib3.util.retry, "time", SimpleNamespace(sleep=delays.append, time=lambda: 0))
+    return delays
 
 
 def serve(root, status_of=lambda request: None):
@@ -131,18 +141,48 @@ def test_redirected_existence_check_downloads_nothing(root):
         assert stores.is_stored(f"{address}/data/sharded.zarr", "c/0/0/0")
 
 
-def test_retries_honour_the_server_and_are_limited(root, monkeypatch):
+def test_retries_honour_the_server_and_are_limited(root, delays):
     class Busy(Files):
         def do_GET(self):
             self.send_response(503)
             self.send_header("Retry-After", "7")
             self.end_headers()
 
-    delays = []
-    monkeypatch.setattr(web, "sleep", delays.append)
     with served_folder(root, Busy) as address, pytest.raises(DataError, match=r"plain\.zarr: .*503"):
         open_source(f"{address}/data/plain.zarr")
     assert delays == [7, 7]
+
+
+@pytest.mark.parametrize(("retry_after", "message"), [("3600", "asks to wait"), ("soon", "HTTP Error 503")])
+def test_long_or_unreadable_wait_is_not_obeyed(root, delays, retry_after, message):
+    def status_of(request):
+        request.retry_after = retry_after
+        return 503
+
+    with serve(root, status_of) as address, pytest.raises(DataError, match=message):
+        open_source(f"{address}/data/plain.zarr")
+    assert not delays
+
+
+def test_endless_redirects_are_reported(root):
+    with serve(root, lambda request: 302) as address, pytest.raises(DataError, match="too many redirects"):
+        open_source(f"{address}/data/plain.zarr")
+
+
+def test_proxy_of_the_environment_is_used_unless_the_host_is_exempt(root, monkeypatch):
+    class Proxy(Files):
+        def do_GET(self):
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(f"{self.path} {self.headers['Proxy-Authorization']}".encode())
+
+    with served_folder(root) as address, served_folder(root, Proxy) as proxy:
+        url = f"{address}/data/plain.zarr/zarr.json"
+        monkeypatch.setenv("http_proxy", proxy.replace("://", "://me:p%40ss@"))
+        monkeypatch.setenv("no_proxy", "")
+        assert web.download(url) == f"{url} Basic bWU6cEBzcw==".encode()
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        assert web.download(url) == (root / "data/plain.zarr/zarr.json").read_bytes()
 
 
 def test_folder_named_like_a_url_is_read_from_disk(root, tmp_path, monkeypatch):
@@ -219,14 +259,11 @@ def test_transfer_that_breaks_off_is_retried(root, server, store):
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("retry_after", ["45", "Thu, 01 Jan 1970 00:00:45 GMT"])
-def test_chunks_wait_as_long_as_the_server_asks(root, monkeypatch, store, retry_after):
+def test_chunks_wait_as_long_as_the_server_asks(root, delays, store, retry_after):
     def status_of(request):
         request.retry_after = retry_after
         return not METADATA.search(request.path) and 45 not in delays and 429
 
-    delays = []
-    monkeypatch.setattr(web, "sleep", delays.append)
-    monkeypatch.setattr(web, "time", lambda: 0)
     with serve(root, status_of) as address:
         np.testing.assert_array_equal(open_source(f"{address}/data/{store}").read(0, 8), VOLUME)
 
