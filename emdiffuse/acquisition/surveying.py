@@ -12,6 +12,7 @@ from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.decision.survey import survey
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.progress import silenced
+from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.survey import Survey
 
 
@@ -33,11 +34,12 @@ def inspect_dataset(dataset: Dataset, with_survey: bool) -> Findings:
     float32 = avoid_rounding(source) if dataset.float32 == "auto" else bool(dataset.float32)
     if not with_survey:
         return Findings(None, float32)
-    return Findings(survey(source, _factor(source, dataset)), float32)
+    spacing, pixel = _spacing_and_pixel(source, dataset)
+    return Findings(survey(source, spacing / pixel, pixel_size=known_size(pixel)), float32)
 
 
-def _factor(source: Source, dataset: Dataset) -> float:
-    """Return the mean distance between the slices, in pixels."""
+def _spacing_and_pixel(source: Source, dataset: Dataset) -> tuple[float, float]:
+    """Return the mean distance between the slices, and the pixel size, in nanometers."""
     stated = dataset.voxel_size
     spacing, *pixel = agreed_voxel_size(
         source,
@@ -48,4 +50,4 @@ def _factor(source: Source, dataset: Dataset) -> float:
     positions = dataset.slice_positions(source.shape[0], source.name)
     if positions:
         spacing = mean_spacing(positions)
-    return spacing / min(pixel)
+    return spacing, min(pixel)

@@ -5,7 +5,7 @@ result is the record; `with_options` splices these parameters into the signature
 """
 
 import functools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from inspect import Parameter, Signature, signature
 from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
@@ -85,16 +85,6 @@ def was_given(context: typer.Context, option: str) -> bool:
     """Return whether the user typed an option, even with its default value."""
     source = context.get_parameter_source(option)
     return source is not None and not source.name.startswith("DEFAULT")
-
-
-def typed_words(context: typer.Context) -> Iterator[str]:
-    """Yield the arguments and options that the user gave to a command without ``--no-`` flags."""
-    for parameter in context.command.params:
-        if parameter.name and was_given(context, parameter.name):
-            value, option = context.params[parameter.name], parameter.opts[0]
-            for each in value if isinstance(value, list | tuple) else [value]:
-                yield from [option] if option.startswith("-") else []
-                yield from [] if each is True else [str(each)]
 
 
 def warn_if_given(context: typer.Context, options: Iterable[str], reason: str) -> None:

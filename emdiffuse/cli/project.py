@@ -14,7 +14,6 @@ from typing import Annotated
 import typer
 
 from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app, source_option
-from emdiffuse.cli.groups import typed_words
 from emdiffuse.cli.options import InstrumentName, PairRoles
 from emdiffuse.cli.values import parse_roles
 from emdiffuse.config import read_config
@@ -30,7 +29,6 @@ WATCH_SECONDS, DISK_UPDATES = 5, 60
 
 @app.command(rich_help_panel=PROJECTS)
 def init(
-    context: typer.Context,
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="Folder to create for the workflow.")],
     raw: Annotated[
         list[str], source_option("PATH", "Data: a file, a folder, a pattern or a URL; may be repeated.")
@@ -86,7 +84,6 @@ def init(
         cluster=Cluster(partition, gpu_partition, account),
         thickness=thickness,
         instrument=instrument,
-        command=("emdiffuse", "init", *typed_words(context)),
     )
     initialise(folder, request, _ask if not yes and sys.stdin and sys.stdin.isatty() else None)
     print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")

@@ -40,11 +40,6 @@ class Instrument(StrEnum):
         """The same as a value of the option ``--align``."""
         return IF_NEEDED if self.alignment == IF_NEEDED else True
 
-    @property
-    def others(self) -> str:
-        """The names of the other instruments, for a message."""
-        return " or ".join(instrument for instrument in Instrument if instrument is not self)
-
 
 def has_gaps(factor: float) -> bool:
     """Return whether slices that are `factor` pixels apart call for a model that fills gaps."""

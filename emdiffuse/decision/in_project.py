@@ -25,6 +25,7 @@ from emdiffuse.readers import open_source
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume
@@ -140,11 +141,11 @@ def is_numbered(weights: str | None) -> bool:
 def _survey_of(volume: Volume, request: ProjectRequest) -> Survey:
     """Return the survey of the raw data, or else one of the volume."""
     facts = volume.facts
+    spacing, pixel, _ = volume.voxel_size
     if facts.kind == "images":
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
-        return Survey(stack=are_slices and volume.array.shape[0] > 1)
+        return Survey(stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_size(pixel))
     if facts.survey is not None:
         return facts.survey
-    spacing, pixel, _ = volume.voxel_size
-    measured = survey(open_source(str(volume.path)), spacing / pixel)
+    measured = survey(open_source(str(volume.path)), spacing / pixel, pixel_size=known_size(pixel))
     return replace(measured, uneven=bool(facts.positions), missing=bool(facts.missing))

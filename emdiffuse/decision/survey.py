@@ -13,15 +13,15 @@ WINDOWS, SIDE = 9, 128
 """Number and side of the windows in the tissue whose noise is measured."""
 
 
-def survey(source: Source, factor: float, with_noise: bool = True) -> Survey:
+def survey(source: Source, factor: float, with_noise: bool = True, pixel_size: float | None = None) -> Survey:
     """Measure an opened input whose slices are `factor` pixels apart; only its noise needs pixels."""
     if source.shape[0] < 2 or source.frames:
-        return Survey(factor=factor)
+        return Survey(factor=factor, pixel_size=pixel_size)
     uneven = not source.evenly_spaced
     missing = bool(source.missing)
     may_have_gaps = factor > 1 or uneven or missing
     noise = tuple(_noise(source)) if with_noise and may_have_gaps else ()
-    return Survey(True, factor, uneven, missing, noise)
+    return Survey(True, factor, uneven, missing, noise, pixel_size)
 
 
 def _noise(source: Source) -> Iterator[float]:

@@ -47,7 +47,7 @@ def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
     if not decision.alignment:
         yield from _given(no_volume, align=request.align not in (False, default_align))
     if not decision.images:
-        yield from _given("it is for separate images", particles=reading.particles == "restore")
+        yield from _given("it applies only to separate images", particles=reading.particles == "restore")
 
 
 def _of_denoising(decision: Decision[Asked]) -> Unused:
@@ -80,10 +80,10 @@ def _of_the_model(decision: Decision[Asked]) -> Unused:
             precision=request.precision != "auto",
         )
     if model.native and not sampler.draws:
-        yield from _given("no sample is drawn; see `--samples`", seed=sampler.seed)
+        yield from _given("the result is not random; see `--samples`", seed=sampler.seed)
     if sampler.samples < 2:
         yield from _given(
-            "only the spread of samples is smoothed", smooth_uncertainty=sampler.smooth_uncertainty
+            "it smooths only a map that comes from `--samples`", smooth_uncertainty=sampler.smooth_uncertainty
         )
     if not (request.voxel_size or request.factor):
-        yield from _given("no size is given", override=request.override)
+        yield from _given("no voxel size is given", override=request.override)

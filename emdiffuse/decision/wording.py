@@ -1,10 +1,15 @@
-"""The steps of a decision in words: one line each, with its reason."""
+"""The steps of a decision in words, one line each.
+
+The lines are for microscopists. Lengths are in nanometres if the voxel size is known, and a step has a reason
+only if that is a finding about the data.
+"""
 
 from __future__ import annotations
 
 from statistics import median
 
-from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config import MINIMUM_FACTOR
+from emdiffuse.config.instruments import IF_NEEDED, has_gaps
 from emdiffuse.config.shipped import name_of
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import (
@@ -20,105 +25,121 @@ from emdiffuse.decision.steps import (
     Step,
 )
 from emdiffuse.models.description import read_description
+from emdiffuse.models.specs import LinearSpec
+from emdiffuse.runtime.wording import distance, listed
 from emdiffuse.stores.survey import Survey
-
-REASONS = {
-    Reason.DEFAULT: "this is the default",
-    Reason.NO_GAPS: "there are no gaps to fill",
-    Reason.MODEL_NAMED: "this model was named",
-    Reason.ASKED_FOR: "it was asked for",
-    Reason.SWITCHED_OFF: "it was switched off",
-    Reason.CUBIC_VOXELS: "the voxels are cubic",
-    Reason.EACH_SLICE: "each is judged by its own noise; `denoise_first: false` keeps all as measured",
-    Reason.NOISY: "a sample is noisy",
-    Reason.PARTLY_CLEAN: "the sample has clean ones; `denoise_first: true` denoises all",
-}
 
 
 def describe(decision: Decision[Asked], survey: Survey) -> tuple[str, ...]:
     """Return a numbered line for each step."""
-    sentences = (_sentence(step, decision.request, survey) for step in decision.steps)
-    return tuple(f"{number}. {sentence}" for number, sentence in enumerate(sentences, 1))
+    lines = (_line(step, decision.request, survey) for step in decision.steps)
+    return tuple(f"{number}. {line}" for number, line in enumerate(lines, 1))
 
 
-def _sentence(step: Step, request: Request, survey: Survey) -> str:
+def _line(step: Step, request: Request, survey: Survey) -> str:
     match step:
         case Correct():
-            return f"correct {_defects(step)}, because the slices form a volume"
+            return _correction(step)
         case Align() if step.method == IF_NEEDED:
-            return "align only where a check finds displaced slices, because such slices rarely move"
+            return "check the alignment, and correct it if necessary"
         case Align():
-            return "align the slices to each other, because each may be displaced or deformed"
+            return "align the slices"
         case Denoise():
-            return f"denoise {_denoised(step, survey)}, because {_why_denoised(step, survey)}"
+            return _denoising(step, request, survey)
         case DenoiseForNetwork():
-            return (
-                f"denoise noisy slices with {step.denoiser}, but only for the network, because the model "
-                "does so; `--denoiser emdiffuse-n` would denoise the result too"
-            )
+            means = f" with {step.denoiser}" if step.denoiser else ""
+            return f"denoise the noisy slices{means}, but only as the input of the next step"
         case Fill():
-            return f"fill {_filled(step, request)}, because {_why_filled(step, request, survey)}"
+            return "; ".join([_reconstruction(step, request, survey), *_exceptions(step, request, survey)])
         case Enlarge():
-            return f"enlarge with {name_of(step.model)}, because this model was named"
+            return _enlargement(step, survey)
 
 
-def _defects(step: Correct) -> str:
-    defects = []
+def _correction(step: Correct) -> str:
+    actions = []
     if step.odd_slices:
-        defects.append("inverted, blank and other odd slices")
+        actions.append("look for blank, repeated or inverted slices")
     elif step.blank_slices:
-        defects.append("blank slices")
-    if step.folds:
-        defects.append("folds and debris")
+        actions.append("look for blank slices")
+
+    damage = ["folds", "debris"] if step.folds else []
     if step.marked_damage:
-        defects.append("the marked damage")
-    return ", and ".join(defects) or "only the intensity ranges"
+        damage.append("the marked damage")
+    if damage:
+        actions.append(f"fill in {listed(damage)}")
+    return ", and ".join(actions) or "measure the intensity range of each slice"
 
 
-def _denoised(step: Denoise, survey: Survey) -> str:
+def _denoising(step: Denoise, request: Request, survey: Survey) -> str:
     if step.slices == "none":
-        return "no slice"
-    slices = "all slices" if step.slices == "all" else "only noisy slices, if any,"
+        return "keep the slices as they were measured, without denoising"
+    means = f"with {name_of(step.model)}"
     if not survey.stack:
-        slices = "the image"
-    text = f"{slices} with {name_of(step.model)}"
+        return f"denoise the image {means}"
     if step.neighbours:
-        text += " and their neighbours"
-    return text
+        means += ", using their neighbours"
+    if step.slices == "noisy":
+        return f"denoise the noisy slices {means}, and keep the clean ones"
 
-
-def _why_denoised(step: Denoise, survey: Survey) -> str:
-    reason = REASONS[step.reason]
+    line = f"denoise all slices {means}"
     if step.reason is Reason.NOISY:
-        reason += f" (score {median(survey.noise):.2f})"
-    if step.reason is Reason.MODEL_NAMED and survey.stack:
-        reason += "; `--denoiser` would keep the other steps"
-    return reason
+        return f"{line}, because the noise is {100 * median(survey.noise):.0f} % of the contrast"
+    # without an instrument, a hint says that the gaps remain
+    if step.reason is Reason.MODEL_NAMED and request.instrument and has_gaps(survey.factor):
+        return f"{line}; to fill the gaps too, name this model with `--denoiser`"
+    return line
 
 
-def _filled(step: Fill, request: Request) -> str:
-    text = f"the gaps with {name_of(step.model)}"
-    if step.narrow_gaps and read_description(step.model).helps_in_narrow_gaps:
-        text += ", averaged with interpolation where they are narrower than 2 pixels"
-    elif step.narrow_gaps:
-        text = f"gaps of less than 2 pixels by interpolation, and any others with {name_of(step.model)}"
-    if request.sampler.even:
-        text += ", and give the measured slices the texture of the new ones"
-    return text
+def _reconstruction(step: Fill, request: Request, survey: Survey) -> str:
+    means = f"with {name_of(step.model)}"
+    if isinstance(read_description(step.model).network, LinearSpec):
+        means = "by linear interpolation"
+    if survey.factor <= 1 and not survey.uneven:
+        return f"reconstruct the missing slices {means}"
 
-
-def _why_filled(step: Fill, request: Request, survey: Survey) -> str:
-    sampler = request.sampler
-    kind = "thick" if request.thickness else "thin"
-    reason = f"the {kind} slices are {survey.factor:.3g} pixels apart"
-    if survey.uneven:
-        reason += " on average"
+    result = f"{survey.pixel_size:.4g} nm slices" if survey.pixel_size else "isotropic voxels"
+    line = f"reconstruct {result} from {_measured_slices(request.thickness, survey)} {means}"
     if survey.missing:
-        reason += ", and some are missing"
+        line += ", and fill in the missing ones" if survey.pixel_size else ", and fill in the missing slices"
+    return line
 
-    restores_resin = read_description(step.model).corrects_slices and not sampler.draws
-    if sampler.empty == "plain" or (sampler.empty is None and not restores_resin):
-        reason += "; empty regions, such as resin, may only be interpolated, unless `empty: restore` is set"
+
+def _measured_slices(thickness: float, survey: Survey) -> str:
+    """Describe the slices of the input; their `thickness` is a fraction of their spacing."""
+    spacing = distance(survey.factor, survey.pixel_size)
+    if thickness == 1 and survey.pixel_size and not survey.uneven:
+        return f"{spacing} slices"
+    kind = "thick" if thickness else "thin"
+    if survey.uneven:
+        return f"{kind} slices ({spacing} apart on average)"
+    return f"{kind} slices ({spacing} apart)"
+
+
+def _exceptions(step: Fill, request: Request, survey: Survey) -> list[str]:
+    """Return where the result is not simply the model's, and what happens to the measured slices."""
+    model = read_description(step.model)
+    sampler = request.sampler
+    exceptions = []
+    if step.narrow_gaps:
+        gaps = f"gaps of less than {distance(MINIMUM_FACTOR, survey.pixel_size)}"
+        if model.helps_in_narrow_gaps:
+            exceptions.append(f"in {gaps}, average the result with interpolation")
+        else:
+            exceptions.append(f"in {gaps}, use interpolation instead")
+
+    restores_resin = model.corrects_slices and not sampler.draws
+    skips_resin = sampler.empty == "plain" or (sampler.empty is None and not restores_resin)
+    if skips_resin and not isinstance(model.network, LinearSpec):
+        exceptions.append("only interpolate empty regions such as resin, unless `empty: restore` is set")
     if sampler.even:  # which `view --model` turns on by itself
-        reason += "; `even: false`, the default of `enhance`, keeps their texture"
-    return reason
+        exceptions.append("give the measured slices the texture of the new ones, unless `even: false` is set")
+    return exceptions
+
+
+def _enlargement(step: Enlarge, survey: Survey) -> str:
+    scale = read_description(step.model).scale
+    images = "all slices" if survey.stack else "the image"
+    extent = f"{scale}-fold"
+    if survey.pixel_size:
+        extent = f"from {survey.pixel_size:.4g} nm to {survey.pixel_size / scale:.4g} nm pixels"
+    return f"enlarge {images} {extent} with {name_of(step.model)}"

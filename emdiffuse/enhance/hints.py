@@ -6,19 +6,21 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from emdiffuse.config import LARGEST_FACTOR
-from emdiffuse.config.instruments import has_gaps, likely_instrument
+from emdiffuse.config.instruments import Instrument, has_gaps, likely_instrument
 from emdiffuse.decision.steps import Enlarge
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.mentions import announce, warn_no_effect
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import distance
 
 Command = Callable[[Enhancement], str | None]
 """Function that returns the user's command with other settings, if there is one."""
+CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument.serial_sections}"
 
 
 def log_steps(data: OpenedInput) -> None:
-    """List the steps with their reasons, and warn of each option that takes no effect."""
+    """List the steps, and warn of each option that takes no effect."""
     announce("%s: the steps are\n  %s", data.raw.name, "\n  ".join(data.decision.lines))
     for option, reason in data.decision.unused:
         warn_no_effect([option], reason)
@@ -26,7 +28,8 @@ def log_steps(data: OpenedInput) -> None:
 
 def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool = False) -> None:
     """Log what a result lacks, and the command that does better; `displaced` slices make it a warning."""
-    if not (problems := _shortcomings(data, displaced)):
+    problems = _shortcomings(data, displaced)
+    if not problems:
         return
     request = data.settings
     likely = likely_instrument(data.size[0] if all(data.known) else None, request.thickness > 0, displaced)
@@ -34,20 +37,23 @@ def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool 
         request = replace(request, model_named=False, denoiser=data.decision.model)
     better = with_settings(request, {"instrument": likely, "thickness": request.thickness or None})
     complete = command(better) if command else None
-    example = f"for {likely} (otherwise {likely.others}), run: {complete}"
-    remedy = example if complete else f"set `--instrument {likely}`, or {likely.others}"
+    example = f"run: {complete}" if complete else f"set `--instrument {likely}`"
     log = logger.warning if displaced else announce
-    log("%s: %s. Name your instrument: %s", data.raw.name, problems, remedy)
+    log("%s: %s. Name your instrument (%s). For example, %s", data.raw.name, problems, CHOICES, example)
 
 
 def _shortcomings(data: OpenedInput, displaced: bool) -> str:
     """Return what naming the instrument would change about a result; empty if nothing."""
     if data.settings.instrument or not data.survey.stack or data.decision.step(Enlarge):
         return ""
-    if not data.decision.fills_gaps:
-        factor = data.survey.factor
-        unfilled = has_gaps(factor) and factor <= LARGEST_FACTOR
-        return f"the slices are {factor:.3g} pixels apart, but are only denoised" if unfilled else ""
-    problems = ["count as thin, as in FIB-SEM"] if not data.settings.thickness else []
-    problems += ["are not aligned, so membranes will zigzag in side views"] if displaced else []
-    return f"the slices {', and '.join(problems)}" if problems else ""
+    survey = data.survey
+    problems = []
+    if data.decision.fills_gaps:
+        if not data.settings.thickness:
+            problems.append("thin slices are assumed, as in FIB-SEM")
+        if displaced:
+            problems.append("the slices are not aligned, so membranes will zigzag in side views")
+    elif has_gaps(survey.factor) and survey.factor <= LARGEST_FACTOR:
+        spacing = distance(survey.factor, survey.pixel_size)
+        problems.append(f"the slices are {spacing} apart, but the gaps between them will not be filled")
+    return ", and ".join(problems)

@@ -68,7 +68,9 @@ class OpenedInput:
         needs_spacing = volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
         factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
-        self.survey = survey(raw, factor, settings.depends_on_noise)
+        _, is_pixel_known = self.known
+        pixel_size = min(self.size[1:]) if is_pixel_known else None
+        self.survey = survey(raw, factor, settings.depends_on_noise, pixel_size)
         self.decision = decision = decide(settings, self.survey)
         self.name = plain_name(Path(raw.name).stem, "image" if decision.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []

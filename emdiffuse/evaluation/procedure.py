@@ -1,7 +1,8 @@
 """Describe how a dataset was restored, for the methods section of a paper.
 
-The first sentence names the data and the main steps in the order in which they ran. Details follow, and then
-the checksums of the weights. The text is ASCII without semicolons, as it is also written into file headers.
+The first sentence names the data and the main steps in the order in which they ran. Details follow in the
+same order, and then the checksums of the weights. The text is ASCII without semicolons, as it is also written
+into file headers.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from typing import cast
 
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, layout
 from emdiffuse.config.instruments import Instrument
@@ -22,9 +24,9 @@ from emdiffuse.models.importing import shipped_version
 from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
 from emdiffuse.restoration.planning.planner import BLENDED, CUBIC, has_wide_gaps
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.wording import plural
+from emdiffuse.runtime.wording import distance, listed, plural
 from emdiffuse.stores.facts import RestoredFacts, VolumeFacts, parse_facts
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
+from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import read_link, read_record
 from emdiffuse.stores.volume import open_volume
 
@@ -34,6 +36,7 @@ INSTRUMENTS = {
     Instrument.sbf_sem: "SBF-SEM",
     Instrument.serial_sections: "serial-section",
 }
+SAMPLERS = {"ddpm": "DDPM", "ddim": "DDIM", "dpm++": "DPM-Solver++", "unipc": "UniPC", "heun": "Heun"}
 NAMED = 5
 """Maximum number of datasets that are named in one sentence."""
 
@@ -65,7 +68,13 @@ def model_of(store: Path, facts: RestoredFacts) -> CitedModel:
         plan = read_plan(store.with_name("plan.json"))
     except EmdiffuseError:
         return CitedModel(name, facts.weights)
-    return cite(plan.model, name, facts.weights)
+    return cite(_project_of(store, plan) / plan.model, name, facts.weights)
+
+
+def _project_of(store: Path, plan: Plan) -> Path:
+    """Return the folder from which the paths in the plan of a store start."""
+    candidates = (folder for folder in store.absolute().parents if (folder / plan.model).is_dir())
+    return next(candidates, Path())
 
 
 @dataclass(frozen=True)
@@ -105,7 +114,13 @@ class Procedure:
 
     def details(self) -> list[str]:
         """Return the sentences on all that the summary leaves out."""
-        return [*self._corrections(), *self._denoising(), *self._estimator(), *self._options()]
+        return [
+            *self._corrections(),
+            *self._denoising(),
+            *self._network(),
+            *self._adjustments(),
+            *self._uncertainty(),
+        ]
 
     def _subject(self, names: Sequence[str]) -> str:
         if self._is_images:
@@ -126,7 +141,9 @@ class Procedure:
         scale = self._scale
         if x * scale == UNKNOWN_PIXEL:
             return ""
-        if self._is_images:
+        # the spacing of separate images is not always known
+        has_spacing = self.facts.kind == "volume" or z not in (UNKNOWN_PIXEL, x * scale, y * scale)
+        if self._is_images or not has_spacing:
             return f" ({x * scale:.4g} nm pixels)"
         if isinstance(self.grid, SliceGrid):
             z *= float(self.grid.factor)
@@ -152,7 +169,7 @@ class Procedure:
                 return "denoised"
             return f"enlarged to {side:.4g} nm pixels" if is_known else f"enlarged {self._scale}-fold"
         if self.grid.factor == 1:
-            return "completed along z"
+            return "completed"
         if is_known:
             return f"reconstructed to isotropic {side:.4g} nm voxels"
         return f"upsampled {float(self.grid.factor):g}-fold along z"
@@ -175,67 +192,119 @@ class Procedure:
 
         corrected = Counter(source.corrected)
         if corrected["inverted"]:
-            yield f"The inverted contrast of {plural(corrected['inverted'], 'slice')} was corrected."
+            yield f"The inverted contrast of {_slices(corrected['inverted'])} was corrected."
         if corrected["repaired"] or corrected["marked"]:
             yield "Damaged regions were filled in from adjacent slices."
         if source.missing:
-            yield f"Missing or unusable slices were left out and estimated ({len(source.missing)} in all)."
+            share = f"{len(source.missing)} of {self.grid.slices}"
+            yield f"Missing or unusable slices ({share}) were estimated from the adjacent ones."
         if source.destriped:
             yield "Stripes were removed."
         if source.evened:
             yield "The brightness of the slices was equalised."
         if moved := source.slices_moved:
             count = moved.get("slices")
-            slices = plural(count, "slice") if isinstance(count, int) else "the slices"
-            yield f"The alignment moved {slices} by up to {moved['largest']:.1f} pixels."
+            slices = _slices(count) if isinstance(count, int) else "the slices"
+            largest = round(cast(float, moved["largest"]), 1)
+            yield f"The alignment moved {slices} by up to {self._distance(largest)}."
 
     def _denoising(self) -> Iterator[str]:
-        """Describe the denoising before gaps were filled, unless it simply applied to all slices."""
+        """Describe the denoising, unless it simply applied to each slice."""
         step = self.facts.denoising
-        if step is None:
+        is_last_step = isinstance(self.grid, ImageStack) and not self._is_unchanged
+        if step is None and not is_last_step:
             return
         measured = self.grid.slices - len(self.source.missing)
-        if step.slices < measured:
-            yield f"Only the noisy slices were denoised ({step.slices} of {measured})."
-        if self._sampler.neighbours:
-            yield "Each slice was denoised together with the adjacent ones."
-        if self.grid.thick:
+        if step and step.slices < measured:
+            yield f"Only the noisy slices ({step.slices} of {measured}) were denoised."
+        if self._sampler.neighbours and self.grid.slices > 1:
+            yield "The denoising also drew on the adjacent slices."
+        if step is None:
+            return
+        yield from self._strength()
+        if self.grid.thick:  # no measured slice is part of the result
             return
         if not step.replaced:
             yield "The denoised slices served only as the network's input, and the measured ones were kept."
         elif step.replaced < step.slices:
             yield f"The denoised slices replaced {step.replaced} of the measured ones in the result."
         if step.in_part:
-            yield f"In {plural(step.in_part, 'slice')} with little noise, only a part of it was removed."
+            yield f"In {_slices(step.in_part)} with little noise, the denoising was applied only in part."
 
-    def _estimator(self) -> Iterator[str]:
-        """Say what the network's output is, or where it was used."""
-        estimator, grid = self.facts.estimator, self.grid
-        if estimator == BLENDED:
-            yield "In gaps of less than two pixels, the result was averaged with cubic interpolation."
-        elif estimator == CUBIC:
-            widths = [grid.width(gap) for gap in range(grid.gaps) if grid.generated(gap)]
-            if has_wide_gaps(grid) and min(widths) < MINIMUM_FACTOR:
-                yield "Gaps of less than two pixels were filled by cubic interpolation."
-        elif estimator and not (self._is_linear or self._is_unchanged):
-            # the stored wording is part of a plan, and must stay as it is
-            yield f"The result is the {estimator.replace('a network of its own', 'a regression network')}."
+    def _strength(self) -> Iterator[str]:
+        strength = self._sampler.strength
+        if 0 < strength < 1:
+            yield f"The processed images were blended with {100 * (1 - strength):.3g} % of the original ones."
 
-    def _options(self) -> Iterator[str]:
-        """Describe the settings that change what becomes of the measured data."""
-        sampler, step = self._sampler, self.facts.denoising
-        all_replaced = step is not None and step.replaced == self.grid.slices
-        is_interpolated = self.facts.estimator in (CUBIC, BLENDED)
-        if sampler.consistent:
-            yield "The new slices were corrected so that their average equals the measured slice."
-        elif sampler.consistent is None and self.grid.thick and not (is_interpolated or all_replaced):
-            yield "The new slices were matched to the measured ones as far as the noise of these allowed."
+    def _network(self) -> Iterator[str]:
+        """Say what the network of the last step was given, and what it computed."""
+        if self.source.positions and isinstance(self.grid, SliceGrid):
+            yield "The slices were placed at their stated positions along z."
+        if not self._has_network:
+            return
         if self.facts.shown_inverted:
             yield "The contrast was inverted for the network, and inverted back afterwards."
-        if sampler.even and self.grid.real(0) is not None:
-            yield "Measured slices were replaced by interpolating the generated ones beside them."
-        if 0 < sampler.strength < 1 and (step or isinstance(self.grid, ImageStack)):
-            yield f"The restored images were blended with the scan (strength {sampler.strength:g})."
+
+        sampler = self._sampler
+        estimator = self.facts.estimator or ""  # see `Description.estimator`
+        if "learned from noisy images alone" in estimator:
+            yield "The network had been trained on noisy images alone."
+        if estimator.startswith(("one sample", "first of")):
+            yield f"The result is a single diffusion sample{self._sampling()}."
+            return
+        if estimator.startswith(f"mean of {sampler.samples} samples"):
+            yield f"The result is the mean of {sampler.samples} diffusion samples{self._sampling()}."
+        elif "posterior mean" in estimator:
+            yield "The network predicted the expected intensity (the posterior mean) in a single pass."
+        if sampler.ensemble > 1:
+            yield f"Its predictions were averaged over {sampler.ensemble} flips and rotations."
+        if sampler.texture:
+            yield f"The texture of a diffusion sample was added with a weight of {sampler.texture:g}."
+        if sampler.sharpen:
+            yield f"The result was sharpened by diffusion from a noise level of {sampler.sharpen:g}."
+
+    def _sampling(self) -> str:
+        """Return the sampler and its number of steps in brackets, if they were recorded."""
+        sampler = self._sampler
+        if not (sampler.name and sampler.steps):
+            return ""
+        return f" ({SAMPLERS.get(sampler.name, sampler.name)} sampler, {plural(sampler.steps, 'step')})"
+
+    def _adjustments(self) -> Iterator[str]:
+        """Describe what was done with the output of the network."""
+        sampler = self._sampler
+        estimator = self.facts.estimator
+        grid = self.grid
+        if isinstance(grid, ImageStack):
+            yield from self._strength()
+            return
+
+        narrow_gaps = f"of less than {self._distance(MINIMUM_FACTOR)}"
+        if estimator == BLENDED:
+            yield f"In gaps {narrow_gaps}, the prediction was averaged with cubic interpolation."
+        elif estimator == CUBIC and has_wide_gaps(grid):
+            widths = [grid.width(gap) for gap in range(grid.gaps) if grid.generated(gap)]
+            if min(widths) < MINIMUM_FACTOR:
+                yield f"Gaps {narrow_gaps} were filled by cubic interpolation."
+
+        denoising = self.facts.denoising
+        all_replaced = denoising is not None and denoising.replaced == grid.slices
+        is_interpolated = estimator in (CUBIC, BLENDED)
+        adjusted = "The new slices were adjusted so that their average"
+        if sampler.consistent:
+            yield f"{adjusted} equals the measured slice."
+        elif sampler.consistent is None and grid.thick and not (is_interpolated or all_replaced):
+            yield f"{adjusted} matches the measured slice to within its noise."
+        if sampler.even and grid.real(0) is not None:
+            yield "For an even texture, each measured slice was interpolated from the new ones beside it."
+
+    def _uncertainty(self) -> Iterator[str]:
+        """Say where the map of the uncertainty comes from, if there is one."""
+        sampler = self._sampler
+        if sampler.samples > 1 and not self._is_linear:
+            yield f"The uncertainty was estimated from the spread of {sampler.samples} diffusion samples."
+        elif sampler.uncertainty:
+            yield "The network also predicted a map of the expected error."
 
     @property
     def _sampler(self) -> Sampler:
@@ -247,7 +316,18 @@ class Procedure:
 
     @property
     def _is_images(self) -> bool:
-        return self.facts.kind == "images" or self.grid.length == 1
+        is_stack = self.facts.kind == "volume" or self._sampler.neighbours
+        return not is_stack or self.grid.length == 1
+
+    @property
+    def _has_network(self) -> bool:
+        """Whether the last step ran a network anywhere."""
+        only_cubic = self.facts.estimator == CUBIC and not has_wide_gaps(self.grid)
+        return not (only_cubic or self._is_linear or self._is_unchanged)
+
+    def _distance(self, pixels: float) -> str:
+        """Return a distance that is given in pixels of the input."""
+        return distance(pixels, known_size(self.voxel_size[2] * self._scale))
 
     @property
     def _is_linear(self) -> bool:
@@ -268,10 +348,8 @@ def checksums(models: Sequence[CitedModel]) -> list[str]:
     return [f"The SHA-256 checksums of the weights begin with {listed(sums)}."]
 
 
-def listed(words: Sequence[str]) -> str:
-    """Return words as "a, b and c"."""
-    *others, last = words
-    return f"{', '.join(others)} and {last}" if others else last
+def _slices(count: int) -> str:
+    return "one slice" if count == 1 else f"{count} slices"
 
 
 def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:
@@ -290,8 +368,8 @@ def procedure_of(store: Path) -> Procedure:
     # the result itself tells of the alignment, but not of all corrections
     source: VolumeFacts = facts
     with suppress(EmdiffuseError, ValueError, IndexError):
-        source = _facts_of_input(plan, results=store.resolve().parents[3])
-    model = cite(plan.model, str(facts.model), facts.weights)
+        source = _facts_of_input(_project_of(store, plan) / plan.input, results=store.resolve().parents[3])
+    model = model_of(store, facts)
     return Procedure(facts, source, plan.grid.z, result.voxel_size, model, _decided_instrument(store))
 
 
@@ -302,8 +380,8 @@ def _decided_instrument(store: Path) -> Instrument | None:
     return None
 
 
-def _facts_of_input(plan: Plan, results: Path) -> VolumeFacts:
-    if (plan.input / "zarr.json").exists():
-        return open_volume(plan.input).facts
-    kept = layout.kept_metadata(results, plan.input.resolve())
+def _facts_of_input(store: Path, results: Path) -> VolumeFacts:
+    if (store / "zarr.json").exists():
+        return open_volume(store).facts
+    kept = layout.kept_metadata(results, store.resolve())
     return parse_facts(VolumeFacts, read_record(kept), kept)

@@ -16,6 +16,20 @@ def first_few(names: Sequence[object], most: int = 20) -> str:
     return ", ".join(map(str, names[:most])) + more
 
 
+def listed(words: Sequence[str]) -> str:
+    """Return words as "a, b and c"."""
+    *others, last = words
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+def distance(pixels: float, pixel_size: float | None) -> str:
+    """Return a distance in nanometres, or in pixels if their size is unknown."""
+    if pixel_size is None:
+        return f"{pixels:.3g} pixels"
+    nanometres = pixels * pixel_size
+    return f"{nanometres:.0f} nm" if nanometres >= 100 else f"{nanometres:.3g} nm"
+
+
 def significant(value: float) -> str:
     """Return a number with two significant digits and without an exponent."""
     return f"{Decimal(f'{value:.2g}'):f}"

@@ -37,6 +37,11 @@ TIFF_TAG, MRC_MARK = 65420, b"emdiffuse placement: "
 _FAR = 1e9
 
 
+def known_size(pixel: float) -> float | None:
+    """Return the pixel size of a store, or None if it only stands for an unknown one."""
+    return None if pixel == UNKNOWN_PIXEL else pixel
+
+
 class VoxelGrid(Record):
     """A shape, with any stated voxel size and centre of the first voxel, in nanometers.
 

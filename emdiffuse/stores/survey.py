@@ -13,6 +13,7 @@ class Survey:
     * factor: mean distance between the slices in pixels; 1 if it is unknown.
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
     * noise: noise relative to the contrast in some windows; none if no step could depend on it.
+    * pixel_size: in nanometers, if it is known. No step depends on it, but their description does.
     """
 
     stack: bool = False
@@ -20,3 +21,4 @@ class Survey:
     uneven: bool = False
     missing: bool = False
     noise: tuple[float, ...] = ()
+    pixel_size: float | None = None

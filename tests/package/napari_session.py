@@ -45,7 +45,7 @@ widget.restore()
 expected = np.asarray(emdiffuse.restore(stack, factor=6))
 np.testing.assert_array_equal(viewer.layers["stack restored"].data, expected)
 np.testing.assert_array_equal(viewer.layers["stack removed"].data, stack.astype(float) - expected)
-assert "6 pixels apart, but are only denoised" in widget.messages.text()
+assert "6 pixels apart, but the gaps" in widget.messages.text()
 viewer.layers.clear()
 
 # our reader opens the volume, lazily and with its voxel size

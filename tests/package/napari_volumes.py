@@ -74,7 +74,7 @@ options.instruments.setCurrentIndex(0)
 np.testing.assert_allclose(layer.scale, (60, 10, 10))
 assert widget.models.currentText().startswith("vemdiffuse")
 restored = restore(layer)
-assert "count as thin" in widget.messages.text() and not restored.data.restored.settings.repair
+assert "thin slices are assumed" in widget.messages.text() and not restored.data.restored.settings.repair
 np.testing.assert_allclose(save(restored, "saved.tif").voxel_size, 10)
 
 # a layer that was edited is restored as it is on the screen

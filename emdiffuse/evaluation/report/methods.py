@@ -10,11 +10,12 @@ from typing import Any
 from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.evaluation.procedure import CITATION, NAMED, Procedure, checksums, listed, model_of
+from emdiffuse.evaluation.procedure import CITATION, NAMED, Procedure, checksums, model_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains_of
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.models.importing import same_weights
+from emdiffuse.runtime.wording import listed
 from emdiffuse.version import __version__
 
 REFERENCES = {

@@ -20,11 +20,11 @@ from urllib.parse import urlsplit
 from emdiffuse.config import Config, layout
 from emdiffuse.config.stages import STAGES
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.evaluation.procedure import listed
 from emdiffuse.evaluation.report.captions import model_name, raw_source
 from emdiffuse.evaluation.report.settings import datasets_of, models_of
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import clock
+from emdiffuse.runtime.wording import listed
 from emdiffuse.stores.provenance import read_record
 
 NAMED = 5

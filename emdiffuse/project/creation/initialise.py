@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from emdiffuse.acquisition.sizes import SQUARE
 from emdiffuse.config import Config, validate
-from emdiffuse.config.instruments import Instrument, likely_instrument
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
@@ -40,7 +40,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
 from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.system import WINDOWS, shell_command
+from emdiffuse.runtime.system import WINDOWS
 from emdiffuse.training.recipes import Device, this_cpu
 
 Ask = Callable[[str, str], str]
@@ -57,8 +57,7 @@ class InitOptions:
     """The options of `emdiffuse init`.
 
     `sizes` are voxel sizes (z, y, x) in nanometers: one for all of `raw`, or one each. `thickness` is the
-    fraction of the slice spacing that each slice averages over. `command` holds the words that the user
-    typed, for a hint to repeat.
+    fraction of the slice spacing that each slice averages over.
     """
 
     raw: tuple[str, ...]
@@ -70,7 +69,6 @@ class InitOptions:
     cluster: Cluster = field(default_factory=Cluster)
     thickness: float | None = None
     instrument: Instrument | None = None
-    command: tuple[str, ...] = ()
     denoiser: GivenModel | None = None
     roles: tuple[str, str] | None = None
 
@@ -115,7 +113,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         for name in files:
             (folder / name).unlink()
         raise
-    _log_hint(folder, options, proposal)
+    _log_hint(folder, proposal, sheet)
     return proposal
 
 
@@ -139,20 +137,21 @@ def _log_steps(project: Project, proposal: Proposal, options: InitOptions) -> No
         warn_no_effect(["denoiser"], "no step denoises")
 
 
-def _log_hint(folder: Path, options: InitOptions, proposal: Proposal) -> None:
+def _log_hint(folder: Path, proposal: Proposal, sheet: bool) -> None:
     """Say if gaps will be filled between slices that were merely assumed to be thin."""
     assumed = [data for data in proposal.restored if data.anisotropic and data.thickness is None]
     assumed = [data for data in assumed if not data.instrument]
     if not (assumed and TASKS[proposal.model.task].volumetric):
         return
-    likely = likely_instrument(assumed[0].size[0])
-    command = shell_command([*options.command, "--instrument", likely])
+    values = f"{Instrument.sbf_sem} or {Instrument.serial_sections}"
+    remedy = f"set 'instrument' to {values} in {folder / 'config.yaml'}"
+    if sheet:
+        remedy = f"add a column 'instrument' with {values} to {folder / 'datasets.tsv'}"
     logger.info(
-        "%s: the slices count as thin, as in FIB-SEM. Name your instrument: for %s (otherwise %s), set "
-        "'instrument: %s' in the dataset%s",
-        assumed[0].typed_path, likely, likely.others, likely,
-        f", or delete {folder} and run: {command}" if options.command else "",
-    )  # fmt: skip
+        "%s: thin slices are assumed, as in FIB-SEM. For SBF-SEM or serial sections, %s",
+        assumed[0].typed_path,
+        remedy,
+    )
 
 
 def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:

@@ -165,9 +165,9 @@ def test_unused_options(options, unused):
         (FIB | {"odd_slices": "keep"}, stack(4), "inverted", False),
         (FIB | {"odd_slices": "keep"}, stack(4), "blank", True),
         (FIB | {"auto_correct": False}, stack(4), "blank", False),
-        (FIB | {"denoise_first": True}, stack(4), "only noisy", False),
-        (FIB, stack(4, CLEAN), "only noisy", True),
-        (FIB | FIFTH, stack(4), "0.50", True),
+        (FIB | {"denoise_first": True}, stack(4), "the noisy slices", False),
+        (FIB, stack(4, CLEAN), "the noisy slices", True),
+        (FIB | FIFTH, stack(4), "50 % of the contrast", True),
         (FIB, stack(4), "thick", False),
         (SBF, stack(4), "thick", True),
         (FIB, stack(4), "interpolat", False),
@@ -181,6 +181,23 @@ def test_unused_options(options, unused):
 )
 def test_steps_mention_only_what_is_done(options, survey, word, mentioned):
     assert (word in " ".join(decide(request(**options), survey).lines)) == mentioned
+
+
+@pytest.mark.parametrize(
+    ("options", "survey", "expected"),
+    [
+        (SBF, stack(7, pixel_size=10), "10 nm slices from 70 nm slices"),
+        (FIB, stack(2.5, pixel_size=4), "4 nm slices from thin slices (10 nm apart)"),
+        (SBF, stack(7, pixel_size=10, uneven=True), "thick slices (70 nm apart on average)"),
+        (SBF, stack(7), "isotropic voxels from thick slices (7 pixels apart)"),
+        (FIB, stack(1.5, pixel_size=8), "gaps of less than 16 nm"),
+        (FIB, stack(1, pixel_size=8, missing=True), "the missing slices"),
+        ({"model": "emdiffuse-r"}, Survey(pixel_size=5), "from 5 nm to 2.5 nm pixels"),
+    ],
+)
+def test_steps_give_lengths_in_nanometres_if_they_are_known(options, survey, expected):
+    lines = decide(request(**options), survey).lines
+    assert expected in lines[-1] and "sample" not in " ".join(lines)
 
 
 def test_map_in_one_pass_needs_a_variance_head_in_every_model():

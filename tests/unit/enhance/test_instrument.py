@@ -164,11 +164,12 @@ def test_new_project_aligns_displaced_slices(options, displaced, tmp_path, monke
     output = run("init", tmp_path / "run", "--raw", displaced, *options.split())
     monkeypatch.chdir(tmp_path / "run")
     (dataset,) = complete(read_config(tmp_path / "run" / "config.yaml")).datasets.values()
-    assert "2. align" in output and dataset.alignment.method == "if-needed"
+    assert "2. check the alignment" in output and dataset.alignment.method == "if-needed"
     assert dataset.slice_thickness == ("--instrument" in options)
+    assert ("thin slices are assumed" in output) == ("--instrument" not in options)
     if "--instrument" not in options:
-        typed = ["init", str(tmp_path / "run"), "--raw", str(displaced), *options.split()]
-        assert hinted_command(output) == [*typed, "--instrument", "sbf-sem"]
+        named = tmp_path / "run" / ("datasets.tsv" if "--sheet" in options else "config.yaml")
+        assert f" {named}\n" in output
 
 
 def test_nearly_cubic_voxels_get_cubic_interpolation(specimen, caplog):

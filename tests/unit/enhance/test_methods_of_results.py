@@ -34,7 +34,7 @@ def test_provenance_prints_the_paragraph_of_every_format(run, extension):
     paragraph = run(f"provenance out.{extension}").splitlines()[1]
     model = versions("emdiffuse-n")[0]
     assert paragraph.startswith(f"The image (10 nm pixels) was denoised by a neural network ({model}), using")
-    assert "(strength 0.7)." in paragraph and paragraph.endswith(f"({model}).")
+    assert "30 % of the original ones." in paragraph and paragraph.endswith(f"({model}).")
     assert "aligned" not in paragraph
 
 

@@ -5,14 +5,14 @@ from fractions import Fraction
 
 import pytest
 
-from emdiffuse.config import Model, Restoration
+from emdiffuse.config import Model, Restoration, Sampler
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import model_folder, versions
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.history import cited_weights, shortened
 from emdiffuse.evaluation.procedure import CitedModel, Procedure, cite
 from emdiffuse.evaluation.report.methods import origin_of
-from emdiffuse.models.description import model_link, weights_hash
+from emdiffuse.models.description import model_link, read_description, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.restoration.planning.provenance import restoration_link
 from emdiffuse.stores.facts import Denoising, RestoredFacts, VolumeFacts
@@ -35,7 +35,7 @@ def test_paragraph_gives_the_steps_in_their_order_and_the_checksums_last():
         "The SBF-SEM stack (10 x 10 x 70 nm) was aligned, denoised (emdiffuse-n@7) and reconstructed to "
         "isotropic 10 nm voxels by a neural network (vemdiffuse@5), using emdiffuse 0.2.0, "
     )
-    assert "moved 9 slices by up to 4.2 pixels" in paragraph
+    assert "moved 9 slices by up to 42 nm" in paragraph
     assert paragraph.endswith("aaaaaaaaaaaa (emdiffuse-n@7) and bbbbbbbbbbbb (vemdiffuse@5).")
     assert paragraph.isascii() and ";" not in paragraph
 
@@ -44,6 +44,35 @@ def test_paragraph_states_no_size_that_is_unknown_and_no_weights_that_were_not_u
     linear = Procedure(RestoredFacts(), VolumeFacts(), BLOCK_FACE.grid, (1, 1, 1), CitedModel("linear", "c"))
     assert linear.summary() == "The stack was upsampled 7-fold along z by linear interpolation"
     assert "checksum" not in linear.paragraph()
+
+
+@pytest.mark.parametrize("model", ["emdiffuse-n", "vemdiffuse"])
+@pytest.mark.parametrize(
+    ("options", "phrases"),
+    [
+        ({}, ["posterior mean"]),
+        ({"uncertainty": True}, ["posterior mean", "expected error"]),
+        ({"samples": 4}, ["posterior mean", "spread of 4 diffusion samples"]),
+        ({"texture": 1}, ["single diffusion sample"]),
+        ({"sharpen": 0.3, "ensemble": 8}, ["posterior mean", "8 flips", "sharpened"]),
+    ],
+)
+def test_paragraph_describes_only_what_the_network_computed(model, options, phrases):
+    description = read_description(model_folder(model))
+    sampler = description.resolve(Sampler(**options))
+    facts = RestoredFacts(task=description.task, estimator=description.estimator(sampler), sampler=sampler)
+    grid = BLOCK_FACE.grid if description.fills_gaps else ImageStack(3)
+    details = replace(BLOCK_FACE, facts=facts, source=VolumeFacts(), grid=grid).details()
+    on_the_network = [sentence for sentence in details if "measured slice" not in sentence]
+    assert len(on_the_network) == len(phrases) and ";" not in " ".join(details)
+    assert all(phrase in sentence for phrase, sentence in zip(phrases, on_the_network, strict=True))
+
+
+def test_slices_that_were_denoised_together_are_a_stack():
+    facts = RestoredFacts(kind="images", task="emdiffuse-n", sampler=Sampler(neighbours=True))
+    stack = Procedure(facts, VolumeFacts(), ImageStack(9), (70, 10, 10), CitedModel("mine", "c"))
+    assert stack.summary().startswith("The stack (10 x 10 x 70 nm) was denoised")
+    assert replace(stack, voxel_size=(10, 10, 10)).summary().startswith("The stack (10 nm pixels)")
 
 
 def test_enlarged_images_have_both_pixel_sizes():

@@ -82,8 +82,8 @@ def test_printed_command_writes_the_voxels_in_the_browser(options, screen, speci
     (command,) = (line for line in output.splitlines() if line.startswith("emdiffuse enhance"))
     assert command in shown["command"] and ("--tile 256" in command) == (screen == 1)
     thin = options.endswith("--factor 6")
-    assert output.count("count as thin") == thin
-    assert run(*shlex.split(command)[1:]).count("count as thin") == thin
+    assert output.count("thin slices are assumed") == thin
+    assert run(*shlex.split(command)[1:]).count("thin slices are assumed") == thin
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "my scan_restored.tif"), shown["voxels"])
 
 
