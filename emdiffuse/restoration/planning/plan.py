@@ -29,7 +29,6 @@ from typing import Annotated, Any, Literal, cast
 import numpy as np
 from pydantic import Field
 
-from emdiffuse.compat.plans import denoising_in_keys, first_checksum, had_denoising_step
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
@@ -38,6 +37,7 @@ from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.restoration.compat.plans import denoising_in_keys, first_checksum, had_denoising_step
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json

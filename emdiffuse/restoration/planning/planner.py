@@ -17,7 +17,6 @@ from pathlib import Path
 from statistics import median
 from typing import Any, cast
 
-from emdiffuse.compat.plans import denoising_in_keys
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import model_file, model_folder, name_of
 from emdiffuse.config.slice_numbers import in_words
@@ -39,6 +38,7 @@ from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.compat.begun import as_begun, remove_other_tile_store
+from emdiffuse.restoration.compat.plans import denoising_in_keys
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.judges import judges_of, slice_judge
 from emdiffuse.restoration.output.intervals import read_calibration

@@ -6,12 +6,12 @@ from itertools import combinations, product
 
 import pytest
 
-from emdiffuse.compat.plans import denoising_in_keys
 from emdiffuse.compat.rules import CHAIN, SAME_BY_NAME
 from emdiffuse.config.shipped import model_folder, name_of, newest
 from emdiffuse.decision.decision import decide
 from emdiffuse.decision.steps import Align, Correct, Denoise, DenoiseForNetwork, Fill
 from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.restoration.compat.plans import denoising_in_keys
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
 
