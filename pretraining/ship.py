@@ -30,7 +30,7 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.shipped import SUMS
 from emdiffuse.models.specs import FILTERS
 
-SWITCHES = {"denoiser", "neighbours", "student"}
+SWITCHES = {"denoiser", "keeps_texture", "neighbours", "student"}
 
 
 def main() -> None:

@@ -107,6 +107,7 @@ class Description(Record):
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * prefers_dark_membranes: whether a volume model is shown slices with bright membranes inverted.
     * helps_in_narrow_gaps: whether it improves on interpolation even in gaps of less than two pixels.
+    * keeps_texture: whether dense texture that a denoiser removed is put back; see `corrections.texture`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
@@ -138,6 +139,7 @@ class Description(Record):
     corrects_slices: bool = added_field(False)
     prefers_dark_membranes: bool = added_field(False)
     helps_in_narrow_gaps: bool = added_field(False)
+    keeps_texture: bool = added_field(False)
     neighbours: bool = added_field(False)
     student: bool = added_field(False)
     untrained_sampler: bool = added_field(False)
@@ -150,6 +152,8 @@ class Description(Record):
             raise ValueError(f"`network` does not match the images of {self.task}")
         if self.zoom and self.task != "emdiffuse-r":
             raise ValueError("`zoom` is for emdiffuse-r")
+        if self.keeps_texture and not self.denoises_images:
+            raise ValueError("`keeps_texture` is for native networks of emdiffuse-n that see one image")
         if self.learned_from and not (self.native and self.task == "emdiffuse-n"):
             raise ValueError("`learned_from` is for native networks of emdiffuse-n")
         if (self.learned_from == "hidden pixels") != (getattr(self.network, "blind_spot", None) is not None):
@@ -330,6 +334,8 @@ class Description(Record):
             text = f"one evaluation of the network {self.network.name}"
         if isinstance(self.network, NativeSpec) and self.network.mean:
             text += ", by a network of its own"
+        if self.keeps_texture:
+            text += ", with texture put back where it exceeds the noise"
         if sampler.ensemble > 1:
             text += f", averaged over {sampler.ensemble} flips and rotations"
         if sampler.texture:

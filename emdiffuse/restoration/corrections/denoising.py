@@ -1,11 +1,12 @@
 """Denoisers as parts of a restoration: with neighbouring slices, and ahead of a network that fills gaps.
 
 Images are (y, x) in units of [-1, 1], with sides that are multiples of the network's stride. A tile's result
-depends on its own pixels alone, so it is the same however the work is divided.
+depends only on its own pixels and its `NoiseBound`, so it is the same however the work is divided.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
 import torch
@@ -20,18 +21,27 @@ from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.revisions import wiener_filter_of
 from emdiffuse.models.neighbours.student import fuse_by_student
+from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
 from emdiffuse.restoration.planning.plan import Plan
 
 
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
     """Return the posterior mean of an image by a native model, on the model's working device."""
-    sampler = Sampler.model_validate({"steps": 1, "ensemble": ensemble})
-    return _run(model, image, sampler, _no_noise)[0]
+    return _run(model, image, _mean_sampler(ensemble), _no_noise)[0]
 
 
 def posterior_mean(model: RestorationModel, image: Floats) -> Floats:
     """Apply `denoise` to an array."""
     return denoise(model, as_tensor(image)).cpu().numpy()
+
+
+def means_with_texture(
+    model: RestorationModel, batch: Batch, ensemble: int, bounds: Sequence[NoiseBound | None]
+) -> Tensor:
+    """Return the posterior means (N, 1, H, W) of a batch of images, each with its dense texture."""
+    means, _ = model.restore(batch, _mean_sampler(ensemble), _no_noise)
+    images = map(keep_texture, batch.condition[:, 0], means[:, 0], bounds)
+    return torch.stack(list(images))[:, None]
 
 
 def fuse(model: RestorationModel, stack: Floats) -> Fusion[Floats]:
@@ -56,13 +66,14 @@ def fuse_tensors(model: RestorationModel, stack: Tensor, ensemble: int = 1) -> F
 
 
 def restore_with_neighbours(
-    model: RestorationModel, stack: Tensor, sampler: Sampler, white: WhiteNoise
+    model: RestorationModel, stack: Tensor, bound: NoiseBound | None, sampler: Sampler, white: WhiteNoise
 ) -> tuple[Tensor, Tensor]:
     """Return the first slice of a stack (n, y, x) restored with the others, and its standard deviation.
 
     The variance head and the sampler see the average of the slices, in which less noise is left.
     """
     restored, average, _ = fuse_tensors(model, stack, sampler.ensemble)
+    restored = keep_texture(stack[0], restored, bound)
     deviation, in_full = torch.zeros_like(restored), sampler.but(strength=1.0)
     if model.description.draws_residuals:
         restored, deviation = _run(model, average, in_full, white, restored)
@@ -75,12 +86,15 @@ def restore_with_neighbours(
     return restored + (1 - strength) * removed, at_strength(deviation, removed, strength, sampler.uncertainty)
 
 
-def denoise_in_part(model: RestorationModel, stack: Tensor, share: float, uncertainty: bool) -> list[Tensor]:
+def denoise_in_part(
+    model: RestorationModel, stack: Tensor, bound: NoiseBound | None, share: float, uncertainty: bool
+) -> list[Tensor]:
     """Return the first slice of a stack with a `share` of its denoising, and the uncertainty of that.
 
     It is 0 unless the `uncertainty` is asked for, and the denoiser has a variance head.
     """
     denoised, average, _ = fuse_tensors(model, stack)
+    denoised = keep_texture(stack[0], denoised, bound)
     image = denoised if share == 1 else torch.lerp(stack[0], denoised, share)
     if not (uncertainty and model.uncertainty):
         return [image, image.new_zeros(()).expand_as(image)]
@@ -92,6 +106,10 @@ def load_denoiser(plan: Plan, like: RestorationModel) -> RestorationModel:
     """Return the denoiser of a plan, on the device and in the precision of another model."""
     identity = plan.denoiser_link.hash if plan.denoiser_link else ""
     return shared_model(model_folder(str(plan.denoiser)), str(like.device), like.precision, identity)
+
+
+def _mean_sampler(ensemble: int) -> Sampler:
+    return Sampler.model_validate({"steps": 1, "ensemble": ensemble})
 
 
 def _no_noise(sample: int, step: int) -> Tensor:

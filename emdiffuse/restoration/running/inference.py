@@ -25,11 +25,13 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
 from emdiffuse.core.boxes import Box, relative_to, shape_of
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile, support
+from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import upsample
 from emdiffuse.models.inference import RestorationModel, at_strength
@@ -44,6 +46,7 @@ from emdiffuse.restoration.corrections.cells import CELL, among_cells
 from emdiffuse.restoration.corrections.denoising import (
     denoise_in_part,
     load_denoiser,
+    means_with_texture,
     restore_with_neighbours,
 )
 from emdiffuse.restoration.corrections.filled_in import filling_error
@@ -54,11 +57,13 @@ from emdiffuse.restoration.corrections.flicker import (
     with_steady_ranges,
 )
 from emdiffuse.restoration.corrections.surfaces import shows_surface, with_measured_brightness
+from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.output.assembly import Part
 from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.conditions import read_image, stack_slices, stand_ins, trusted_around
 from emdiffuse.restoration.running.noise import device_noise, noise_field
+from emdiffuse.restoration.running.noise_bounds import NoiseBounds
 from emdiffuse.runtime.machine import memory
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.runtime.threads import Memo, in_order, thread_count
@@ -78,13 +83,15 @@ Result = TypeVar("Result")
 class Inputs(NamedTuple):
     """What is read for a tile: the numbers of its input slices, and their brightness if it is matched.
 
-    `images` (y, x) holds these slices, and those that they are denoised with.
+    `images` (y, x) holds these slices, and those that they are denoised with. `bounds` holds the bounds of
+    the noise of those slices whose dense texture is kept.
     """
 
     tile: Tile
     slices: Sequence[int]
     images: dict[int, Tensor]
     brightness: list[Brightness]
+    bounds: dict[int, NoiseBound | None]
 
 
 @dataclass(frozen=True)
@@ -156,9 +163,9 @@ class Inference:
         conditions, matches = zip(*map(self._matched, inputs), strict=True)
         # the last tile is repeated until the batch is full
         padding = self.batch - len(inputs)
-        tiles = [each.tile for each in inputs] + [inputs[-1].tile] * padding
-        batch = self._batch_of(tiles, conditions + conditions[-1:] * padding)
-        predicted = self._predict(tiles, batch)
+        padded = [*inputs, *[inputs[-1]] * padding]
+        batch = self._batch_of([each.tile for each in padded], conditions + conditions[-1:] * padding)
+        predicted = self._predict(padded, batch)
         results = []
         for n, (each, match) in enumerate(zip(inputs, matches, strict=True)):
             single = Batch(*(tensor[n, None] for tensor in batch))
@@ -189,9 +196,10 @@ class Inference:
         factor, thickness = self._upload(np.array(gaps, np.float32).T)
         return Batch(condition, positions, factor, thickness)
 
-    def _predict(self, tiles: Sequence[Tile], batch: Batch) -> list[Tensor]:
+    def _predict(self, inputs: Sequence[Inputs], batch: Batch) -> list[Tensor]:
         """Return the plan's quantities (N, D, H, W) as the network gives them; none if it is not needed."""
         plan, grid, sampler = self.plan, self.grid.z, self.plan.sampler
+        tiles = [each.tile for each in inputs]
         only_interpolated = not plan.blended and all(plan.interpolates(tile.gap) for tile in tiles)
         if only_interpolated and not (sampler.draws or sampler.uncertainty):
             return []
@@ -200,7 +208,11 @@ class Inference:
         signs = self._signs(tiles)
         if signs is not None:
             batch = batch._replace(condition=signs * batch.condition)
-        restored, deviation = self.model.restore(batch, sampler, white)
+        mean = None
+        if self.model.description.keeps_texture and self.model.description.gives_mean(sampler):
+            bounds = [each.bounds[each.tile.gap] for each in inputs]
+            mean = means_with_texture(self.model, batch, sampler.ensemble, bounds)
+        restored, deviation = self.model.restore(batch, sampler, white, mean)
         if signs is not None:
             restored = signs * restored
         return [restored, deviation][: len(plan.quantities)]
@@ -272,6 +284,12 @@ class Inference:
         return load_denoiser(self.plan, self.model)
 
     @cached_property
+    def _keeps_texture(self) -> bool:
+        if self.plan.denoiser:  # which is not loaded here, on a thread that only reads
+            return read_description(model_folder(self.plan.denoiser)).keeps_texture
+        return self.model.description.keeps_texture
+
+    @cached_property
     def _shows_removed(self) -> bool:
         """Whether the network judges what the denoiser removed; a lab's own one is taken at its word."""
         own = self.plan.denoiser and self._denoiser.description.input_noise is not None
@@ -329,7 +347,15 @@ class Inference:
         fields = [self.recent.get(("brightness", z, origin), partial(brightness, z)) for z in matched]
         if fields and self.model.description.keeps_surfaces and shows_surface(fields):
             fields = []
-        return Inputs(tile, numbers, images, fields)
+        return Inputs(tile, numbers, images, fields, self._noise_bounds(tile, numbers))
+
+    def _noise_bounds(self, tile: Tile, slices: Sequence[int]) -> dict[int, NoiseBound | None]:
+        """Return the bounds of the noise of those slices that are denoised, if their texture is kept."""
+        if not self._keeps_texture:
+            return {}
+        bounds: NoiseBounds = self.recent.get("noise bounds", NoiseBounds)
+        denoised = [z for z in slices if self.plan.images or self.plan.denoised_share(z)]
+        return {z: bounds.around(self._scaled, z, self._sides(tile)) for z in denoised}
 
     def _without_flicker(self, pixels: Tensor, z: int, origin: tuple[int, int]) -> Tensor:
         means = [
@@ -353,7 +379,9 @@ class Inference:
 
         def denoise() -> Quantities:
             stack = torch.stack([inputs.images[n] for n in self._stack(z)])
-            return denoise_in_part(self._denoiser, stack, share, plan.sampler.uncertainty)
+            return denoise_in_part(
+                self._denoiser, stack, inputs.bounds.get(z), share, plan.sampler.uncertainty
+            )
 
         return list(self.recent.get(("denoised", z, self._origin(inputs.tile), share), denoise))
 
@@ -376,7 +404,8 @@ class Inference:
     def _with_neighbours(self, model: RestorationModel, inputs: Inputs, z: int) -> Quantities:
         stack = torch.stack([inputs.images[n] for n in self._stack(z)])
         white = partial(self._noise, [(z, *self._origin(inputs.tile))], 1)
-        return [image[None] for image in restore_with_neighbours(model, stack, self.plan.sampler, white)]
+        images = restore_with_neighbours(model, stack, inputs.bounds.get(z), self.plan.sampler, white)
+        return [image[None] for image in images]
 
     def _windowed(self, tile: Tile, quantities: Sequence[Tensor]) -> Part:
         """Crop the quantities (D, H, W) of a tile to its support, and weight them with its window."""

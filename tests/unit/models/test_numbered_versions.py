@@ -14,6 +14,7 @@ VERSIONS = {
     "emdiffuse-n@5": ("7872060f44ce05ee", "ad9a956e88da70e6"),
     "emdiffuse-n@6": ("7872060f44ce05ee", "6b5bc3116c07a01e"),
     "emdiffuse-n@7": ("7b150f75ccaa93bf", "730c1e57c9291ab9"),
+    "emdiffuse-n@8": ("7b150f75ccaa93bf", "0bc50fbbf2f577c7"),
     "emdiffuse-r@1": ("984a282c3654a0a1", "6ea184e2eac1359e"),
     "emdiffuse-r@2": ("565a88c69ebb0e8f", "36e546f9852d254a"),
     "emdiffuse-r@3": ("7ae0bcad02e16a08", "648bbb2c869de6e1"),
@@ -23,7 +24,7 @@ VERSIONS = {
     "vemdiffuse@3": ("308404acb89f53c2", "108ad4ed07aa6b24"),
     "vemdiffuse@4": ("308404acb89f53c2", "10996939a08797eb"),
     "vemdiffuse@5": ("dffc21ba856dea52", "78bc311f818b0858"),
-    "vemdiffuse@6": ("dffc21ba856dea52", "4cf9cdf3779f079b"),
+    "vemdiffuse@6": ("dffc21ba856dea52", "d372e6c780302763"),
     "linear@1": ("100d85f9c25a8b8f", "164cca613d8cbf31"),
 }
 """The beginning of the checksum of the weights, and of the hash of everything that can change a voxel."""

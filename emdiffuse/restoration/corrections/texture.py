@@ -1,0 +1,164 @@
+"""Keep dense, fine texture, which a denoiser takes for noise.
+
+A network sees only a few dozen pixels around each pixel. Where a cell is full of filaments or granules, that
+looks like strong, correlated noise, and is smoothed away. But the plainest parts of the same slice show how
+strong the noise can be (`NoiseBound`). What the denoiser removed beyond that is put back.
+
+Conventions
+-----------
+* Images are (y, x), with sides that are multiples of `CELL`.
+* *Powers* are (band, row, column): the mean square of the orthonormal cosine transform of each cell, in the
+  bands around `CENTRES`, followed by the finest band. White noise has its variance in all of them.
+* The finest band gives the local *level* of the noise, which varies with the brightness. The *colour* of the
+  noise, its spectrum relative to that level, is taken to be the same everywhere.
+
+Texture with the colour of the noise cannot be told from it, nor can texture that leaves no plain region.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import NamedTuple
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from numpy.typing import NDArray
+from scipy.fft import dct
+from scipy.ndimage import minimum_filter
+from torch import Tensor
+
+from emdiffuse.core.networks.mean import binomial
+from emdiffuse.models.devices import upload
+
+CELL = 16
+"""Side of the cells in which spectra are measured, in pixels. Each is pooled with the cells around it."""
+CENTRES, SPACING = (0.2, 0.4, 0.6, 0.8), 0.2
+"""Centres of the bands, and the distance between them, as fractions of the Nyquist frequency."""
+PLAIN = 0.07
+"""Fraction of the cells that is taken to show only noise, in each band."""
+QUIET = 0.15
+"""Level, relative to the upper quartile, below which a cell is a hole or padding, with another noise."""
+EXCESS = (1.4, 1.6)
+"""Power of the removed part, relative to the bound, from which texture is put back, and in full."""
+MARGIN = 8
+"""Pixels by which an image is mirrored before it is split into bands."""
+TINY = 1e-12
+
+Floats = NDArray[np.float32]
+
+
+class NoiseBound(NamedTuple):
+    """The most power that noise can have, in each band but the finest.
+
+    * colour: relative to the level.
+    * least: whatever the level; resampling and clipping lower the level more than the other bands.
+    """
+
+    colour: Floats
+    least: Floats
+
+    def at(self, level: Tensor) -> Tensor:
+        """Return the bound (band, row, column) in cells with a level (row, column)."""
+        colour, least = upload(np.stack(self), level.device)[:, :, None, None]
+        return torch.maximum(colour * level, least)
+
+
+def band_powers(image: Tensor) -> Tensor:
+    """Return the powers of an image."""
+    transform, weights = _cell_filters(image.device)
+    cells = image.unfold(0, CELL, CELL).unfold(1, CELL, CELL)
+    spectra = transform @ cells @ transform.mT
+    return (spectra.square().flatten(2) @ weights).permute(2, 0, 1)
+
+
+def pooled(powers: Tensor) -> Tensor:
+    """Average the powers of each cell with those of the cells around it."""
+    return binomial(powers[None], 1)[0]
+
+
+def noise_bound(powers: Tensor) -> NoiseBound | None:
+    """Return the bound that the plainest cells give, or None if none shows noise; `powers` are on the CPU."""
+    level = powers[-1].numpy()
+    has_noise = np.isfinite(level) & (level > TINY)
+    if not has_noise.any():
+        return None
+    has_noise &= level > QUIET * np.quantile(level[has_noise], 0.75)
+    usable = minimum_filter(has_noise, 3, mode="nearest")
+    if not usable.any():
+        return None
+    cells = pooled(powers).numpy()[:, usable]
+    colour = np.quantile(cells[:-1] / cells[-1], PLAIN, axis=1)
+    least = np.quantile(cells[:-1], PLAIN, axis=1)
+    share = _share_of_noise(colour)
+    return NoiseBound((share * colour).astype(np.float32), (share * least).astype(np.float32))
+
+
+def _share_of_noise(spectrum: Floats) -> Floats:
+    """Return how much of the spectrum of the plainest cells can be noise.
+
+    Even these cells may show tissue, mainly in the coarse bands. But the spectrum of noise levels off
+    towards them, so it rises by no larger a factor than it did from the band before.
+    """
+    noise = spectrum.copy()
+    for band in reversed(range(len(noise) - 2)):
+        rise = max(noise[band + 1] / noise[band + 2], 1)
+        noise[band] = min(noise[band], rise * noise[band + 1])
+    return noise / spectrum
+
+
+def keep_texture(scan: Tensor, denoised: Tensor, bound: NoiseBound | None) -> Tensor:
+    """Put back what was removed from a scan, wherever that is stronger than its noise can be."""
+    if bound is None:
+        return denoised
+    removed = scan - denoised
+    gains = _gains(pooled(band_powers(scan)), pooled(band_powers(removed)), bound)
+    if scan.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
+        return denoised
+    gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL, mode="bilinear")[0]
+    return denoised + (gains * _split_into_bands(removed)).sum(0)
+
+
+def _gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
+    """Return the share of the removed part that is put back in each band and cell, given pooled powers."""
+    noise = bound.at(scan[-1])
+    scan, removed = scan[:-1] + TINY, removed[:-1] + TINY
+    # The coarsest band has too few coefficients to serve as evidence, and would mottle empty resin.
+    excess = pooled(removed / noise)[1:].amax(0)
+    certainty = ((excess - EXCESS[0]) / (EXCESS[1] - EXCESS[0])).clamp(0, 1)
+    # Wiener's gain, for a denoiser that takes the same share of the noise as of the whole scan
+    removed_noise = noise * (removed / scan).clamp(max=1).sqrt()
+    return certainty * (1 - removed_noise / removed).clamp(min=0)
+
+
+def _split_into_bands(image: Tensor) -> Tensor:
+    """Return the parts (band, y, x) of an image in all bands but the finest."""
+    padded = F.pad(image[None], (MARGIN,) * 4, mode="reflect")[0]
+    spectrum = torch.fft.rfft2(padded)
+    parts: Tensor = torch.fft.irfft2(spectrum * _image_filters(*padded.shape, image.device), padded.shape)
+    return parts[:, MARGIN:-MARGIN, MARGIN:-MARGIN]
+
+
+def _band_gains(frequency: NDArray[np.float64]) -> Floats:
+    """Return the gains (band, ...) of all bands at some radial frequencies."""
+    gains = [1 - np.abs(frequency - centre) / SPACING for centre in CENTRES]
+    finest = (frequency - CENTRES[-1]) / SPACING
+    return np.clip([*gains, finest], 0, 1).astype(np.float32)
+
+
+@lru_cache(4)
+@torch.inference_mode(False)  # they outlive the call
+def _cell_filters(device: torch.device) -> tuple[Tensor, Tensor]:
+    """Return the matrix of the cosine transform, and the weight of each coefficient in each band."""
+    transform = dct(np.eye(CELL, dtype=np.float32), axis=0, norm="ortho")
+    along_axis = np.arange(CELL) / CELL
+    weights = _band_gains(np.hypot(along_axis[:, None], along_axis).ravel()).T ** 2
+    return upload(transform, device), upload(np.ascontiguousarray(weights / weights.sum(0)), device)
+
+
+@lru_cache(4)
+@torch.inference_mode(False)
+def _image_filters(height: int, width: int, device: torch.device) -> Tensor:
+    """Return the gains of all bands but the finest; the first includes all coarser structure."""
+    frequency = 2 * np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
+    return upload(_band_gains(np.maximum(frequency, CENTRES[0]))[:-1], device)

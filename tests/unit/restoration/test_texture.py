@@ -1,0 +1,97 @@
+"""Dense, fine texture survives denoising, and images without any are denoised as before."""
+
+import numpy as np
+import pytest
+import torch
+from scipy.ndimage import gaussian_filter, rotate
+
+import emdiffuse
+from emdiffuse.restoration.corrections.texture import band_powers, keep_texture, noise_bound
+from emdiffuse.restoration.running import noise_bounds
+
+SHAPE = (96, 256)
+FIELD, INNER = np.s_[..., :96], np.s_[..., 16:80, 16:80]
+NEW, OLD = "emdiffuse-n@8", "emdiffuse-n@7"
+
+
+def grain(random, shape, sigma):
+    field = gaussian_filter(random.standard_normal(shape), sigma, axes=(-2, -1))
+    return field / field.std()
+
+
+def specimen(slices=1, contrast=25):
+    """Return a noisy stack with a field of granules, which differ between slices, and these granules."""
+    random = np.random.default_rng(0)
+    granules = np.zeros((slices, *SHAPE))
+    granules[FIELD] = contrast * grain(random, granules[FIELD].shape, 0.8)
+    tissue = 128 + 25 * np.tanh(3 * grain(random, SHAPE, 12))
+    tissue[FIELD] = 110
+    noisy = tissue + granules + random.normal(0, 12, granules.shape)
+    return noisy.astype(np.float32), granules
+
+
+def kept(result, granules):
+    result = np.asarray(result)[INNER]
+    return np.sum((result - result.mean()) * granules[INNER]) / np.sum(granules[INNER] ** 2)
+
+
+def test_granules_survive_in_an_image():
+    (scan,), (granules,) = specimen()
+    before, after = (np.asarray(emdiffuse.restore(scan, model)) for model in (OLD, NEW))
+    assert kept(before, granules) < 0.4 and kept(after, granules) > 0.7
+    assert np.array_equal(after[:, 160:], before[:, 160:])
+
+
+@pytest.mark.parametrize("options", [{"texture": 1.0}, {"uncertainty": True}, {"strength": 0.9}])
+def test_granules_survive_with_other_options(options):
+    (scan,), (granules,) = specimen()
+    assert kept(emdiffuse.restore(scan, NEW, **options), granules) > 0.7
+
+
+def test_granules_survive_in_a_stack():
+    scan, granules = specimen(slices=3)
+    assert kept(emdiffuse.restore(scan, NEW, neighbours=True)[1], granules[1]) > 0.7
+
+
+def test_granules_survive_before_gaps_are_filled():
+    scan, granules = specimen(slices=3)
+    restored = emdiffuse.restore(scan, factor=2, instrument="fib-sem", align=False, denoise_first=True)
+    assert kept(restored[2], granules[1]) > 0.7
+
+
+def test_texture_that_fills_its_tile_is_judged_by_the_surroundings(monkeypatch):
+    monkeypatch.setattr(noise_bounds, "BLOCK", 80)
+    (scan,), (granules,) = specimen()
+    scan = np.pad(scan, ((0, 0), (64, 0)), "symmetric")  # now the first tile shows only granules
+    whole = np.asarray(emdiffuse.restore(scan, NEW, tile=128))
+    assert kept(whole[:, 64:], granules) > 0.7
+    assert np.array_equal(emdiffuse.restore(scan, NEW, tile=128)[20:50, 70:130], whole[20:50, 70:130])
+
+
+def noises():
+    random, shape = np.random.default_rng(1), (192, 192)
+    white, correlated = grain(random, shape, 0), grain(random, shape, 0.6)
+    left = np.arange(shape[1]) < 112
+    hot_pixels = 8.0 * (random.random(shape) < 0.002)
+    return {
+        "white": white,
+        "correlated": correlated,
+        "along the lines": grain(random, shape, (0, 1)),
+        "rising with the brightness": correlated * np.linspace(0.5, 1.5, shape[1]),
+        "two dwell times": correlated * np.where(left, 1, 2),
+        "beside a hole": np.where(left, 0.15 * white, correlated),
+        "beside padding": np.where(left, 0, correlated),
+        "beside NaN": np.where(left, np.nan, correlated),
+        "rotated": rotate(white, 0.6, reshape=False, order=1, mode="reflect"),
+        "with hot pixels": correlated + hot_pixels,
+        "none": np.zeros(shape),
+    }
+
+
+@pytest.mark.parametrize("kind", noises())
+def test_noise_is_not_put_back(kind):
+    noise = torch.from_numpy(noises()[kind].astype(np.float32))
+    bound = noise_bound(band_powers(noise))
+    scan = noise.nan_to_num()  # as a network sees it
+    result = keep_texture(scan, torch.zeros_like(scan), bound)
+    assert float(result.square().mean()) <= 0.005 * float(scan.square().mean())
