@@ -46,6 +46,7 @@ from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.outputs import require_apart, require_own_folder
 from emdiffuse.runtime.journal import Journal, Share, partial_store
+from emdiffuse.runtime.memory import this_build
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
@@ -57,7 +58,6 @@ from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json, to_build_on
 from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume, write_image
-from emdiffuse.version import __version__
 from emdiffuse.writers.from_source import display_of
 from emdiffuse.writers.mrc_metadata import read_mrc_metadata
 
@@ -167,7 +167,7 @@ def acquire(
     settings = conversion.settings() | {key: value for key, value in changes.items() if value}
     require_apart(out, [*slices.files, *paths])
     state = state_of(slices)
-    key = digest(__version__, settings, state)
+    key = digest(this_build(), settings, state)
     with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
         files = cache(lambda: checksums(slices, name, store.journal, out))
         if reuse(
@@ -339,7 +339,7 @@ def keep_every(
         )
 
     require_own_folder(out, [volume])
-    key = digest(__version__, provenance.hash)
+    key = digest(this_build(), provenance.hash)
     with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
         array = shared_array(store.path / "0", (kept, height, width), original.array.dtype, store.journal)
         read = partial(_read_thinned, original, factor, weights, disturbances)

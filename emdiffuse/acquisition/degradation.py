@@ -31,6 +31,7 @@ from emdiffuse.imaging.resampling import block_means
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import require_own_folder
 from emdiffuse.runtime.journal import PartialStore, Share, partial_store
+from emdiffuse.runtime.memory import this_build
 from emdiffuse.stores.array import Box, write_plane
 from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
 from emdiffuse.stores.intensity import Scaling, cast_to
@@ -38,7 +39,6 @@ from emdiffuse.stores.pairs import finish_pairs
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import digest, reuse, sources_as_json
 from emdiffuse.stores.volume import Volume, open_volume, write_image
-from emdiffuse.version import __version__
 
 Facts = dict[str, Any]
 """The facts that degraded images and pairs have in common."""
@@ -60,7 +60,7 @@ def degrade(
     missing = origin.facts.missing
     slices = [z for z in range(0, origin.array.shape[0], settings.every) if images or z not in missing]
     require_own_folder(out, [volume])
-    with partial_store(out, "acquiring", digest(__version__, provenance.hash), share) as store:
+    with partial_store(out, "acquiring", digest(this_build(), provenance.hash), share) as store:
         write = _write_images if images else _write_pairs
         write(origin, slices, settings, store, name, {**labels, "stage": "acquire", "made": provenance})
         if share is None:

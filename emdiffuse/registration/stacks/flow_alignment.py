@@ -38,6 +38,7 @@ from emdiffuse.registration.stacks.register_volume import write_shards
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share, partial_store
+from emdiffuse.runtime.memory import this_build
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.intensity import cast_to
@@ -45,7 +46,6 @@ from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import Link, digest, made_by
 from emdiffuse.stores.transforms import Transforms
 from emdiffuse.stores.volume import Volume, open_volume, write_image
-from emdiffuse.version import __version__
 
 if TYPE_CHECKING:
     from emdiffuse.registration.pairs.raft import Flow
@@ -71,7 +71,7 @@ def align_slices(volume: Path, alignment: Alignment, out: Path, quality: Path, f
         before = problem.reason
     opened = open_volume(volume)
     provenance = _provenance(opened, alignment)
-    with partial_store(out, "warping", digest(__version__, provenance.hash)) as store:
+    with partial_store(out, "warping", digest(this_build(), provenance.hash)) as store:
         candidate = store.path / volume.name
         moves = _warp_volume(opened, alignment, candidate, store.journal)
         largest = float(np.hypot(*moves.transpose(1, 0, 2, 3)).max())
@@ -96,7 +96,7 @@ def help_to_align(volume: Path, alignment: Alignment, out: Path, share: Share) -
     """Warp a volume ahead of `align_slices`, as one of several workers, unless it is aligned."""
     opened = open_volume(volume)
     if not report_of(opened, measure(opened), alignment.tolerance)["aligned"]:
-        key = digest(__version__, _provenance(opened, alignment).hash)
+        key = digest(this_build(), _provenance(opened, alignment).hash)
         with partial_store(out, "warping", key, share) as store:
             _warp_volume(opened, alignment, store.path / volume.name, store.journal)
 

@@ -174,3 +174,13 @@ def test_stack_that_is_modified_during_its_conversion_is_not_recorded(tmp_path, 
     assert not out.exists()
     acquire(raw, SIZE, out, "a", reading=Reading(auto_correct=False))
     np.testing.assert_array_equal(open_volume(out).array[3:4, :, :][0], values[4])
+
+
+def test_another_build_of_the_same_version_starts_a_conversion_again(tmp_path, raw, written, monkeypatch):
+    out = tmp_path / "a.ome.zarr"
+    interrupt_after_copying(monkeypatch, raw, out)
+    written.clear()
+    monkeypatch.setattr("emdiffuse.acquisition.acquire.this_build", lambda: "another")
+    acquire(raw, SIZE, out, "a", reading=UNSCREENED)
+    first_slices = {box[0].start for box in written if isinstance(box, tuple)}
+    assert {0, 64, 128} <= first_slices
