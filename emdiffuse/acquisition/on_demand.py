@@ -13,10 +13,10 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, partial
 from math import prod
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -62,6 +62,13 @@ MARGIN = max(SUPPORT + COMPARED, MATCHED_SUPPORT) + 1
 """Slices measured on each side at first; doubled until enough usable ones are included."""
 
 
+class _Findings(NamedTuple):
+    """The facts around some slices, and the trusted slice that stands in for each missing one."""
+
+    facts: VolumeFacts
+    substitutes: Mapping[int, int]
+
+
 class SourceVolume:
     """A volume or separate images, read on demand; see `acquire` for the settings."""
 
@@ -82,11 +89,12 @@ class SourceVolume:
         )
         self._in_parts = not images and is_screened_in_parts(source)
         self._screened: Memo[Source] = Memo(64)
+        # Not whole volumes, which refer back to this object: such a cycle would keep the file open.
+        self._findings: Memo[_Findings] = Memo(64)
         if self._in_parts and source.damage is not None:
             from emdiffuse.acquisition.damage_mask import check_damage_mask  # loads OpenCV
 
             check_damage_mask(source, source.damage)
-        self.measured_around = lru_cache(64)(self._measured_around)
 
     @property
     def header(self) -> Header:
@@ -108,7 +116,8 @@ class SourceVolume:
         """Return the source with the corrections that hold around a slice, found when first needed."""
         if self.images:
             return self.source
-        among = range(first := z // PART * PART, first + PART) if self._in_parts else None
+        first = z // PART * PART
+        among = range(first, first + PART) if self._in_parts else None
         return self._screened.get(among, partial(correct_odd_slices, self.source, among=among))
 
     def read(self, zs: range, y: slice = EVERYTHING, x: slice = EVERYTHING) -> NDArray[Any]:
@@ -154,8 +163,15 @@ class SourceVolume:
         """The volume of the typical slices. Odd ones among them hardly matter, so no part is screened."""
         return self._unscreened if self._in_parts else self
 
-    def _measured_around(self, first: int, last: int) -> Volume:
+    def measured_around(self, first: int, last: int) -> Volume:
         """Return a volume whose facts are valid for slices `first` to `last` and their neighbours."""
+        facts, substitutes = self._findings.get((first, last), partial(self._examine, first, last))
+        pixels = cast(Array, self._voxels(substitutes))
+        translation = self.source.translation_at(self.voxel_size)
+        return Volume(Path(self.source.name), pixels, self.voxel_size, facts, translation)
+
+    def _examine(self, first: int, last: int) -> _Findings:
+        """Measure slices `first` to `last`, and as many around them as their ranges depend on."""
         count = self.source.shape[0]
         margin = MARGIN
         typical = self.typical
@@ -164,7 +180,7 @@ class SourceVolume:
             images = with_particles(
                 self.measured(judged), self.source.particles == "restore", self.source.name
             )
-            return self._volume([], self._intensity(ranges_of(images), judged), judged)
+            return self._findings_of([], self._intensity(ranges_of(images), judged), judged)
         while True:
             judged = range(max(first - margin, 0), min(last + 1 + margin, count))
             slices = self.measured(judged)
@@ -186,7 +202,7 @@ class SourceVolume:
         intensity = self._intensity(ranges_of(slices, typical, indices), judged)
         if matched := matching.matched_ranges(slices, indices):
             intensity = intensity.with_matched(*(self._extended(ranges, judged) for ranges in matched))
-        return self._volume(missing, intensity, judged)
+        return self._findings_of(missing, intensity, judged)
 
     def _extended(self, ranges: NDArray[np.float64], judged: range) -> NDArray[np.float64]:
         """Extend the ranges (2, N) of the `judged` slices to all slices."""
@@ -197,9 +213,10 @@ class SourceVolume:
         lows, highs = map(tuple, self._extended(ranges, judged).tolist())
         return Intensity(low=lows[0], high=highs[0], lows=lows, highs=highs)
 
-    def _volume(self, missing: list[int], intensity: Intensity, judged: range) -> Volume:
-        """Build a volume whose facts are valid for the `judged` slices."""
-        header, (rows, columns) = self.header, self.source.valid
+    def _findings_of(self, missing: list[int], intensity: Intensity, judged: range) -> _Findings:
+        """Return findings that are valid for the `judged` slices."""
+        header = self.header
+        rows, columns = self.source.valid
         facts = VolumeFacts(
             stage="acquire",
             kind=header.kind,
@@ -211,8 +228,7 @@ class SourceVolume:
             intensity=intensity,
             valid=(rows.start, rows.stop, columns.start, columns.stop) if self.source.bar else None,
         )
-        pixels = self._voxels(nearest_trusted(missing, judged))
-        return Volume(header.path, cast(Array, pixels), header.voxel_size, facts, header.translation)
+        return _Findings(facts, nearest_trusted(missing, judged))
 
     def _voxels(self, substitutes: Mapping[int, int]) -> LazyVoxels:
         """Return the voxels, in which each missing slice is replaced by a trusted one, as in a store."""

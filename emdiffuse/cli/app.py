@@ -28,7 +28,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import accept_sigterm, exit_on_sigterm
 from emdiffuse.runtime.paths import local_path
-from emdiffuse.runtime.progress import fail, logger, setup
+from emdiffuse.runtime.progress import fail, logger, restoring_logger, setup
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -239,6 +239,7 @@ def _report_thread_error(failure: threading.ExceptHookArgs) -> None:
         threading.__excepthook__(failure)
 
 
+@restoring_logger()
 def main() -> None:
     """Run the command line."""
     # Imported objects live until exit; scanning PyTorch's for garbage would cost 0.4 s.

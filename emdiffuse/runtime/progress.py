@@ -35,6 +35,8 @@ class _AboveBars(logging.StreamHandler[TextIO]):
     """Writes messages to standard error, above the progress bars."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        if getattr(self.stream, "closed", False):  # a caller had redirected it for an earlier command
+            self.stream = sys.stderr
         with tqdm.external_write_mode(self.stream):
             super().emit(record)
 
@@ -106,6 +108,23 @@ def setup(log: Path | None = None) -> None:
     if log is not None:
         node = os.environ.get("SLURMD_NODENAME") or socket.gethostname()
         logger.info("emdiffuse %s on node %s, process %d", __version__, node, os.getpid())
+
+
+@contextmanager
+def restoring_logger() -> Iterator[None]:
+    """Undo `setup` at the end of a block, so that a program that runs a command keeps its own logging."""
+    handlers = list(logger.handlers)
+    level = logger.level
+    propagate = logger.propagate
+    try:
+        yield
+    finally:
+        for handler in set(logger.handlers) - set(handlers):
+            with suppress(OSError):  # a full disk has been reported already
+                handler.close()
+        logger.handlers[:] = handlers
+        logger.setLevel(level)
+        logger.propagate = propagate
 
 
 @contextmanager

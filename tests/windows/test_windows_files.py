@@ -1,6 +1,5 @@
 """Paths, open files, kills and second processes on Windows."""
 
-import gc
 import os
 import shutil
 import subprocess
@@ -63,7 +62,6 @@ def test_enhance_reads_and_writes_on_a_share(folder):
         np.testing.assert_array_equal(np.squeeze(restored), np.squeeze(emdiffuse.restore("scan.tif")))
         assert emdiffuse.open(share / "sca?.tif").shape[-1] == 64
     finally:
-        gc.collect()  # closes the input, which `enhance` has opened in this process
         shutil.rmtree(share)
 
 

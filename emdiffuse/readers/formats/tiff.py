@@ -47,6 +47,10 @@ SAME_ASPECT = 0.02
 """Relative tolerance between the aspect ratios of an overview and its image."""
 LOSSY = (tifffile.COMPRESSION.OJPEG, tifffile.COMPRESSION.JPEG)
 GRAY = (tifffile.PHOTOMETRIC.MINISBLACK, tifffile.PHOTOMETRIC.MINISWHITE)
+# Values of the tag Orientation (TIFF 6.0), by what they do to the page as it is shown.
+REVERSED_COLUMNS = (2, 3, 6, 7)
+REVERSED_ROWS = (3, 4, 7, 8)
+FIRST_TRANSPOSED = 5
 COMPANION = re.compile(r'<(?:\w+:)?BinaryOnly\b[^>]*\bMetadataFile="([^"]+)"')
 logging.getLogger("tifffile").setLevel(logging.CRITICAL)  # our errors cover what it logs about damaged files
 warnings.filterwarnings("ignore", message=".*from closed file")  # for an image in several files
@@ -58,24 +62,27 @@ def images(location: Location) -> list[Image]:
     Overviews accompany an image: pages marked as reduced, or showing the largest image at half its size or
     less; and so do colour photographs, as of the sample holder.
     """
-    tif = _open(location)
+    file = _OpenFile(_open(location))
+    tif = file.tif
     if not tif.series:
         raise ValueError("there is no image in it")
     if location.canvas and _are_sections(tif.series):
-        return [Image([partial(_sections, location, tif)])]
+        return [Image([partial(_sections, location, file)])]
     full = [series for series in tif.series if not series.keyframe.is_reduced] or tif.series[:1]
     largest = max(full, key=lambda series: (prod(_plane_shape(series)), series.keyframe.photometric in GRAY))
     contents = []
     for number, series in enumerate(tif.series):
-        detectors, files = interleaved_detectors(tif, series), set()
+        detectors = interleaved_detectors(tif, series)
+        files = set()
         if series.is_multifile:
             files = {Path(page.parent.filehandle.path) for page in series.pages if page}
+        levels = [
+            partial(_level, location, file, number, level, len(detectors))
+            for level in range(len(series.levels))
+        ]
         contents.append(
             Image(
-                [
-                    partial(_level, location, tif, number, i, len(detectors))
-                    for i in range(len(series.levels))
-                ],
+                levels,
                 name=str(series.name or ""),
                 summary=describe_array(series),
                 channels=[Channel(name) for name in detectors] or channels_of(tif, number),
@@ -85,6 +92,22 @@ def images(location: Location) -> list[Image]:
             )
         )
     return contents
+
+
+class _OpenFile:
+    """A TIFF that is closed as soon as no image or array needs it.
+
+    tifffile's objects refer to each other, so they would stay open until the next garbage collection, and
+    Windows locks open files.
+    """
+
+    def __init__(self, tif: tifffile.TiffFile) -> None:
+        self.tif = tif
+        weakref.finalize(self, tif.close)
+
+    def close(self) -> None:
+        """Close the file now."""
+        self.tif.close()
 
 
 class _TiffInMemory(tifffile.TiffFile):  # type: ignore[misc]
@@ -126,11 +149,13 @@ def _is_overview(series: Any, image: Any) -> bool:
     return ratio >= 2 and abs(full_width / max(width, 1) - ratio) <= SAME_ASPECT * ratio
 
 
-def _level(location: Location, tif: tifffile.TiffFile, number: int, level: int, detectors: int) -> Level:
+def _level(location: Location, file: _OpenFile, number: int, level: int, detectors: int) -> Level:
+    tif = file.tif
     series = tif.series[number].levels[level]
     keyframe = series.keyframe
     transform, dtype = pixel_transform(location.file, keyframe, series.dtype, location.labels)
-    names, lengths = _axis_names(location.file, tif, series), list(series.shape)
+    names = _axis_names(location.file, tif, series)
+    lengths = list(series.shape)
     planes = prod(lengths[: len(lengths) - keyframe.ndim])
     array: Voxels
     if len(series.pages) == 1 and planes > 1:  # as ImageJ stores a large stack
@@ -154,11 +179,14 @@ def _level(location: Location, tif: tifffile.TiffFile, number: int, level: int, 
         if keyframe.compression in LOSSY:
             warn_of_loss(location.file, "JPEG")
         if detectors > 1 and len(lengths) == keyframe.ndim + 1:
-            names, lengths = ["z", "c", *names[1:]], [planes // detectors, detectors, *lengths[1:]]
-        array = _pages(location.name, tif, series, lengths, letters, transform, dtype)
+            names = ["z", "c", *names[1:]]
+            lengths = [planes // detectors, detectors, *lengths[1:]]
+        array = _pages(location.name, file, series, lengths, letters, transform, dtype)
         block = [*(1,) * (len(lengths) - keyframe.ndim), *array.shape[-keyframe.ndim :]]
         if height := band_height(keyframe):
-            block[(transform.orientation >= 5) - keyframe.ndim] = height
+            # The stored rows of a transposed page are shown as columns.
+            axis_in_page = 1 if transform.orientation >= FIRST_TRANSPOSED else 0
+            block[axis_in_page - keyframe.ndim] = height
     axes = axes_of(tif, names, number, level, location.file, transform.orientation)
     bar = vendor_metadata(keyframe, location.file).bar if transform.orientation == 1 else 0
     return Level(array, axes, block, shown=transform, bar=bar or 0)
@@ -166,26 +194,30 @@ def _level(location: Location, tif: tifffile.TiffFile, number: int, level: int, 
 
 def _are_sections(all_series: Sequence[Any]) -> bool:
     """Return whether series are plain pages of one type that differ a little in size."""
-    first = all_series[0]
-    return len(set(map(_plane_shape, all_series))) > 1 and all(
-        not (series.name or series.keyframe.is_reduced)
-        and series.dtype == first.dtype
-        and series.size == len(series.pages) * prod(_plane_shape(series))
-        and series.ndim <= 3
-        and are_similar(_plane_shape(series), _plane_shape(first))
-        for series in all_series
-    )
+    if len(set(map(_plane_shape, all_series))) <= 1:
+        return False
+    return all(_is_section(series, all_series[0]) for series in all_series)
 
 
-def _sections(location: Location, tif: Any) -> Level:
+def _is_section(series: Any, first: Any) -> bool:
+    if series.name or series.keyframe.is_reduced:
+        return False
+    shape = _plane_shape(series)
+    has_only_planes = series.ndim <= 3 and series.size == len(series.pages) * prod(shape)
+    return has_only_planes and series.dtype == first.dtype and are_similar(shape, _plane_shape(first))
+
+
+def _sections(location: Location, file: _OpenFile) -> Level:
     """Return all pages on a canvas, in the order of the file; tifffile groups them by their size."""
-    levels = [_level(location, tif, number, 0, 0) for number in range(len(tif.series))]
+    tif: Any = file.tif
+    levels = [_level(location, file, number, 0, 0) for number in range(len(tif.series))]
     pages = {
         page.index: (level.array, (z,) * (series.ndim - 2))
         for series, level in zip(tif.series, levels, strict=True)
         for z, page in enumerate(series.pages)
     }
-    order, shape = sorted(pages), canvas_shape(level.array.shape[-2:] for level in levels)
+    order = sorted(pages)
+    shape = canvas_shape(level.array.shape[-2:] for level in levels)
 
     def read(position: tuple[int, ...], part: Index) -> NDArray[Any]:
         array, z = pages[order[position[0]]]
@@ -193,7 +225,7 @@ def _sections(location: Location, tif: Any) -> Level:
 
     if not location.labels:
         warn_of_canvas(location.name, shape)
-    planes = Planes([len(order)], shape, levels[0].array.dtype, read, tif.close)
+    planes = Planes([len(order)], shape, levels[0].array.dtype, read, file.close)
     return Level(planes, [Axis("z"), *levels[0].axes[-2:]], (1, *shape))
 
 
@@ -211,7 +243,8 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, planes: int) -> None:
         require_plausible((page.imagelength, page.imagewidth), size)
         parts = zip(page.dataoffsets, page.databytecounts, strict=False)
         present = sum(0 < offset < offset + count <= size for offset, count in parts)
-        if present < (expected := prod(page.chunked)):
+        expected = prod(page.chunked)
+        if present < expected:
             raise Reason(
                 f"{subject}only {present} of {expected} strips (or tiles) of its pixels exist: the file is "
                 "truncated, or was not completely written; copy or export it again"
@@ -224,7 +257,7 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, planes: int) -> None:
 
 def _pages(
     name: str,
-    tif: Any,
+    file: _OpenFile,
     series: Any,
     lengths: Sequence[int],
     letters: str,
@@ -232,7 +265,8 @@ def _pages(
     dtype: Any,
 ) -> Planes:
     """Return the pages of a series as they are shown; the file is kept open."""
-    loops, stored = tuple(lengths[: -len(letters)]), list(lengths[-len(letters) :])
+    loops = tuple(lengths[: -len(letters)])
+    stored = list(lengths[-len(letters) :])
     y, x = letters.index("y"), letters.index("x")
     lock = threading.RLock()
 
@@ -251,11 +285,9 @@ def _pages(
             return np.moveaxis(planes, (-2, -1), (y, x))[part]
 
     shape = stored.copy()
-    if transform.orientation >= 5:
+    if transform.orientation >= FIRST_TRANSPOSED:
         shape[y], shape[x] = stored[x], stored[y]
-    pages = Planes(loops, shape, dtype, read, tif.close)
-    weakref.finalize(pages, tif.close)  # not only at the next garbage collection: Windows locks open files
-    return pages
+    return Planes(loops, shape, dtype, read, file.close)
 
 
 def _axis_names(file: Path, tif: tifffile.TiffFile, series: Any) -> list[str]:
@@ -270,7 +302,9 @@ def _axis_names(file: Path, tif: tifffile.TiffFile, series: Any) -> list[str]:
         properties = tif.imagej_metadata or {}
         if "channels" not in properties and "c" in names:
             names[names.index("c")] = "?"
-        if 1 < (pages := len(tif.pages)) < (images := int(properties.get("images", 1))):
+        pages = len(tif.pages)
+        images = int(properties.get("images", 1))
+        if 1 < pages < images:
             message = "%s: ImageJ's metadata state %d images, but there are %d; these are read"
             warn_once(message, file, images, pages)
     return names
@@ -293,12 +327,12 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
     """Return the stored pixels (y, x, and any samples) that are shown in a window of a page."""
     page = frame.keyframe
     file = Path(frame.parent.filehandle.path)
-    height, width = page.shape[1::-1] if orientation >= 5 else page.shape[:2]
-    if orientation in (2, 3, 6, 7):
+    height, width = page.shape[1::-1] if orientation >= FIRST_TRANSPOSED else page.shape[:2]
+    if orientation in REVERSED_COLUMNS:
         columns = slice(width - columns.stop, width - columns.start)
-    if orientation in (3, 4, 7, 8):
+    if orientation in REVERSED_ROWS:
         rows = slice(height - rows.stop, height - rows.start)
-    if orientation >= 5:
+    if orientation >= FIRST_TRANSPOSED:
         rows, columns = columns, rows
     if not _is_flat(page):
         return _decode(frame, file, rows, columns)
