@@ -60,6 +60,20 @@ def test_every_rule_is_listed_and_declares_its_resources():
         assert name in ("restore", "stitch") or hasattr(Staleness, PARTS.get(name, name)), name
 
 
+def test_every_rule_says_what_it_does_and_where_its_output_goes():
+    patterns = {"Path": Path}
+    exec((ROOT / "workflow/rules/paths.smk").read_text().partition("\nFOLDERS")[0], patterns)
+    text = "".join(path.read_text() for path in sorted((ROOT / "workflow/rules").glob("*.smk")))
+    rules = re.findall(r'^rule (\w+):\n    """(.*?)""".*?^    output:(.*?)^    log:', text, re.M | re.S)
+    assert {name for name, _, _ in rules} == set(RULES)
+    for name, docstring, outputs in rules:
+        _purpose, _method, stated = docstring.split("\n\n")
+        for constant in re.findall(r"\b[A-Z_]{4,}\b", outputs):
+            path = patterns[constant].removesuffix("/zarr.json")
+            folder, _, file = path.rpartition("/")
+            assert f"{folder}/" in stated and file in stated, f"{name} does not name {path}"
+
+
 @pytest.mark.parametrize("name", ["report.csv", "report.json", "evaluation/-5deg/gap v1.2.csv"])
 def test_deleted_table_is_made_again(project, name):
     (project.folder / "results" / name).unlink()

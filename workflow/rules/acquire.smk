@@ -1,9 +1,14 @@
-# Raw files to canonical OME-Zarr, and datasets derived from others.
+# Conversion: raw files to OME-Zarr, and datasets that are derived from others.
 # Names may contain spaces and begin with a dash: commands quote them, and `--` ends the options.
 
 
-# Workers that share a large dataset; one of the next three rules then finishes its store. A small dataset has none.
 rule convert:
+    """Convert one share of a large dataset; `acquire`, `keep_every` or `degrade` then finishes the store.
+
+    Each worker writes its own shards into a hidden folder beside the store. A small dataset needs no workers.
+
+    Output: the marker results/acquired/{dataset}-converted-{scatteritem}.done.
+    """
     input:
         conversion_inputs,
     output:
@@ -27,6 +32,13 @@ rule convert:
 
 
 rule acquire:
+    """Convert the raw files of a dataset to OME-Zarr.
+
+    The voxels keep their type. The intensity range of each slice is measured here, once for all stages, and odd
+    slices are found by comparing each with its neighbours.
+
+    Output: results/acquired/{dataset}.ome.zarr.
+    """
     input:
         raw_files,
         helper_markers("convert", CONVERT_DONE),
@@ -55,8 +67,13 @@ rule acquire:
         " --settings {params.settings:q} {params.survey} -- {wildcards.dataset:q} {output:q}"
 
 
-# An anisotropic volume from an isotropic one; the omitted slices are the ground truth.
 rule keep_every:
+    """Make an anisotropic volume from an isotropic one, whose omitted slices are the ground truth.
+
+    Every nth slice is kept. With a `thickness`, it is averaged with the slices around it.
+
+    Output: results/acquired/{dataset}.ome.zarr.
+    """
     input:
         helper_markers("convert", CONVERT_DONE),
         volume=origin_volume,
@@ -87,8 +104,13 @@ rule keep_every:
         " -- {input.volume:q} {params.factor} {wildcards.dataset:q} {output:q}"
 
 
-# Degraded/clean pairs, or degraded images alone, from the slices of a clean volume.
 rule degrade:
+    """Make noisy or coarse images from the slices of a clean volume, as pairs or alone.
+
+    As in a microscope, a slice is blurred, then binned, and then gets Poisson and Gaussian noise.
+
+    Output: results/acquired/{dataset}.ome.zarr.
+    """
     input:
         helper_markers("convert", CONVERT_DONE),
         volume=origin_volume,

@@ -1,7 +1,14 @@
-# Calibrates the uncertainty intervals of a restoration on another dataset restored by the same model.
+# Calibration of the uncertainty.
 
 
 rule calibrate:
+    """Scale the uncertainty of a restoration to intervals that contain the truth.
+
+    The scale is that of risk-controlling prediction sets (Bates et al. 2021). It is found on another dataset, which
+    has a ground truth and was restored by the same model.
+
+    Output: results/calibration/{dataset}/{model}.json.
+    """
     input:
         restored=calibration_restored,
         dataset=calibration_dataset,

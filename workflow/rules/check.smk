@@ -1,7 +1,14 @@
-# Tests restorations without ground truth on the data themselves: `check: true`.
+# Evaluation without a ground truth.
 
 
 rule check:
+    """Test a model on the data themselves, if there is no ground truth and the configuration has `check: true`.
+
+    For a model of gaps, measured slices are left out, and are both restored and interpolated from the others. For a
+    denoiser, what it removed is examined for traces of tissue.
+
+    Output: results/checks/{dataset}/{model}.json.
+    """
     input:
         source=source_volume,
         model=model_description,

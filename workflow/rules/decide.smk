@@ -1,8 +1,13 @@
-# Chooses the steps for a restoration with `decide`, as `emdiffuse enhance` does: from the instrument, and from the
-# voxel size and the noise that `acquire` has surveyed. Writes results/restored/{dataset}/{model}/steps.json.
+# The decision on the steps of each restoration that has `decide`.
 
 
 rule decide:
+    """Choose the steps of a restoration, as `emdiffuse enhance` does.
+
+    They follow from the instrument, and from the voxel size and the noise that `acquire` has surveyed.
+
+    Output: results/restored/{dataset}/{model}/steps.json.
+    """
     input:
         source=source_volume,
         models=candidate_models,

@@ -1,8 +1,14 @@
-# Evaluates restorations that have a ground truth. Classical methods are measured once for all restorations that
-# share input, truth and task, and each restoration separately: adding one reruns nothing.
+# Evaluation against a ground truth.
 
 
 rule baselines:
+    """Score classical methods against the ground truth.
+
+    These are interpolations for volumes, and filters such as non-local means for images. Restorations with the same
+    input, truth and task share the scores, so adding one reruns nothing.
+
+    Output: results/evaluation/{dataset}/baselines/{baselines}.json.
+    """
     input:
         dataset=baselines_dataset,
         truth=baselines_truth,
@@ -30,6 +36,13 @@ rule baselines:
 
 
 rule evaluate:
+    """Score a restoration against the ground truth, on the same voxels as the baselines.
+
+    PSNR, SSIM and the other metrics are averaged over planes, with bootstrap intervals. In a volume, only the
+    generated slices count.
+
+    Output: results/evaluation/{dataset}/{model}.json, and a table in results/evaluation/{dataset}/{model}.csv.
+    """
     input:
         restored=RESTORED,
         dataset=source_volume,

@@ -1,7 +1,14 @@
-# The training patches of a model, in one sharded store.
+# Patches: the training examples of a model.
 
 
 rule patches:
+    """Cut the examples on which a model is trained.
+
+    Patches lie on regular grids, and blank ones are left out. Those for validation share no voxel with those for
+    training.
+
+    Output: results/patches/{model}.zarr.
+    """
     input:
         training_volumes,
         after=previous_job("patches"),

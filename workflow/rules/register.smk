@@ -1,10 +1,14 @@
-# Registers image pairs; checks the alignment of a volume's slices, or aligns them (`alignment.method`). Aligned volumes
-# are passed on as hard links, not copied. results/registered/{dataset}.quality/ has a figure of every pair.
+# Alignment. A large volume passes through `motion`, `displacements` and `align` before `register` finishes its store.
+# For a small volume and for pairs, `register` does it all.
 
 
-# The slices of a large volume are moved in steps: workers measure their motion, one job saves the displacements,
-# workers write the aligned slices, and `register` finishes the store. For a small volume, `register` does it all.
 rule motion:
+    """Measure the motion between the slices of one share of a large volume.
+
+    Patches of neighbouring slices are matched by correlation, from coarse to fine.
+
+    Output: the marker results/registered/{dataset}-measured-{scatteritem}.done.
+    """
     input:
         ACQUIRED,
     output:
@@ -28,6 +32,13 @@ rule motion:
 
 
 rule displacements:
+    """Work out how far each slice of a large volume is to be moved.
+
+    The measured motion is divided into the displacement of whole slices, which is corrected, and the slow drift of
+    the tissue, which is kept.
+
+    Output: the marker results/registered/{dataset}-estimated.done.
+    """
     input:
         volume=ACQUIRED,
         measured=helper_markers("motion", MOTION_DONE),
@@ -52,6 +63,12 @@ rule displacements:
 
 
 rule align:
+    """Write one share of the aligned slices of a large volume.
+
+    Each slice is resampled once, into a hidden folder that `register` then turns into the store.
+
+    Output: the marker results/registered/{dataset}-aligned-{scatteritem}.done.
+    """
     input:
         volume=ACQUIRED,
         displacements=DISPLACEMENTS_DONE,
@@ -76,6 +93,15 @@ rule align:
 
 
 rule register:
+    """Register image pairs, or align the slices of a volume.
+
+    A pair gets a homography, and then optical flow (RAFT), tile by tile. Slices are matched by correlation, and are
+    moved or only checked, as `alignment.method` says. A volume that stays as it is becomes hard links, not a copy.
+
+    Output: results/registered/{dataset}.ome.zarr, and the measurements in results/registered/{dataset}.quality.json
+    and results/registered/{dataset}.quality.png. For pairs, the folder {dataset}.quality beside them has a figure
+    of each.
+    """
     input:
         volume=ACQUIRED,
         aligned=helper_markers("align", ALIGN_DONE),
@@ -107,8 +133,13 @@ rule register:
         " {output.volume:q} {output.quality:q} {output.figure:q} --settings {params.settings:q}"
 
 
-# Pairs that are restored: their inputs become one stack, and their clean images, registered onto these, another.
 rule split_pairs:
+    """Split the pairs that are to be restored into a stack of inputs and a stack of ground truths.
+
+    The clean image is registered onto the input with RAFT, so that the input keeps its pixels and its noise.
+
+    Output: results/registered/{dataset}/input.ome.zarr and results/registered/{dataset}/truth.ome.zarr.
+    """
     input:
         ACQUIRED,
         after=previous_job("split_pairs"),

@@ -1,7 +1,13 @@
-# Builds the report from finished stores and results; its settings change no number.
+# The report.
 
 
 rule report:
+    """Write the report of the whole project.
+
+    It is built from the finished stores and scores, so its settings change no number.
+
+    Output: results/report.html, with its numbers in report.csv and report.json.
+    """
     input:
         restored=restored_volumes,
         inputs=shown_stores,

@@ -1,7 +1,13 @@
-# Restores a volume: one plan, N workers that write level 0, N that build the coarser levels, and one job for the metadata.
+# Restoration: one plan, N workers that write the finest level, N that build the coarser ones, and one job to finish.
 
 
 rule plan:
+    """Divide a restoration into overlapping tiles, and create its empty result.
+
+    The grid of tiles depends only on the volume and the settings, so any number of workers gives the same voxels.
+
+    Output: results/restored/{dataset}/{model}/plan.json.
+    """
     input:
         model=model_description,
         weights=model_weights,
@@ -36,6 +42,14 @@ rule plan:
 
 
 rule restore:
+    """Restore one share of a volume.
+
+    The networks denoise, enlarge or fill the gaps tile by tile, and the tiles are blended where they overlap. An
+    interrupted worker resumes with the shards that it has not written.
+
+    Output: the finest level of results/restored/{dataset}/{model}/restored.ome.zarr, and the marker
+    results/restored/{dataset}/{model}/restored-{scatteritem}.done.
+    """
     input:
         plan=PLAN,
         source=source_volume,
@@ -66,6 +80,13 @@ rule restore:
 
 
 rule stitch:
+    """Build one share of the coarser levels that viewers need.
+
+    Each level is averaged from the finer one. Reading the finest also verifies the checksum of every shard.
+
+    Output: further levels of results/restored/{dataset}/{model}/restored.ome.zarr, and the marker
+    results/restored/{dataset}/{model}/stitched-{scatteritem}.done.
+    """
     input:
         plan=PLAN,
         source=source_volume,
@@ -91,6 +112,13 @@ rule stitch:
 
 
 rule pyramid:
+    """Finish a restored volume.
+
+    The few coarsest levels are averaged from those of `stitch`. The metadata are written last, so a store that has
+    them is complete.
+
+    Output: results/restored/{dataset}/{model}/restored.ome.zarr.
+    """
     input:
         plan=PLAN,
         source=source_volume,

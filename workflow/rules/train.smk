@@ -1,10 +1,16 @@
 # Models: trained here or imported.
 
 
-# The state for resuming is in experiments/{model}/run, which is no rule's output, so Snakemake never deletes it.
-# With the resource `launcher: submitit`, the rule runs where Snakemake runs: as a light process that submits the training
-# and follows its job, which requeues itself. Otherwise it is an ordinary job of any executor.
 rule train:
+    """Train or fine-tune a diffusion model on its patches.
+
+    The weights that validate best are kept. With the resource `launcher: submitit`, the rule is a light process
+    beside Snakemake that submits the training and follows its job, which requeues itself. Otherwise it is an
+    ordinary job.
+
+    Output: experiments/{model}/best/model.safetensors, with model.json, metrics.json and batch.png. The state for
+    resuming is in experiments/{model}/run, which is no output, so Snakemake never deletes it.
+    """
     input:
         patches=PATCHES,
         initial_model=initial_model,
@@ -40,8 +46,13 @@ rule train:
         + prefixed("experiments/{wildcards.model:q}")
 
 
-# Imports existing weights: a published checkpoint, or a model trained elsewhere.
 rule import_weights:
+    """Bring a model that is not trained here into the project.
+
+    A shipped model or the folder of a model is copied. A published checkpoint is converted to safetensors.
+
+    Output: experiments/{model}/best/model.safetensors, with model.json.
+    """
     input:
         imported_weights,
         after=previous_job("import_weights"),
