@@ -168,18 +168,18 @@ def _flicker_correction(changes: _Changes, contrast: Values, share: Values) -> _
     level = changes.after
     level_error = np.maximum(changes.level_error, SMALLEST_ERROR * contrast)
     # Brightness often drifts, which a one-sided run would take for flicker; contrast rarely does.
-    shift = share * _flicker(neighbours.undo(level) - level, level_error, keep_ends=True)
+    shift = share * _flicker(neighbours.undo(level) - level, level_error, centred=True)
     gain_error = np.maximum(changes.gain_error, SMALLEST_ERROR)
-    gain = _as_gain(share * _flicker(_as_excess(1 / neighbours.gain), gain_error, keep_ends=False))
+    gain = _as_gain(share * _flicker(_as_excess(1 / neighbours.gain), gain_error, centred=False))
     return _Mapping(gain, (1 - gain) * level + shift)
 
 
-def _flicker(differences: Values, errors: Values, keep_ends: bool) -> Values:
+def _flicker(differences: Values, errors: Values, centred: bool) -> Values:
     """Return by how much each slice must change, from the `differences` of its neighbours to it.
 
     `errors` (N,) are those of the steps between slices. Among steady slices, one must differ significantly
-    from most of the nearest ones. Where all slices flicker, each gets the median of a longer run. That run
-    is one-sided at the ends of the stack, unless these are kept.
+    from most of the nearest ones. Where all slices flicker, each gets the median of a longer run. Near the
+    ends of the stack, that run is one-sided, or else it is shortened to stay `centred`.
     """
     if len(errors) < 3:
         return np.zeros_like(errors)
@@ -192,8 +192,10 @@ def _flicker(differences: Values, errors: Values, keep_ends: bool) -> Values:
 
     count = len(errors)
     numbers = np.arange(count) + np.arange(-FLICKER_REACH, FLICKER_REACH + 1)[:, None]
-    inside = (numbers >= 0) & (numbers < count)
-    general = np.nanmedian(np.where(inside | keep_ends, differences, np.nan), 0)
+    in_run = (numbers >= 0) & (numbers < count)
+    if centred:
+        in_run = in_run & in_run[::-1]
+    general = np.nanmedian(np.where(in_run, differences, np.nan), 0)
 
     curvature = np.abs(differences[own - 1] + differences[own + 1]) / _neighbours(errors, 1)[1:].max(0)
     curvature[[0, -1]] = np.nan
@@ -237,8 +239,7 @@ def _slowly_changing(ranges: Values, jumps: _Mapping) -> Values:
     weights = np.bartlett(2 * BLEND_REACH + 3)[1:-1]
     candidates = nearby(_neighbours(covering, BLEND_REACH))
     total = np.zeros_like(ranges)
-    for index, weight in enumerate(
-        weights
-    ):  # in a fixed order, so that a part of a volume gets the same bits
+    # The order of the sum is fixed, so that a part of a volume gets the same bits.
+    for index, weight in enumerate(weights):
         total += weight * candidates[:, index]
     return np.asarray(total / weights.sum())

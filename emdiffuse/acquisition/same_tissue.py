@@ -24,6 +24,8 @@ OUTLIER = 2.5
 """Deviation from the other cells at which a cell is left out, in standard deviations."""
 VISIBLE = 3.0
 """Variance of the structure, relative to that of the noise, from which its contrast can be measured."""
+CELLS_PER_STRUCTURE = 2
+"""Number of cells whose contrast changes together, because one structure spans them."""
 Values = NDArray[np.float64]
 
 
@@ -146,5 +148,5 @@ def _gain(first: Cells, second: Cells) -> tuple[float, float]:
     if before.sum() < VISIBLE * first.noise.sum() or after.sum() < VISIBLE * second.noise.sum():
         return 1.0, 0.0
     ratio = after.sum() / before.sum()
-    ratio_error = np.sqrt(np.sum((after - ratio * before) ** 2)) / after.sum()
+    ratio_error = np.sqrt(CELLS_PER_STRUCTURE * np.sum((after - ratio * before) ** 2)) / after.sum()
     return float(np.sqrt(ratio)), float(ratio_error / 2)

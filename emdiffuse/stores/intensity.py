@@ -41,6 +41,7 @@ class Intensity(BaseModel):
     * lows, highs: one entry per measured slice; empty if all have the median range.
     * distance, start: spacing of the entries and position of the first, in slices of a restored volume.
     * centres: the position of each entry instead, if they are unevenly spaced.
+    * linear: whether ranges are interpolated linearly between the entries, and not by cubics.
     * invert: whether networks see inverted contrast.
     * matched, steady: the ranges in which the same tissue has the same value in neighbouring slices, and
       these without flicker, if there is any; see `acquisition.matched_ranges`. Models use them instead of
@@ -58,6 +59,7 @@ class Intensity(BaseModel):
     distance: float = 1.0
     start: float = 0.0
     centres: tuple[float, ...] = ()
+    linear: bool = False
     invert: bool = False
     matched: Ranges | None = None
     steady: Ranges | None = None
@@ -94,7 +96,10 @@ class Intensity(BaseModel):
         positions = (np.asarray(numbers, np.float64) - self.start) / self.distance
         if self.centres:
             positions = np.interp(positions, self.centres, np.arange(len(self.centres)))
-        low, high = interpolated(self.ranges, positions)
+        if self.linear:
+            low, high = _linearly_interpolated(self.ranges, positions)
+        else:
+            low, high = interpolated(self.ranges, positions)
         shape = (-1, 1, 1) if positions.ndim else ()
         return Scaling(np.reshape(low, shape), np.reshape(high, shape), sign)
 
@@ -117,6 +122,10 @@ class Intensity(BaseModel):
         """Return the facts without `matched` and `steady`."""
         return self._replace(matched=None, steady=None)
 
+    def as_linear(self) -> Intensity:
+        """Return the facts with ranges that are interpolated linearly."""
+        return self._replace(linear=True)
+
     def _replace(self, **changes: Any) -> Intensity:
         """Return a changed copy; `model_copy` would keep the cached `ranges`."""
         fields = {name: getattr(self, name) for name in Intensity.model_fields}
@@ -136,6 +145,12 @@ def _as_tuples(ranges: ArrayLike) -> Ranges:
     return tuple(lows), tuple(highs)
 
 
+def _linearly_interpolated(
+    ranges: NDArray[np.float64], positions: NDArray[np.float64]
+) -> NDArray[np.float64]:
+    return np.stack([np.interp(positions, np.arange(len(ends)), ends) for ends in ranges])
+
+
 def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) -> NDArray[np.float64]:
     """Interpolate ranges between slices by cubics, or linearly where a cubic would overshoot.
 
@@ -150,7 +165,7 @@ def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) ->
     if not np.any(positions % 1):
         return ranges[:, positions.astype(int)]
     if last < 2:
-        return np.stack([np.interp(positions, np.arange(last + 1), ends) for ends in ranges])
+        return _linearly_interpolated(ranges, positions)
     lowest = max(min(int(positions.min()), last - 1) - 2, 0)  # slopes depend on two slices on each side
     ranges = ranges[:, lowest : int(positions.max()) + 4]
     positions = positions - lowest

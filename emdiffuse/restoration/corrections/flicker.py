@@ -55,7 +55,9 @@ def result_intensity(plan: Plan, volume: Volume) -> Intensity:
     """Return the ranges by which the result is mapped back at the input slices."""
     intensity = with_steady_ranges(plan, volume).intensity
     if _removes_flicker(plan, intensity):
-        return intensity.with_ranges(_steady(plan, intensity))
+        intensity = intensity.with_ranges(_steady(plan, intensity))
+    if plan.matched_ranges:  # They follow each slice's flicker, which a cubic would exaggerate.
+        return intensity.as_linear()
     return intensity
 
 

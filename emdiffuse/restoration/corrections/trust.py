@@ -34,10 +34,9 @@ from emdiffuse.models.description import Description, read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
 from emdiffuse.restoration.planning.probes import Window, spread_windows
 from emdiffuse.runtime.threads import Memo
-from emdiffuse.stores.intensity import firm_threshold
 from emdiffuse.stores.volume import Volume
 
-REPLACE = (0.19, 0.27)
+REPLACE = (0.19, 0.33)
 """Range of noise over which the share of a denoised slice in the result rises from 0 to 1."""
 DISTRUST = (0.09, 0.18)
 """Range of noise over which the trust in a thick slice falls from 1 to 0."""
@@ -52,10 +51,10 @@ Interpolation passes all their noise on, so they are denoised sooner than others
 STEPS = 8
 """Shares are rounded to so many steps, so that they hardly depend on which pixels were measured."""
 
-REACH = 2
+REACH = 3
 """Slices on each side whose measurements are pooled with those of a slice."""
-SCATTER = 0.2
-"""Relative difference from the noise of these slices that is put down to the tissue."""
+OTHER_SCAN = (1.3, 1.7)
+"""Range of ratios between the grain of two slices over which they are pooled less and less."""
 SMALL_FIELD = (100, 128)
 CAUTION = 2.5
 """Sides of a slice, in pixels, over which the evidence needed for bright membranes falls by this factor."""
@@ -80,12 +79,13 @@ VolumeAt = Callable[[int], Volume]
 class Measurement(NamedTuple):
     """What is measured of a slice; all is 0 if it is blank.
 
-    * noise: its noise, relative to the contrast.
-    * grain: the same, but including the detail that it shares with its neighbours.
+    * noise, contrast: the standard deviations of its noise and of its tissue, in intensities.
+    * grain: its noise together with the fine detail that it shares with its neighbours.
     * darkness: its `membrane_darkness`.
     """
 
     noise: float = 0.0
+    contrast: float = 0.0
     grain: float = 0.0
     darkness: float = 0.0
 
@@ -126,17 +126,19 @@ class SliceTrust:
     def noise(self, z: int) -> float:
         """Return the noise of a slice relative to the contrast of its tissue; 0 if it is blank.
 
-        It is that of the slices around it, so that they are treated alike, unless it clearly differs.
+        The figure of one slice varies with the tissue that it happens to show. It is therefore pooled with
+        those of the nearby slices that have a similar grain, so that the slices of one scan are treated alike.
         """
         own = self._measurement(z)
         if not own.noise:
             return 0.0
-        usual = Measurement(*np.median([each for each in self._nearby(z) if each.noise], 0))
-        # A slice is cleaner only as far as it is smoother, and not if it just resembles its neighbours more.
-        least = usual.noise * min(own.grain / usual.grain, 1)
-        noise = max(own.noise, least)
-        tolerance = SCATTER * min(noise, usual.noise)
-        return float(usual.noise + firm_threshold(np.array(noise - usual.noise), tolerance))
+        noise_power = 0.0
+        tissue_power = 0.0
+        for other in self._nearby(z):
+            weight = likeness(own, other)
+            noise_power += weight * other.noise**2
+            tissue_power += weight * other.contrast**2
+        return sqrt(noise_power / tissue_power)
 
     def _denoised(self, noise: float) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
@@ -157,7 +159,9 @@ class SliceTrust:
             return 0.0
         if step.slices == "all":
             return 1.0
-        return ramp(noise, REPLACE)
+        # The last bit of noise that is kept shows most, so the share levels off towards 1.
+        kept = np.interp(noise, REPLACE, (1, 0)) ** 2
+        return rounded(1 - kept)
 
     def _trust(self, noise: float) -> float:
         return 1 - self.plan.sampler.strength * ramp(noise, DISTRUST)
@@ -206,9 +210,20 @@ class SliceTrust:
             tissue = tissue_pixels(stack[0])
             noise = tissue_noise_ratio(stack, tissue)
             grain = tissue_noise_ratio(stack[:1], tissue)
-            if noise is not None and grain is not None:
-                measurements.append(Measurement(noise, grain, membrane_darkness(stack[0], tissue)))
+            if noise is None or grain is None:
+                continue
+            contrast = float(np.std(stack[0][tissue], dtype=np.float64))
+            darkness = membrane_darkness(stack[0], tissue)
+            measurements.append(Measurement(noise * contrast, contrast, grain * contrast, darkness))
         return measurements
+
+
+def likeness(first: Measurement, second: Measurement) -> float:
+    """Return 1 if two slices have a similar grain, falling to 0 if one is clearly noisier, or blank."""
+    finer, coarser = sorted([first.grain, second.grain])
+    if not finer:
+        return 0.0
+    return float(np.interp(coarser / finer, OTHER_SCAN, (1, 0)))
 
 
 def read_with_neighbours(volume: Volume, z: int, window: Window) -> NDArray[Any]:
@@ -228,7 +243,12 @@ def per_slice(values: NDArray[Any]) -> PerSlice:
 
 def ramp(noise: float, ends: tuple[float, float]) -> float:
     """Return where some noise lies in a range, from 0 to 1."""
-    return round(float(np.interp(noise, ends, (0, STEPS)))) / STEPS
+    return rounded(np.interp(noise, ends, (0, 1)))
+
+
+def rounded(share: float) -> float:
+    """Round a share to the nearest of the `STEPS`."""
+    return round(STEPS * share) / STEPS
 
 
 def initial_trust(volume: Volume, sampler: Sampler) -> float | None:
