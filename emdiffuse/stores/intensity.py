@@ -122,6 +122,10 @@ class Intensity(BaseModel):
         """Return the facts without `matched` and `steady`."""
         return self._replace(matched=None, steady=None)
 
+    def centred_at(self, centres: tuple[float, ...]) -> Intensity:
+        """Return the facts of a volume in which the entries lie at these positions."""
+        return self._replace(centres=centres)
+
     def as_linear(self) -> Intensity:
         """Return the facts with ranges that are interpolated linearly."""
         return self._replace(linear=True)

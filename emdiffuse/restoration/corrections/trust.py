@@ -127,7 +127,7 @@ class SliceTrust:
         """Return the noise of a slice relative to the contrast of its tissue; 0 if it is blank.
 
         The figure of one slice varies with the tissue that it happens to show. It is therefore pooled with
-        those of the nearby slices that have a similar grain, so that the slices of one scan are treated alike.
+        those of nearby slices with a similar grain, so that the slices of one scan are treated alike.
         """
         own = self._measurement(z)
         if not own.noise:

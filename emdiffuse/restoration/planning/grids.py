@@ -82,7 +82,7 @@ def output_intensity(measured: Intensity, grid: SliceGrid | ImageStack) -> Inten
     measured = measured.without_matched()  # which describe the real slices
     if grid.offsets:
         centres = tuple(float(grid.centre(real)) for real in range(grid.slices))
-        return measured.but(centres=centres)
+        return measured.centred_at(centres)
     return measured.stretched(float(grid.factor), float(grid.centre(0)))
 
 
