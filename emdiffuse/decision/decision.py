@@ -11,7 +11,7 @@ Enlarge  the `model` does so                          `model`
 =======  ===========================================  ====================================
 
 The decision depends on the request, the descriptions of its models, and the survey. It reads no pixel.
-Single slices are judged within the steps, because a survey looks only at a sample.
+Single slices are judged within the steps, because a survey looks at only a few.
 """
 
 from __future__ import annotations
@@ -66,24 +66,22 @@ def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None
         raise ConfigError(f"--denoiser: {name_of(request.denoiser)} is no denoiser; name it with `--model`")
 
     folder = request.model
-    if folder == Path():
+    if folder == Path():  # which stands for no model
         folder = defaults.filler if needs_filling(survey) else defaults.denoiser
+    if request.denoiser and read_description(folder).task == "emdiffuse-n":
+        folder = request.denoiser
     model = read_description(folder)
 
-    steps: list[Step | None] = []
+    steps: list[Step | None] = [_correct(request, survey, model), _align(request, survey, model)]
     if model.fills_gaps:
         denoise = _denoise_before_filling(request, survey, model, request.denoiser or defaults.denoiser)
-        narrow = has_narrow_gaps(
-            model, request.sampler, survey.factor, survey.uneven, denoised=isinstance(denoise, Denoise)
-        )
-        steps = [denoise, Fill(folder, narrow)]
+        is_denoised = isinstance(denoise, Denoise)
+        narrow = has_narrow_gaps(model, request.sampler, survey.factor, survey.uneven, is_denoised)
+        steps += [denoise, Fill(folder, narrow)]
     elif model.task == "emdiffuse-n":
-        folder = request.denoiser or folder
-        model = read_description(folder)
-        steps = [_denoise(request, survey, folder)]
+        steps.append(_denoise(request, survey, folder))
     else:
-        steps = [Enlarge(folder)]
-    steps = [_correct(request, survey, model), _align(request, survey, model), *steps]
+        steps.append(Enlarge(folder))
 
     decision = Decision(request, tuple(step for step in steps if step is not None))
     if request.sampler.uncertainty and request.sampler.samples == 1:
@@ -146,7 +144,7 @@ def _denoise(request: Request, survey: Survey, folder: Path) -> Denoise:
     """Return the denoising of an input that keeps its grid."""
     sampler = request.sampler
     if sampler.denoise_first is False and request.adds_steps:
-        return Denoise(folder, "none", bool(sampler.neighbours), Reason.SWITCHED_OFF)
+        return Denoise(folder, "none", bool(sampler.neighbours))
 
     model = read_description(folder)
     chosen = _has_chosen_model(request) and not request.denoiser
@@ -158,9 +156,7 @@ def _denoise(request: Request, survey: Survey, folder: Path) -> Denoise:
     leaves_gaps = request.model_named and not request.denoiser and needs_filling(survey)
     if chosen or leaves_gaps:
         return Denoise(folder, "all", neighbours, Reason.MODEL_NAMED)
-    if request.instrument:
-        return Denoise(folder, "all", neighbours, Reason.NO_GAPS)
-    return Denoise(folder, "all", neighbours, Reason.DEFAULT)
+    return Denoise(folder, "all", neighbours)
 
 
 def _denoise_before_filling(
@@ -177,25 +173,27 @@ def _denoise_before_filling(
         has_own_denoiser = filler.corrects_slices or filler.noise
         return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
 
-    reason = _reason_to_denoise(request, survey, filler)
-    all_slices = reason not in (Reason.EACH_SLICE, Reason.PARTLY_CLEAN)
-    largest_distance = MINIMUM_FACTOR if reason is Reason.PARTLY_CLEAN else FARTHEST
-    are_close = survey.factor <= largest_distance
-    by_default = request.rules.neighbours and are_close and not read_description(denoiser).learned_from
-    neighbours = bool(switched(sampler.neighbours, by_default))
-    return Denoise(denoiser, "all" if all_slices else "noisy", neighbours, reason)
-
-
-def _reason_to_denoise(request: Request, survey: Survey, filler: Description) -> Reason:
-    if request.sampler.denoise_first:
-        return Reason.ASKED_FOR
-    if not (has_gaps(survey.factor) or _has_chosen_model(request)):
-        return Reason.CUBIC_VOXELS
+    neighbours = _uses_neighbours(request, denoiser, are_close=survey.factor <= FARTHEST)
+    # Cubic voxels are always denoised, also if a few slices have to be filled in.
+    mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
+    if sampler.denoise_first or mainly_denoises:
+        return Denoise(denoiser, "all", neighbours)
     if filler.denoises_gradually:
-        return Reason.EACH_SLICE
+        return Denoise(denoiser, "noisy", neighbours)
+
+    # Earlier models go by the noise of the whole volume.
     if is_noisy_sample(survey.noise, thick=request.thickness * survey.factor > 1):
-        return Reason.NOISY
-    return Reason.PARTLY_CLEAN
+        return Denoise(denoiser, "all", neighbours, Reason.NOISY)
+    neighbours = _uses_neighbours(request, denoiser, are_close=survey.factor <= MINIMUM_FACTOR)
+    return Denoise(denoiser, "noisy", neighbours)
+
+
+def _uses_neighbours(request: Request, denoiser: Path, are_close: bool) -> bool:
+    """Return whether slices are denoised together with their neighbours before their gaps are filled."""
+    if request.sampler.neighbours is not None:
+        return request.sampler.neighbours
+    is_self_supervised = read_description(denoiser).learned_from is not None
+    return request.rules.neighbours and are_close and not is_self_supervised
 
 
 def _has_chosen_model(request: Request) -> bool:

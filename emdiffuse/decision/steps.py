@@ -32,17 +32,10 @@ class Align:
 
 
 class Reason(Enum):
-    """Why slices are denoised, or why they are not."""
+    """Why all slices are denoised, where the user might expect otherwise."""
 
-    DEFAULT = auto()
-    NO_GAPS = auto()
     MODEL_NAMED = auto()
-    ASKED_FOR = auto()
-    SWITCHED_OFF = auto()
-    CUBIC_VOXELS = auto()
-    EACH_SLICE = auto()
     NOISY = auto()
-    PARTLY_CLEAN = auto()
 
 
 @dataclass(frozen=True)
@@ -52,7 +45,7 @@ class Denoise:
     model: Path
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
-    reason: Reason
+    reason: Reason | None = None
 
 
 @dataclass(frozen=True)
