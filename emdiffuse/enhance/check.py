@@ -94,8 +94,7 @@ def check_volume(
     settings = replace(settings, factor=None, voxel_size=None, place=None, override=False)
     if task.volumetric and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
-    fillable = task.volumetric and (_has_gaps(volume) or settings.denoiser)
-    if fillable and is_nearly_cubic(volume, description, settings.sampler, settings.denoiser):
+    if task.volumetric and _is_judged_by_denoising(volume, settings):
         return check_interpolation(volume, settings, name)
     if task.volumetric:
         return check_gaps(volume, settings, name)
@@ -105,6 +104,18 @@ def check_volume(
     gains = _gains(volume, settings, [removal.window for removal in result.removals])
     usable = volume.array.shape[0] - len(volume.facts.missing)
     return replace(result, gains=gains, adaptable=gains is not None and usable >= FEWEST_SLICES)
+
+
+def _is_judged_by_denoising(volume: Volume, settings: Enhancement) -> bool:
+    """Return whether the gaps are so narrow that the denoising matters more than their filling."""
+    model = read_description(settings.model)
+    if _has_gaps(volume):
+        is_users_own = shipped_version(settings.model) is None
+        if is_users_own and model.helps_in_narrow_gaps:  # whoever names a trained network wants it tested
+            return False
+    elif not settings.denoiser:
+        return False
+    return is_nearly_cubic(volume, model, settings.sampler, settings.denoiser)
 
 
 def _has_gaps(volume: Volume) -> bool:

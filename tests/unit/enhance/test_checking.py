@@ -224,6 +224,15 @@ def test_nearly_cubic_volume_has_its_denoiser_tested(specimen):
 
 
 @pytest.mark.slow
+def test_own_network_is_tested_also_on_a_nearly_cubic_volume(specimen, tmp_path):
+    own = shutil.copytree(model_folder("vemdiffuse"), tmp_path / "own")
+    weights = load_file(own / "model.safetensors")
+    save_file({name: values / 2 for name, values in weights.items()}, own / "model.safetensors")
+    result = emdiffuse.check(specimen[:5, :64, :64], own, voxel_size=(8, 5, 5))
+    assert result.model == "own" and result.shipped.model == "vemdiffuse"
+
+
+@pytest.mark.slow
 def test_stage_tests_a_noisy_volume_as_it_is_restored(thin, tmp_path):
     noisy = thin[:3, :64, :64] + np.random.default_rng(0).normal(0, 20, (3, 64, 64))
     tifffile.imwrite(tmp_path / "a.tif", noisy.clip(1, 254).astype(np.uint8), photometric="minisblack")
