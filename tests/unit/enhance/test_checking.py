@@ -227,7 +227,7 @@ def test_nearly_cubic_volume_has_its_denoiser_tested(specimen):
 def test_own_network_is_tested_also_on_a_nearly_cubic_volume(specimen, tmp_path):
     own = shutil.copytree(model_folder("vemdiffuse"), tmp_path / "own")
     weights = load_file(own / "model.safetensors")
-    save_file({name: values / 2 for name, values in weights.items()}, own / "model.safetensors")
+    save_file({name: np.asarray(values / 2) for name, values in weights.items()}, own / "model.safetensors")
     result = emdiffuse.check(specimen[:5, :64, :64], own, voxel_size=(8, 5, 5))
     assert result.model == "own" and result.shipped.model == "vemdiffuse"
 
