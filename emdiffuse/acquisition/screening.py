@@ -192,7 +192,7 @@ def classify(
     if len(present := sorted(set(zs) - set(source.missing))) < 2:
         return OddSlices(), {}
     region = region or Region.of(source)
-    label = f"compare the slices of {source.name}"
+    label = f"comparing the slices of {source.name}"
     compare = partial(_compare, source, region, journal)
     if among:
         rows = list(compare(zs))

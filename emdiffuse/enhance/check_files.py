@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from emdiffuse.config import Restoration
@@ -13,6 +14,7 @@ from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.many_files import for_each_file, without_results
 from emdiffuse.enhance.results import source_path, stamp_picture
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED
 from emdiffuse.evaluation.provenance import check_link
 from emdiffuse.models.description import model_link
 from emdiffuse.readers import READABLE
@@ -23,6 +25,7 @@ from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import expand_wildcards
+from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import restore_from_copy, write_and_keep
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import open_volume
@@ -68,14 +71,19 @@ def check_files(
     def check_one(file: str) -> None:
         picture, json = outputs[file]
         source = tuple(files) if len(files) > 1 and not several else file
-        result = check(Restored(source, settings), second_scan or None)
+        restored = Restored(source, settings)
+        result = check(restored, second_scan or None)
         if picture.exists() and not (overwrite or names_its_input(picture)):
             set_aside(picture)
         result.save(picture)
         stamp_picture(picture, stamp(file, picture))
         if json is not None:
             write_json(json, {"program": PROGRAM, "stamp": str(stamp(file, json)), **result.as_json()})
-        report(f"{result}\nPicture: {picture}" + "\n" * several)
+        answer = str(result)
+        if restored.command:
+            answer = answer.replace(RESTORE_AS_CHECKED, f"To restore it, run: {restored.command}")
+        separator = "\n" if several else ""
+        report(f"{answer}\nPicture: {picture}{separator}")
 
     if several:
         for_each_file(files, check_one, "checked")
@@ -141,5 +149,5 @@ def check_dataset(
     else:
         logger.info("%s", result.conclusion)
         content = result.as_json()
-        result.save(picture)
+        replace(result, pixel_size=known_size(volume.voxel_size[2])).save(picture)
     write_and_keep(out, numbered("evaluation", {"made": link.model_dump(mode="json"), **names, **content}))

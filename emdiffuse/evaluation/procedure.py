@@ -24,7 +24,7 @@ from emdiffuse.models.importing import shipped_version
 from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
 from emdiffuse.restoration.planning.planner import BLENDED, CUBIC, has_wide_gaps
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.wording import distance, listed, plural
+from emdiffuse.runtime.wording import distance, in_letters, listed, plural
 from emdiffuse.stores.facts import RestoredFacts, VolumeFacts, parse_facts
 from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import read_link, read_record
@@ -349,7 +349,7 @@ def checksums(models: Sequence[CitedModel]) -> list[str]:
 
 
 def _slices(count: int) -> str:
-    return "one slice" if count == 1 else f"{count} slices"
+    return "one slice" if count == 1 else f"{in_letters(count)} slices"
 
 
 def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:

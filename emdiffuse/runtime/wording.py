@@ -10,6 +10,12 @@ def plural(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
+def in_letters(count: int) -> str:
+    """Return a count as running text has it: up to nine as a word."""
+    words = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
+    return words[count] if count < len(words) else str(count)
+
+
 def first_few(names: Sequence[object], most: int = 20) -> str:
     """Return a list of at most so many names, such as "a, b and 3 more"."""
     more = f" and {len(names) - most} more" if len(names) > most else ""

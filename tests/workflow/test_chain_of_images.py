@@ -110,7 +110,7 @@ def test_scans_are_denoised_by_a_self_supervised_model(tmp_path, specimen, comma
     report = (project.folder / "results/report.html").read_text()
     for sentence in (
         "single pixels are hidden (Noise2Void), because the",
-        "learned from noisy images alone, so there are no samples",
+        "had been trained on noisy images alone",
     ):
         assert sentence in report, sentence
 

@@ -24,7 +24,7 @@ def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
     first, second = demo(project), demo(project)
     assert first.returncode == second.returncode == 0 and not first.stderr, first.stderr
     outcomes = re.findall(r"(?m)^ *\d+:\d\d  (\w+): (.*)", first.stdout)
-    current = [(stage, "up to date") for stage in STAGES if stage not in ("Calibration", "Report")]
+    current = [(stage, "up to date") for stage in STAGES if stage not in ("Calibrate", "Report")]
     assert outcomes == [*current, ("Report", "done (1 job)")]
     assert len(first.stdout.splitlines()) == 1 + len(outcomes)
     assert ["up to date" in line for line in second.stdout.splitlines()[1:]] == [True]
@@ -35,7 +35,7 @@ def test_failures_show_their_cause_and_the_log(project):
     raw = project.editable("test.tif")
     raw.write_bytes(raw.read_bytes()[:1000])
     done = demo(project)
-    assert done.returncode == 1 and "Conversion: failed for test" in done.stdout
+    assert done.returncode == 1 and "Acquire: failed for test" in done.stdout
     assert "Report" not in done.stdout
     cause, advice = done.stderr.splitlines()
     assert "test.tif" in cause and "logs/acquire/test.log" in cause and "logs/demo.log" in advice

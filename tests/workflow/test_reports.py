@@ -15,7 +15,7 @@ def test_every_stage_was_timed(finished):
     assert rows["train"]["seconds"] == trained["seconds"]
     text = (finished.folder / "results/report.html").read_text()
     timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', text)
-    assert timed == ["Conversion", "Alignment", "Patches", "Models", "Restoration", "Evaluation"]
+    assert timed == ["Acquire", "Register", "Patches", "Train", "Restore", "Evaluate"]
 
 
 def test_tables_are_written_beside_the_report(finished):

@@ -302,7 +302,7 @@ def test_report_of_a_new_project_has_the_times_of_grouped_stages_and_names_the_m
     assert "Short jobs are grouped" in output and (tmp_path / "results/report.html").exists(), output
     files = {file.suffix: file.read_text(encoding="utf-8") for file in tmp_path.glob("results/report.*")}
     timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', files[".html"])
-    assert timed == ["Conversion", "Models", "Restoration", "Evaluation"]
+    assert timed == ["Acquire", "Train", "Restore", "Evaluate"]
     text = files[".html"].replace("results/restored/s0/restorer/", "") + files[".csv"]
     assert "restorer" not in text  # the key of the model, which scripts rely on
 

@@ -36,15 +36,15 @@ def test_template_for_volumes_runs_and_ends_with_its_results(tmp_path, specimen,
     for text in (store, "results/report.html", "emdiffuse view results/restored/cell/"):
         assert text in ending
 
-    def provenance():
-        command = ["emdiffuse", "provenance", store]
-        return subprocess.check_output(command, cwd=tmp_path, env=commands, text=True).splitlines()
+    def provenance(folder):
+        command = ["emdiffuse", "provenance", (tmp_path / store).relative_to(folder)]
+        return subprocess.check_output(command, cwd=folder, env=commands, text=True).splitlines()
 
-    lines = provenance()
+    lines = provenance(tmp_path)
     assert lines[1].startswith("The SBF-SEM stack (10 x 10 x 60 nm) was") and len(lines) < 20
     subprocess.check_output(["emdiffuse", "clean", "--yes"], cwd=tmp_path, env=commands)
     assert not list(tmp_path.glob("results/*/*.zarr"))
-    assert provenance() == lines
+    assert provenance(tmp_path.parent) == lines, "also from outside the project"
     project.config["datasets"]["kidney"] = project.config["datasets"]["liver"]
     assert {job.split()[1] for job in project.pending() - {"report"}} == {"kidney"}
 

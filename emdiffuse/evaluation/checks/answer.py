@@ -8,6 +8,9 @@ from typing import Any, Self
 
 from emdiffuse.evaluation.verdict import SHIPPED_RIVAL, Gain, against_shipped
 
+RESTORE_AS_CHECKED = "Restore it with the same options."
+"""The advice if the model helps; the command line gives the command instead."""
+
 
 class Answer(ABC):
     """The result of a check; as text, it is the answer.

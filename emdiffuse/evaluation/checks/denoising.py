@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.evaluation.checks.answer import Answer
+from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
 from emdiffuse.evaluation.checks.pictures import denoised_row, draw, position
 from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
 from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
@@ -241,14 +241,14 @@ class NoiseCheck(Answer):
         """The first sentence of the answer: whether the model helps."""
         if self.outcome in FAULTS:
             return FAULTS[self.outcome].format(model=self.model, source=self.source)
-        return conclusion(self.model, f"a Gaussian filter of {self.source}", self.comparisons)
+        return conclusion(self.model, f"a Gaussian filter on {self.source}", self.comparisons)
 
     @property
     def advice(self) -> str:
         """What to do next; the settings that a measurement favours come first."""
         if self.interpolator:
             harmful = self.outcome in ("erases", "invents", "worse")
-            return f"Restore it with {'`denoise_first: false`' if harmful else 'the same options'}."
+            return "Restore it with `denoise_first: false`." if harmful else RESTORE_AS_CHECKED
         if self._switch_to_shipped:
             return self._switch_to_shipped
         if self.outcome == "erases":
@@ -264,7 +264,7 @@ class NoiseCheck(Answer):
             command = "emdiffuse adapt" if self.adaptable else "emdiffuse init --train"
             return f"The model does not know this noise: train it on these data with `{command}`."
         if self.outcome == "better":
-            return "Restore it with the same options."
+            return RESTORE_AS_CHECKED
         if self.measurable and (reduction := self.error_reduction()) > ACCURACY:
             return f"Judge by the picture; the model lowers the error of the scan by about {reduction:.0f} %."
         return "Judge by the picture; the model gains little over the scan itself."
@@ -287,11 +287,11 @@ class NoiseCheck(Answer):
     @property
     def remarks(self) -> list[str]:
         """What was lost, what was invented, and why this model was tested."""
-        remarks = ["Lost: not measurable, because the image has hardly any fine structure beside its noise."]
+        remarks = ["The image has too little fine structure beside its noise to measure any loss."]
         if self.measurable:
             low, high = (round(100 * end) for end in self.limits)
             remarks = [
-                f"Lost: fine structure loses {percent(self.weakening)} of its contrast ({low} to {high} %). "
+                f"Fine structure loses {percent(self.weakening)} of its contrast ({low} to {high} %). "
                 f"Some loss is unavoidable; {self._gaussian} costs {percent(self.gaussian_weakening)}."
             ]
         if self.measurable and len(self.removals) > 1:
@@ -311,7 +311,7 @@ class NoiseCheck(Answer):
             )
         if self.invented is not None:
             remarks.append(
-                f"Invented: in structureless noise with the spectrum of this image, the model draws detail "
+                f"In pure noise like that of this image, the model invents detail "
                 f"with {percent(self.invented, 1)} of the contrast; up to {percent(MAX_INVENTED)} is "
                 "hardly visible."
             )

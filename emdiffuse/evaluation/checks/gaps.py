@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.checks.answer import Answer
+from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
 from emdiffuse.evaluation.checks.pictures import draw, left_out_row, side_row
 from emdiffuse.evaluation.methods import phrase
@@ -191,7 +191,7 @@ class GapCheck(Answer):
         if self.model == "linear":
             return "This model only interpolates: try `--model vemdiffuse`."
         if self.outcome == "better":
-            return "Restore it with the same options."
+            return RESTORE_AS_CHECKED
         if self.outcome == "worse" and self.over_linear.outcome == "worse":
             return f"Restore it with `--model linear`. {self.over_linear}"
         if self.over_linear.outcome == "better":

@@ -13,6 +13,7 @@ from emdiffuse.config.instruments import Instrument
 from emdiffuse.evaluation.procedure import CITATION, NAMED, Procedure, checksums, model_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains_of
+from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.models.importing import same_weights
 from emdiffuse.runtime.wording import listed
@@ -98,14 +99,20 @@ def _validation(result: dict[str, Any]) -> str | None:
     """Describe the outcome of an evaluation or a check, if it has one."""
     gains = gains_of(result)
     if result.get("kind") == "removed noise":
-        return f"The removed noise of {result['dataset']} was examined for lost structure."
-    if result.get("kind") == "left-out slices":
-        words = " and ".join(f"{gain.amount} in {gain.measure} over {gain.rival}" for gain in gains)
-        return f"On slices of {result['dataset']} that were left out, the gain was {words}."
-    words = " and ".join(f"{g.amount} {g.measure} (95 % interval {g.interval})" for g in gains if g.interval)
-    if not words:
+        return f"The noise that was removed from {result['dataset']} was examined for lost structure."
+    amounts = " and ".join(_amount(gain) for gain in gains if gain.interval)
+    if not amounts:
         return None
-    return f"With {result['truth']} as ground truth, the gain over the best classical method was {words}."
+    if result.get("kind") == "left-out slices":
+        return (
+            f"When every second slice of {result['dataset']} was left out and restored, the gain over the "
+            f"best interpolation was {amounts}."
+        )
+    return f"With {result['truth']} as ground truth, the gain over the best classical method was {amounts}."
+
+
+def _amount(gain: Gain) -> str:
+    return f"{gain.amount} in {gain.measure} (95 % interval {gain.interval})"
 
 
 def references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[str, str, str]]:

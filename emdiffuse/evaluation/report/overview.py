@@ -11,6 +11,7 @@ from emdiffuse.evaluation.report.captions import nature, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_beside
 from emdiffuse.evaluation.report.verdicts import gains_of, verdict_of, warning_of
 from emdiffuse.evaluation.verdict import Gain, overall, percent
+from emdiffuse.runtime.wording import in_letters
 
 
 class Finding(NamedTuple):
@@ -34,7 +35,7 @@ AGAINST_TRUTH = {
     ),
     "equal": Finding("equals", "equal", "the ground truth"),
     "unknown": Finding("has", "have", "too little data for a verdict"),
-    "unmeasured": Finding("is", "are", "finished but not scored against a ground truth"),
+    "unmeasured": Finding("has", "have", "not been compared with a ground truth"),
 }
 ON_LEFT_OUT_SLICES = {
     "better": "better than interpolation",
@@ -85,15 +86,17 @@ def summary(rows: list[dict[str, Any]]) -> str:
     if not rows:
         return "There are no restorations to report."
     counts = Counter(map(_finding, rows))
+    total = in_letters(len(rows))
     if len(counts) == 1:
         (finding,) = counts
-        subject = {1: "The restoration", 2: "Both restorations"}.get(
-            len(rows), f"All {len(rows)} restorations"
-        )
+        subjects = {1: "The restoration", 2: "Both restorations"}
+        subject = subjects.get(len(rows), f"All {total} restorations")
         sentence = f"{subject} {finding.of(len(rows))}."
     else:
-        *others, last = [f"{count} {finding.of(count)}" for finding, count in counts.most_common()]
-        sentence = f"Of {len(rows)} restorations, {', '.join(others)}, and {last}."
+        *others, last = [
+            f"{in_letters(count)} {finding.of(count)}" for finding, count in counts.most_common()
+        ]
+        sentence = f"Of the {total} restorations, {', '.join(others)}, and {last}."
     return " ".join([sentence, *_training_summary(rows)])
 
 

@@ -41,6 +41,7 @@ from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import denoising_of
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.facts import RestoredFacts
+from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.volume import Volume, open_volume
 
 QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
@@ -83,6 +84,20 @@ class View:
     def voxel(self) -> float:
         """Side of a restored pixel, in nm."""
         return self.volumes["restored"].voxel_size[2]
+
+    @property
+    def pixel_size(self) -> float | None:
+        """The same, or None if the raw data did not state it."""
+        is_known = known_size(self.volumes["input"].voxel_size[2]) is not None
+        return self.voxel if is_known else None
+
+    def position(self, axis: int, index: int) -> str:
+        """Return where a plane of the result lies."""
+        if self.images:
+            return f"image {index + 1} of {self.grid.length}"
+        if self.pixel_size is None:
+            return f"{'zyx'[axis]} = {index}"
+        return f"{'zyx'[axis]} = {index * self.volumes['restored'].voxel_size[axis]:.4g} nm"
 
     @property
     def baseline(self) -> str:
@@ -207,7 +222,7 @@ def side_by_side(view: View, names: Sequence[str], budget: int) -> dict[str, Any
     """Return pictures of some methods, in the plane that changes most: xz if gaps were filled, else xy."""
     axis = 0 if view.images else 1
     planes = [to_gray(view.plane(name, axis), *view.contrast) for name in names]
-    bar = scale_bar(len(view.box[2]), view.voxel)
+    bar = scale_bar(len(view.box[2]), view.pixel_size)
     pictures = dict(zip(names, encode(planes, budget), strict=True))
     return {"pictures": pictures, "plane": ("xy", "xz")[axis], "bar": bar}
 
@@ -237,7 +252,7 @@ def panels(
         kind: str, position: str, cells: dict[str, NDArray[np.float32]], black: float, white: float
     ) -> None:
         height, width = next(iter(cells.values())).shape
-        bar = scale_bar(width, view.voxel)
+        bar = scale_bar(width, view.pixel_size)
         rows.append(
             {"kind": kind, "at": position, "bar": bar, "wide": width >= 2 * height, "cells": list(cells)}
         )
@@ -245,7 +260,7 @@ def panels(
 
     for axis, plane in enumerate(["xy"] if view.images else ["xy", "xz", "yz"]):
         cells = {name: view.plane(name, axis) for name in names}
-        position = f"{'zyx'[axis]} = {view.middle[axis] * view.voxel:.4g} nm"
+        position = view.position(axis, view.middle[axis])
         add(plane, position, cells, *view.contrast)
         if axis == 0 and (marked := versions["empty"]) is not None:
             add("empty", position, {"restored": marked}, *view.contrast)
@@ -307,7 +322,7 @@ def picture_bytes(picture: str) -> int:
     return len(picture) * 3 // 4
 
 
-def scale_bar(pixels: int, voxel: float) -> dict[str, Any]:
+def scale_bar(pixels: int, pixel_size: float | None) -> dict[str, Any]:
     """Return the scale bar of an image for the template: its width in percent, and its label."""
-    fraction, text = figures.scale_bar(pixels, voxel)
+    fraction, text = figures.scale_bar(pixels, pixel_size)
     return {"percent": round(100 * fraction, 3), "text": text}

@@ -58,11 +58,11 @@ def _listing(names: list[str]) -> str:
 def _preparation(config: Config, results: Path) -> Work:
     truths = filter(None, (item.second_scan or config.truth(item) for item in config.restorations))
     for name in dict.fromkeys([*datasets_of(config), *truths]):
-        yield "Conversion", "Converted the raw data in {} to OME-Zarr.", _short(raw_source(config, name))
+        yield "Acquire", "Converted the raw data in {} to OME-Zarr.", _short(raw_source(config, name))
         if config.datasets[name].keep_every:
-            yield "Conversion", "Simulated anisotropic slices for {}.", name
+            yield "Acquire", "Simulated anisotropic slices for {}.", name
         elif config.datasets[name].degrade:
-            yield "Conversion", "Simulated noisy or coarse scans for {}.", name
+            yield "Acquire", "Simulated noisy or coarse scans for {}.", name
         store = layout.registered(results, name)
         if not (store / "zarr.json").exists():
             store = layout.kept_metadata(results, store)
@@ -79,23 +79,23 @@ def _short(source: str) -> str:
 def _alignment(name: str, facts: dict[str, Any]) -> Work:
     """Yield what became of a registered dataset; separate images need no alignment."""
     if facts.get("kind") == "pairs":
-        yield "Alignment", "Registered the image pairs of {}.", name
+        yield "Register", "Registered the image pairs of {}.", name
     elif facts.get("slices_moved"):
-        yield "Alignment", "Aligned the slices of {}.", name
+        yield "Register", "Aligned the slices of {}.", name
     elif facts.get("kind") != "images":
-        yield "Alignment", "Checked the alignment of {}, and moved no slice.", name
+        yield "Register", "Checked the alignment of {}, and moved no slice.", name
 
 
 def _models(config: Config) -> Work:
     for name in models_of(config):
         model = config.models[name]
         if model.weights:
-            yield "Models", "Loaded {}.", model_name(config, name)
+            yield "Train", "Loaded {}.", model_name(config, name)
             continue
         side, start = model.patches.size, model.training.init_from
         for dataset in model.datasets:
             yield "Patches", f"Cut training patches of {side} x {side} pixels from {{}}.", dataset
-        yield "Models", "Fine-tuned {}." if start else "Trained {} from scratch.", name
+        yield "Train", "Fine-tuned {}." if start else "Trained {} from scratch.", name
 
 
 def _restorations(config: Config) -> Work:
@@ -104,14 +104,14 @@ def _restorations(config: Config) -> Work:
         action = "Enlarged" if task.scale > 1 else "Denoised"
         if task.volumetric:
             action = "Filled the gaps of"
-        yield "Restoration", f"{action} {{}}.", item.dataset
+        yield "Restore", f"{action} {{}}.", item.dataset
         if item.calibration:
             names = f"{item.dataset} on {item.calibration.dataset}"
-            yield "Calibration", "Calibrated the uncertainty of {}.", names
+            yield "Calibrate", "Calibrated the uncertainty of {}.", names
         if config.truth(item):
-            yield "Evaluation", "Scored {} against the ground truth, beside classical methods.", item.dataset
+            yield "Evaluate", "Scored {} against the ground truth, beside classical methods.", item.dataset
         elif config.is_checked(item):
-            yield "Evaluation", "Checked the result for {} without ground truth.", item.dataset
+            yield "Evaluate", "Checked the result for {} without ground truth.", item.dataset
 
 
 def stage_times(results: Path, names: set[str], training: dict[str, float]) -> list[dict[str, Any]]:

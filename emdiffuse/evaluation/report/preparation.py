@@ -20,7 +20,7 @@ from emdiffuse.runtime.progress import duration
 
 LISTED = 12
 """Maximum number of datasets whose alignment is shown."""
-WORDS = ("dataset", "conclusion", "reason")
+WORDS = ("dataset", "conclusion", "reason", "program", "made", "registered")
 """Keys of the quality of an alignment that are not listed among its numbers."""
 
 
@@ -38,7 +38,7 @@ def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
             "name": name,
             "nature": nature(config, [name]),
             "conclusion": quality.get("conclusion"),
-            "numbers": {key: value for key, value in flatten(quality).items() if key not in WORDS},
+            "numbers": flatten({key: value for key, value in quality.items() if key not in WORDS}),
             "image": _embedded(layout.alignment_quality(results, name).with_suffix(".png")),
             "fields": field_rows(quality.get("fields", [])),
         }

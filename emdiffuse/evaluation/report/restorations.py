@@ -32,10 +32,10 @@ from emdiffuse.evaluation.report.shipped import gain_of
 from emdiffuse.evaluation.report.tables import metric_table, with_others
 from emdiffuse.evaluation.report.verdicts import check_section, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import viewer
-from emdiffuse.evaluation.verdict import Gain
+from emdiffuse.evaluation.verdict import Gain, capitalized, percent
 from emdiffuse.imaging import figures
 from emdiffuse.restoration.planning.planner import CUBIC, has_wide_gaps
-from emdiffuse.runtime.wording import plural
+from emdiffuse.runtime.wording import distance, plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
 from emdiffuse.stores.volume import open_volume
 
@@ -165,7 +165,6 @@ def _details(
         "steps": _decided_steps(item, results),
         "card": pictures.card(view, section.get("evaluation")),
         "sentences": _sentences(config, item, view) + sentence(facts, view.images),
-        "estimator": result.get("estimator") or facts.estimator,
         "reliability": trust_section(result, facts.reliability, unit, facts.calibration),
         "provenance": shortened(facts.made, weights).describe() if facts.made else "",
         "panels": rows,
@@ -177,9 +176,12 @@ def _details(
 
 
 def _decided_steps(item: Restoration, results: Path) -> tuple[str, ...]:
-    """Return the steps that the workflow has decided on, in words."""
+    """Return the steps that the workflow has decided on, as sentences without their numbers."""
     path = layout.decision(results, item.dataset, item.label)
-    return read_decision(path).steps if item.decide and path.exists() else ()
+    if not (item.decide and path.exists()):
+        return ()
+    steps = (line.partition(". ")[2].replace("`", "") for line in read_decision(path).steps)
+    return tuple(f"{capitalized(step)}." for step in steps)
 
 
 def _sentences(config: Config, item: Restoration, view: View) -> list[str]:
@@ -188,18 +190,19 @@ def _sentences(config: Config, item: Restoration, view: View) -> list[str]:
     truth = config.truth(item)
     source = view.volumes["input"]
     name = model_name(config, item.model) if model.weights else item.model
-    means = f"the model {name} (task {model.task}), {model_origin(model)}"
+    means = f"the model {name}, {model_origin(model)}"
     (depth, _, lateral) = source.voxel_size
     unseen = _unseen(item, model)
     if isinstance(view.grid, ImageStack):
-        done = f"({plural(view.grid.length, 'image')} with pixels of {lateral:.4g} nm) was restored"
+        pixels = f" with {lateral:.4g} nm pixels" if view.pixel_size else ""
+        done = f"({plural(view.grid.length, 'image')}{pixels}) was restored"
         clean = "the clean images of these pairs" if truth == item.dataset else truth
         compared = f"The images are compared with {clean}{unseen}."
     else:
-        done = (
-            f"({view.grid.slices} slices {depth:.4g} nm apart) was restored to {view.grid.length} slices "
-            f"{lateral:.4g} nm apart"
-        )
+        spacing = distance(depth / lateral, view.pixel_size)
+        new_spacing = f", {lateral:.4g} nm apart," if view.pixel_size else ""
+        done = f"({view.grid.slices} slices, {spacing} apart) was restored to {view.grid.length} slices"
+        done += new_spacing
         if view.facts.estimator == CUBIC and not has_wide_gaps(view.grid):
             means = "cubic interpolation"
         compared = (
@@ -220,7 +223,8 @@ def _real_slices(item: Restoration, view: View) -> Iterator[str]:
             "the gaps were filled, and interpolated, between the restored slices."
         )
     if step := view.facts.denoising:
-        yield f"The model {step.model} first denoised {step.slices} of its slices."
+        share = "all" if step.slices == view.grid.slices else step.slices
+        yield f"Before that, {step.model} denoised {share} of its slices."
     if item.real_slices or (step and step.replaced) or view.grid.real(0) is None:
         return
     if item.sampler.even:
@@ -246,7 +250,7 @@ def model_origin(model: Model) -> str:
     if model.weights == "linear":
         return "which only interpolates"
     if unversioned(model.weights) in SHIPPED:
-        return "which is shipped with emdiffuse (its card lists the training data)"
+        return "which comes with emdiffuse"
     if model.weights is not None:
         return f"whose weights were read from {Path(model.weights).name} (training data unknown)"
     return f"trained on {' and '.join(model.datasets)}"
@@ -261,19 +265,19 @@ def _unseen(item: Restoration, model: Model) -> str:
 
 
 def sentence(restored: RestoredFacts, images: bool) -> list[str]:
-    """Return a sentence on the share of empty regions, how they were detected, and what became of them."""
+    """Return a sentence on the share of empty regions, and what became of them."""
     facts = restored.empty
     if facts is None or not facts.share:
         return []
     if restored.sampler is None or restored.sampler.empty != "mark":
         fallback = "averaged" if images else "interpolated"
-        treatment = f"Nothing was generated there; the input is {fallback}."
+        treatment = f"Nothing was generated there; the input was {fallback}."
     else:
-        treatment = "It is restored like the rest; any detail there is not to be trusted."
+        treatment = "They were restored like the rest, so do not trust any detail there."
+    share = percent(facts.share, 1) if facts.share >= 0.001 else "less than 0.1 %"
     return [
-        f"{max(facts.share, 0.0001):.2%} of the restoration is empty: no contrast above "
-        f"{facts.contrast / 2:.1%} of the intensity range and {facts.noisy:g} times the noise. "
-        f"{treatment} The layer '{EMPTY_LAYER}' marks it."
+        f"Empty regions, such as resin, make up {share} of the result, and are marked in its layer "
+        f"'{EMPTY_LAYER}'. {treatment}"
     ]
 
 

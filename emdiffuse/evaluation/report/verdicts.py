@@ -8,6 +8,7 @@ from typing import Any
 import imagecodecs
 
 from emdiffuse.compat.checks import WORSE_THAN_GAUSSIAN
+from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED
 from emdiffuse.evaluation.methods import label, phrase
 from emdiffuse.evaluation.report.pictures import data_uri
 from emdiffuse.evaluation.verdict import (
@@ -93,7 +94,7 @@ def check_section(check: dict[str, Any], picture: Path, row: dict[str, Any]) -> 
     contradicts = pictured is not None and pictured != overall(gains)
     sentences = [first, *map(str, gains), check["sentence"], *check["remarks"]]
     advice = check.get("advice", "")
-    if not row["shipped"] and "with the same options" not in advice:  # the workflow has already done that
+    if not row["shipped"] and advice != RESTORE_AS_CHECKED:  # the workflow has already done that
         sentences.append(respell(advice, _as_key))
     return {
         "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],

@@ -71,7 +71,7 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         "shape": [len(extent) for extent in region],
         "start": [position - extent.start for position, extent in zip(view.middle, region, strict=True)],
         "origin": [extent.start for extent in region],
-        "voxel": view.voxel,
+        "voxel": view.pixel_size,
         "contrast": view.contrast,
         "white": white,
         "error": error,
@@ -161,7 +161,6 @@ def _error(picture: str, original: NDArray[np.uint8]) -> float:
 def _titles(view: View, slices: range) -> list[str]:
     """Return a title for each slice."""
     if view.images:
-        return [f"image {z + 1} of {view.grid.length}" for z in slices]
-    spacing = view.volumes["restored"].voxel_size[0]
+        return [view.position(0, z) for z in slices]
     kinds = ["generated" if view.grid.real(z) is None else "real" for z in slices]
-    return [f"z = {z * spacing:.4g} nm, {kind} slice" for z, kind in zip(slices, kinds, strict=True)]
+    return [f"{view.position(0, z)}, {kind} slice" for z, kind in zip(slices, kinds, strict=True)]

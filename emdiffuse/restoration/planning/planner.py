@@ -49,6 +49,7 @@ from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
 from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
+from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
 from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.outputs import require_apart, require_free
@@ -59,7 +60,7 @@ from emdiffuse.stores.array import CHUNK, SHARD, Array
 from emdiffuse.stores.cached import CachedArray
 from emdiffuse.stores.context import require_neighbours
 from emdiffuse.stores.facts import Denoising, RealSlices, RestoredFacts, require_made
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
+from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.version import __version__
@@ -141,7 +142,7 @@ def prepare(
             )
         grid = slice_grid(volume)
         cubic = is_nearly_cubic(volume, description, settings.sampler, denoiser)
-        _check_gaps(grid, dataset, model, description, cubic)
+        _check_gaps(grid, volume, description, cubic)
     size = volume.voxel_size[2] / description.scale
     if volume.voxel_size[2] != UNKNOWN_PIXEL and (warning := description.pixel_size_warning(size)):
         logger.warning("%s: %s", dataset, warning)
@@ -352,24 +353,20 @@ def has_wide_gaps(grid: SliceGrid | ImageStack) -> bool:
     return any(grid.width(gap) >= MINIMUM_FACTOR for gap in range(grid.gaps))
 
 
-def _check_gaps(grid: SliceGrid, dataset: Path, model: Path, description: Description, cubic: bool) -> None:
+def _check_gaps(grid: SliceGrid, volume: Volume, description: Description, cubic: bool) -> None:
     """Warn about gaps that the model was not trained for, and missing slices that cannot be restored."""
-    widths = {grid.width(gap) for gap in range(grid.gaps) if grid.generated(gap)}
-    untrained = sorted(width for width in widths if not description.trained_for(width))
+    filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
+    untrained = [gap for gap in filled if not description.trained_for(grid.width(gap))]
     if cubic or description.helps_in_narrow_gaps:
-        untrained = [width for width in untrained if width >= MINIMUM_FACTOR]
+        untrained = [gap for gap in untrained if grid.width(gap) >= MINIMUM_FACTOR]
     if untrained:
-        factors = ", ".join(f"{float(width):.3g}" for width in untrained[:5])
-        trained = " to ".join(map(str, sorted({min(description.factors), max(description.factors)})))
-        logger.warning(
-            "%s: its slices are %s pixels apart, but the model was trained for %s, so it may gain less",
-            dataset, factors, trained,
-        )  # fmt: skip
+        pixel_size = known_size(volume.voxel_size[2])
+        finding = describe_untrained_gaps(grid, untrained, description.factors, pixel_size)
+        logger.warning("%s: %s", volume.path, finding)
     if kept := sorted(set(grid.missing) & set(grid.good)):
         logger.warning(
-            "%s: %s cannot be filled in at an end of the volume, with a real slice on one side only, which "
-            "is copied instead",
-            dataset,
+            "%s: %s cannot be filled in at an end of the volume, so the nearest good slice is copied",
+            volume.path,
             in_words(kept),
         )
 

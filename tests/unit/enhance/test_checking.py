@@ -199,7 +199,7 @@ def test_check_shows_what_was_removed_from_an_image(specimen, tmp_path):
     tifffile.imwrite(tmp_path / "scan.tif", np.clip(scan, 0, 255).astype(np.uint8))
     result = CliRunner().invoke(app, ["check", str(tmp_path / "scan.tif")])
     assert result.exit_code == 0, result.output
-    assert re.search(r"^emdiffuse-n is .* a Gaussian filter of scan.tif", result.stdout, re.MULTILINE)
+    assert re.search(r"^emdiffuse-n is .* a Gaussian filter on scan.tif", result.stdout, re.MULTILINE)
     assert (tmp_path / "scan.check.png").stat().st_size > 10_000
 
 

@@ -35,7 +35,7 @@ def test_paragraph_gives_the_steps_in_their_order_and_the_checksums_last():
         "The SBF-SEM stack (10 x 10 x 70 nm) was aligned, denoised (emdiffuse-n@7) and reconstructed to "
         "isotropic 10 nm voxels by a neural network (vemdiffuse@5), using emdiffuse 0.2.0, "
     )
-    assert "moved 9 slices by up to 42 nm" in paragraph
+    assert "moved nine slices by up to 42 nm" in paragraph
     assert paragraph.endswith("aaaaaaaaaaaa (emdiffuse-n@7) and bbbbbbbbbbbb (vemdiffuse@5).")
     assert paragraph.isascii() and ";" not in paragraph
 

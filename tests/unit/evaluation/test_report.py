@@ -93,7 +93,7 @@ def test_panels_hold_the_planes_unflipped_at_the_stated_contrast(made):
 def test_report_text_is_correct_and_escaped(made):
     _, _, text = made
     assert "<h1>Ramps &amp; &lt;steps&gt;</h1>" in text
-    assert "6 slices 40 nm apart) was restored to 21 slices 10 nm apart by the model net" in text
+    assert "6 slices, 40 nm apart) was restored to 21 slices, 10 nm apart, by the model net" in text
     assert "better than the best classical method in SSIM" in text
     assert '<span class="outcome better">Better in SSIM, no clear difference in PSNR</span>' in text
     assert "mean of 4 samples of 4 network evaluations" in text
@@ -458,9 +458,8 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     assert rows[1]["outcome"] == "better" and rows[1]["done"] == "gaps between slices filled"
     assert rows[1]["trust"] == "Calibrated 90 % intervals, which contain only 80.0 % of the true values"
     assert summary(rows) == (
-        "Of 2 restorations, 1 is finished but not scored against a ground truth, and 1 is better than the "
-        "best "
-        "classical method."
+        "Of the two restorations, one has not been compared with a ground truth, and one is better "
+        "than the best classical method."
     )
     tests = [
         {"kind": "left-out slices", "verdict": "worse", "gain": -0.42, "interval": [-0.6, -0.2]},
@@ -475,7 +474,7 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     ]
     assert rows[0]["gains"][0].amount == "-0.42 dB" and rows[0]["gains"][0].interval == "-0.60 to -0.20"
     assert summary(rows[:1]) == "The restoration predicts left-out slices worse than interpolation."
-    assert summary(rows[1:2] * 3) == "All 3 restorations show no fault in a check of the removed noise."
+    assert summary(rows[1:2] * 3) == "All three restorations show no fault in a check of the removed noise."
 
 
 @pytest.mark.parametrize(("gain", "listed", "successes"), [(0.0, 2, 1), (0.0, 1, 1), (0.3, 2, 2)])
@@ -487,7 +486,7 @@ def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
     over_shipped = {"net": Gain("PSNR", "the shipped model", gain, gain, gain)}
     rows = [overview_row(config, item, better, over_shipped.get(item.model)) for item in config.restorations]
     assert summary(rows).startswith("Both restorations are better") == (successes == 2)
-    assert ("1 is identical" in summary(rows)) == (successes < listed)
+    assert ("one is identical" in summary(rows)) == (successes < listed)
 
 
 def test_pictures_say_what_is_simulated(tmp_path):
@@ -553,10 +552,10 @@ def opening_pictures(text: str) -> dict[str, np.ndarray]:
 def test_pipeline_lists_the_stages_with_the_times_that_are_known(made):
     pattern = r'\d\. (\w+)</th><td class="work">([^<]+)</td>\s*<td>([^<]+)</td>'
     rows = {stage: (work, time) for stage, work, time in re.findall(pattern, made[2])}
-    assert list(rows) == ["Conversion", "Alignment", "Patches", "Models", "Restoration", "Evaluation"]
-    assert "a.tif" in rows["Conversion"][0] and "b.tif" in rows["Conversion"][0]
-    assert "moved no slice" in rows["Alignment"][0] and "net from scratch" in rows["Models"][0]
-    assert (rows["Restoration"][1], rows["Conversion"][1]) == ("1:01", "not recorded")
+    assert list(rows) == ["Acquire", "Register", "Patches", "Train", "Restore", "Evaluate"]
+    assert "a.tif" in rows["Acquire"][0] and "b.tif" in rows["Acquire"][0]
+    assert "moved no slice" in rows["Register"][0] and "net from scratch" in rows["Train"][0]
+    assert (rows["Restore"][1], rows["Acquire"][1]) == ("1:01", "not recorded")
 
 
 def test_samples_come_with_their_caveats(tmp_path):
@@ -609,4 +608,4 @@ def test_training_data_are_reported_when_known():
     given = Model.model_validate({"task": "emdiffuse-n", "weights": "old/20_Network_ema.pth"})
     assert model_origin(given).startswith("whose weights were read from 20_Network_ema.pth")
     shipped = Model.model_validate({"task": "emdiffuse-n", "weights": "emdiffuse-n"})
-    assert model_origin(shipped) == "which is shipped with emdiffuse (its card lists the training data)"
+    assert model_origin(shipped) == "which comes with emdiffuse"

@@ -58,7 +58,7 @@ def test_details_are_folded_and_warnings_and_models_are_named(browser, tmp_path)
         "check": True,
     }
     text = report(tmp_path, config)
-    assert "1 has a warning about the denoising" in text
+    assert "one has a warning about the denoising" in text
     with opened(browser, tmp_path / "report.html", 1280) as page:
         named = page.locator(".gallery, .overview, details.restoration > summary").all_inner_texts()
         assert all("emdiffuse-n" in text and "restorer" not in text for text in named)

@@ -329,5 +329,6 @@ def test_isotropic_volume_is_restored_where_slices_are_missing(specimen, small_m
     restored = volumes(plan)[0]
     made = [z for z in range(12) if not np.array_equal(restored[z], values[z])]
     assert made == [6, 7]
-    assert "slice 0 cannot be filled in" in caplog.text and "3 pixels apart, but" in caplog.text
+    assert "slice 0 cannot be filled in" in caplog.text
+    assert "without slices 6-7, one gap is 30 nm wide, but" in caplog.text
     assert ",)" not in caplog.text

@@ -93,11 +93,15 @@ function start(viewer) {
     if (request !== latestRequest) return;
     const sides = [{ name: left.value, values: first }, { name: right.value, values: second }];
     const position = at();
-    const nanometers = (axis) => `${"zyx"[axis]} = ${Number(((position[axis] + data.origin[axis]) * data.voxel).toPrecision(4))} nm`;
+    const coordinate = (axis) => {
+      const index = position[axis] + data.origin[axis];
+      const length = data.voxel ? `${Number((index * data.voxel).toPrecision(4))} nm` : index;
+      return `${"zyx"[axis]} = ${length}`;
+    };
     for (const view of views) {
       paint(view, sides, truth, uncertainty);
       const plane = view.frame.dataset.plane;
-      const where = view.cut === 0 ? data.slices[position[0]] : nanometers(view.cut);
+      const where = view.cut === 0 ? data.slices[position[0]] : coordinate(view.cut);
       view.canvas.setAttribute("aria-label", `${plane} plane, ${where}: ${label(left)} left of the boundary, ${label(right)} right of it`);
     }
     ["--z", "--y", "--x"].forEach((name, i) => viewer.style.setProperty(name, `${(100 * (position[i] + 0.5)) / data.shape[i]}%`));
@@ -106,9 +110,9 @@ function start(viewer) {
     find(".tag.second").textContent = label(right);
     const index = position.reduce((sum, value, i) => sum + value * strides[i], 0);
     const values = sides.map((side, i) => `${label([left, right][i])} ${Number(side.values[index].toPrecision(4))}`);
-    const where = data.volume ? [data.slices[position[0]], nanometers(1), nanometers(2), ...values] : [data.slices[position[0]]];
+    const where = data.volume ? [data.slices[position[0]], coordinate(1), coordinate(2), ...values] : [data.slices[position[0]]];
     find("output").textContent = where.join(" · ");
-    axes.forEach((axis, i) => axis?.setAttribute("aria-valuetext", i ? nanometers(i) : data.slices[position[0]]));
+    axes.forEach((axis, i) => axis?.setAttribute("aria-valuetext", i ? coordinate(i) : data.slices[position[0]]));
     cut.setAttribute("aria-valuetext", `${cut.value} % of the width shows ${label(left)}`);
     if (legend) {
       legend.hidden = !kind;

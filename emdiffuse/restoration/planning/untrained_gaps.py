@@ -1,0 +1,37 @@
+"""Word the warning about gaps that are wider or narrower than those that a model was trained for."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.runtime.wording import distance
+
+
+def describe_untrained_gaps(
+    grid: SliceGrid, gaps: Sequence[int], factors: Sequence[float], pixel_size: float | None
+) -> str:
+    """Say how wide some `gaps` are and why, beside the `factors` for which the model was trained."""
+    widths = _span([float(grid.width(gap)) for gap in gaps], pixel_size)
+    left_out = [z for gap in gaps for z in range(grid.good[gap] + 1, grid.good[gap + 1])]
+    finding = f"one gap is {widths} wide" if len(gaps) == 1 else f"{len(gaps)} gaps are {widths} wide"
+    all_lack_slices = all(grid.good[gap + 1] - grid.good[gap] > 1 for gap in gaps)
+    if all_lack_slices:
+        finding = f"without {in_words(left_out)}, {finding}"
+    elif len(gaps) == grid.gaps:
+        finding = f"the slices are {widths} apart"
+
+    trained = _span(factors, pixel_size)
+    if pixel_size:
+        trained += " at this pixel size"
+    return f"{finding}, but the model was trained for {trained}, so it may gain less"
+
+
+def _span(pixels: Sequence[float], pixel_size: float | None) -> str:
+    """Return the range of some distances, such as "20 to 120 nm"."""
+    shortest = distance(min(pixels), pixel_size)
+    longest = distance(max(pixels), pixel_size)
+    if shortest == longest:
+        return longest
+    return f"{shortest.split()[0]} to {longest}"
