@@ -7,6 +7,7 @@ into file headers.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -252,8 +253,8 @@ class Procedure:
         if estimator.startswith(("one sample", "first of")):
             yield f"The result is a single diffusion sample{self._sampling()}."
             return
-        if estimator.startswith(f"mean of {sampler.samples} samples"):
-            yield f"The result is the mean of {sampler.samples} diffusion samples{self._sampling()}."
+        if averaged := re.match(r"mean of (\d+) samples", estimator):
+            yield f"The result is the mean of {averaged[1]} diffusion samples{self._sampling()}."
         elif "posterior mean" in estimator:
             yield "The network predicted the expected intensity (the posterior mean) in a single pass."
         if sampler.ensemble > 1:

@@ -96,7 +96,7 @@ def test_report_text_is_correct_and_escaped(made):
     assert "6 slices, 40 nm apart) was restored to 21 slices, 10 nm apart, by the model net" in text
     assert "better than the best classical method in SSIM" in text
     assert '<span class="outcome better">Better in SSIM, no clear difference in PSNR</span>' in text
-    assert "mean of 4 samples of 4 network evaluations" in text
+    assert "the mean of 4 diffusion samples" in text
     assert "The slices are aligned." in text
     assert "100 steps, on cpu" in text
     assert "10.1038/s41467-024-49125-z" in text
