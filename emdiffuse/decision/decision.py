@@ -178,7 +178,7 @@ def _denoise_before_filling(
     mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
     if sampler.denoise_first or mainly_denoises:
         return Denoise(denoiser, "all", neighbours)
-    if filler.denoises_gradually:
+    if filler.corrections.denoises_gradually:
         return Denoise(denoiser, "noisy", neighbours)
 
     # Earlier models go by the noise of the whole volume.

@@ -23,6 +23,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, JsonValue, model_validator
 
+from emdiffuse.compat.revisions import Corrections, corrections_of
 from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.shipped import SHIPPED, model_file, shipped_model_for
@@ -188,23 +189,23 @@ class Description(Record):
         return self.task == "emdiffuse-n" and self.native and not self.context
 
     @property
-    def denoises_gradually(self) -> bool:
-        """Whether each slice's own noise decides how much of its denoising enters the result."""
-        return self.revision >= 2
+    def corrections(self) -> Corrections:
+        """The corrections around the network, which depend on the `revision`."""
+        return corrections_of(self.revision)
 
     @property
     def keeps_surfaces(self) -> bool:
         """Whether the network is kept from evening out a large structure; see `corrections.surfaces`."""
-        return self.revision >= 2 and self.corrects_slices
+        return self.corrections.keeps_surfaces and self.corrects_slices
 
     @property
     def marks_filled_in(self) -> bool:
         """Whether the map is higher where damage was filled in; see `corrections.filled_in`."""
-        return self.revision >= 2 and self.fills_gaps
+        return self.corrections.marks_filled_in and self.fills_gaps
 
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
         """Return whether the result follows thick slices less, the noisier they are."""
-        return self.corrects_slices or (denoising_step and self.denoises_gradually)
+        return self.corrects_slices or (denoising_step and self.corrections.denoises_gradually)
 
     def only_interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
         """Return whether the network has no part in filling the gaps."""

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.model_versions import announce, version_used
+from emdiffuse.compat.trainings import links_as_begun
 from emdiffuse.compat.unrecorded import start_of_checkpoint
 from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS
@@ -62,10 +63,7 @@ def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str,
 
 
 def round_links(model: Model, name: str, patches: Link, experiment: Path) -> list[Link]:
-    """Return the provenance of the training in a folder after each of its rounds; see `training.rounds`.
-
-    Earlier versions hashed the keys of `ROUNDING`. What they began keeps the values that it recorded.
-    """
+    """Return the provenance of the training in a folder after each of its rounds; see `training.rounds`."""
     extra = model.training.rounds[1:]
     sections = [model.training.but(extra_steps=extra[:n]) for n in range(len(extra) + 1)]
 
@@ -73,17 +71,19 @@ def round_links(model: Model, name: str, patches: Link, experiment: Path) -> lis
         models = (model.but(training=training) for training in sections)
         return [training_link(shorter, name, patches, rounding) for shorter in models]
 
-    for recorded in _recorded_links(experiment):
-        earlier = links(recorded.settings)
-        if recorded.hash in _hashes(earlier):
-            return earlier
+    begun = links_as_begun(links, _recorded_links(experiment))
+    if begun is not None:
+        return begun
+
+    # The first versions left only a state, whose hash covers the keys of `ROUNDING` as they are set.
     current = links()
     earlier = links(model.model_dump(mode="json"))
     run = experiment / "run"
-    unrecorded = earlier != current and not (run / SETTINGS_FILE).exists()  # as the first versions left it
-    return (
-        earlier if unrecorded and checkpoints.identity_of(run / "state.pt") in _hashes(earlier) else current
-    )
+    if earlier == current or (run / SETTINGS_FILE).exists():
+        return current
+    if checkpoints.identity_of(run / "state.pt") in _hashes(earlier):
+        return earlier
+    return current
 
 
 def _hashes(links: list[Link]) -> list[str]:

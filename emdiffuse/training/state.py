@@ -17,6 +17,7 @@ from typing import Any, Literal
 import torch
 from torch import nn
 
+from emdiffuse.compat.trainings import current_state
 from emdiffuse.config import Model
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.registry import PLUGIN, import_plugins
@@ -50,7 +51,7 @@ from emdiffuse.training.blind_spot import blind_spot_of, residual_scale, self_su
 from emdiffuse.training.examples.gaps import NARROWING
 from emdiffuse.training.optimizers import new_optimizer
 
-PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history")
+PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history", "round_starts", "revision")
 STATEFUL = ("network", "average", "optimizer", "scaler")
 
 
@@ -224,7 +225,7 @@ def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:
 
 def save(run: Path, identity: str, state: TrainingState) -> None:
     """Save everything needed to resume."""
-    content = {name: getattr(state, name) for name in (*PROGRESS_FIELDS, "round_starts", "revision")}
+    content = {name: getattr(state, name) for name in PROGRESS_FIELDS}
     parts = {name: getattr(state, name).state_dict() for name in STATEFUL}
     checkpoints.write(run / "state.pt", numbered("training", {"identity": identity, **content, **parts}))
 
@@ -235,7 +236,7 @@ def resume(run: Path, identity: str, state: TrainingState) -> None:
     saved = checkpoints.read(path, identity)
     if saved is None:
         return
-    saved = migrate("training", saved, path)
+    saved = current_state(migrate("training", saved, path))
     remedy = "restore the file from a backup, or delete it to train from the beginning"
     if missing := [name for name in (*STATEFUL, *PROGRESS_FIELDS) if name not in saved]:
         raise StoreError(f"{path}: this saved training lacks {', '.join(missing)}; {remedy}", path)
@@ -250,6 +251,4 @@ def resume(run: Path, identity: str, state: TrainingState) -> None:
             ) from None
     for name in PROGRESS_FIELDS:
         setattr(state, name, saved[name])
-    state.round_starts = saved.get("round_starts", state.round_starts)  # earlier versions had one round
-    state.revision = saved.get("revision", 0)
     logger.info("the training resumes from step %d", state.step)

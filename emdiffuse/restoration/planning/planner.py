@@ -182,10 +182,10 @@ def prepare(
         denoised=denoised or 1.0,
         trust=trust,
         cubic=cubic,
-        matched_ranges=description.revision >= 2,
+        matched_ranges=description.corrections.matched_ranges,
         blended=cubic and description.helps_in_narrow_gaps,
-        denoises_empty=description.revision >= 2,
-        finds_far_padding=description.revision >= 2,
+        denoises_empty=description.corrections.denoises_empty,
+        finds_far_padding=description.corrections.finds_far_padding,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
