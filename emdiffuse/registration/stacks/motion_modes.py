@@ -107,6 +107,29 @@ def rotation_matrix(angle: float) -> Values:
     return np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
 
 
+def _linear_part(row: Values, size: tuple[int, int], turn: float = 0.0) -> Values:
+    """Return the matrix for (x, y) that stretches and then rotates by the affine coefficients of a slice."""
+    angle, scale, stretch, shear = row[2:AFFINE] / (max(size) / 2)
+    rotation = rotation_matrix(angle)
+    if not (scale or stretch or shear):
+        return rotation
+    axes = rotation_matrix(turn)
+    deformation = expm(np.array([[scale - stretch, shear], [shear, scale + stretch]]))
+    return np.asarray(rotation @ axes.T @ deformation @ axes)
+
+
+def equivalent_shifts(shifts: Values, before: Values, after: Values, size: tuple[int, int]) -> Values:
+    """Return the shifts (z, 2) that move the centres of slices as these did before their other modes changed.
+
+    A shift is stretched and rotated with its slice. `before` and `after` are affine coefficients (z, modes).
+    """
+    equivalent = np.empty_like(shifts)
+    for z, shift in enumerate(shifts):
+        centre = _linear_part(before[z], size) @ shift[::-1]
+        equivalent[z] = np.linalg.solve(_linear_part(after[z], size), centre)[::-1]
+    return equivalent
+
+
 def transforms_of(
     coefficients: Values,
     mirrored: NDArray[np.bool_],
@@ -128,13 +151,8 @@ def transforms_of(
 
     matrices = np.empty((depth, 3, 3))
     for z, row in enumerate(affine):
-        angle, scale, stretch, shear = row[2:] / half
-        linear = np.diag([-1.0 if mirrored[z] else 1.0, 1.0]) @ rotation_matrix(angle)
-        if scale or stretch or shear:
-            turn = rotation_matrix(turns[z])
-            linear = (
-                linear @ turn.T @ expm(np.array([[scale - stretch, shear], [shear, scale + stretch]])) @ turn
-            )
+        mirror = np.diag([-1.0 if mirrored[z] else 1.0, 1.0])
+        linear = mirror @ _linear_part(row, size, turns[z])
         matrices[z] = about_centre(size, linear, linear @ row[1::-1])
 
     bent = np.flatnonzero(coefficients[:, AFFINE:].any(1)).tolist()

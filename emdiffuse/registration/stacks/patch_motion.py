@@ -16,7 +16,6 @@ from itertools import chain, groupby, pairwise, product, starmap
 from math import prod
 from typing import NamedTuple
 
-import cv2
 import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
@@ -39,8 +38,6 @@ SIDE, SEARCH_RADIUS = 32, 10
 """Side of a patch and radius of its search area, in binned pixels."""
 SIGMA = 1.0
 """Sigma of the Gaussian that suppresses noise, in binned pixels."""
-CONTRAST_WINDOW = 25
-"""Side of the window in which brightness and contrast are made even, in binned pixels."""
 MAX_OVERLAPPING, MAX_PATCHES = 16, 32
 """Maximum number of patches along a side if they overlap, and if they do not."""
 SMALL_SLICE = 2**20
@@ -116,24 +113,8 @@ class PatchGrid:
             images = _previews(stack, zs, np.unique(rows), np.unique(columns), self.binning)
             rows, columns = (np.searchsorted(np.unique(lines), lines) for lines in (rows, columns))
         corners = list(product(rows[:, 0], columns[:, 0]))
-        textures = (texture_of(images.pop(0)) for _ in zs)
-        return [np.stack([image[y : y + side, x : x + side] for y, x in corners]) for image in textures]
-
-
-def texture_of(image: NDArray[np.float32]) -> NDArray[np.float32]:
-    """Return the detail of an image with the same contrast everywhere, and 0 where the image is uniform.
-
-    A strong edge, such as the outline of the specimen, would otherwise decide the match of all patches that
-    touch it, although it moves through the tissue.
-    """
-    window = (CONTRAST_WINDOW, CONTRAST_WINDOW)
-    smooth = smoothed(image, SIGMA)
-    detail = smooth - cv2.blur(smooth, window)
-    contrast = cv2.blur(np.abs(detail), window)
-    varies = cv2.morphologyEx(smooth, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > 0
-    texture = np.zeros_like(smooth)
-    np.divide(detail, contrast, out=texture, where=varies & (contrast > 0))
-    return texture
+        smooth = (smoothed(images.pop(0), SIGMA) for _ in zs)
+        return [np.stack([image[y : y + side, x : x + side] for y, x in corners]) for image in smooth]
 
 
 def read_ahead(
@@ -226,8 +207,8 @@ def _match_slices(stack: Aligned, patches: PatchGrid) -> tuple[_Matches, Values]
     """Return the matches (MAX_LAG, z, patches) of slice z in slice z + k, and the similarity of the two."""
     zs = range(stack.shape[0])
     similarity = np.zeros((MAX_LAG, len(zs)))
-    weights = np.zeros((*similarity.shape, len(patches.centres)))
-    motions = np.zeros((*weights.shape, 2))
+    correlations = np.zeros((*similarity.shape, len(patches.centres)))
+    motions = np.zeros((*correlations.shape, 2))
     before: deque[_Patches | None] = deque(maxlen=MAX_LAG)
     for z, areas in enumerate(read_ahead(stack, partial(patches.extract, stack), zs)):
         current = None if areas is None else _Patches(areas)
@@ -240,9 +221,24 @@ def _match_slices(stack: Aligned, patches: PatchGrid) -> tuple[_Matches, Values]
             if heights.any():
                 similarity[k - 1, z - k] = np.median(heights[heights != 0])
             motions[k - 1, z - k] = shifts * patches.binning
-            weights[k - 1, z - k] = np.where(heights > CHANCE, heights**2, 0)
+            correlations[k - 1, z - k] = heights
         before.append(current)
-    return _Matches(motions, weights), similarity
+    return _Matches(motions, _weights(correlations)), similarity
+
+
+def _weights(correlations: Values) -> Values:
+    """Return the weights of matches (MAX_LAG, z, patches), which are 0 for those of mere noise.
+
+    A weak match across several slices counts if the patch can be followed through all slices between them.
+    Its tissue has then changed, and the scatter of such matches shows how little they say.
+    """
+    usable = correlations > CHANCE
+    matches_next = usable[0]
+    is_followed = matches_next.copy()
+    for k in range(1, MAX_LAG):
+        is_followed[:-k] &= matches_next[k:]
+        usable[k] |= is_followed
+    return np.where(usable, correlations.clip(min=0) ** 2, 0)
 
 
 class _Patches:

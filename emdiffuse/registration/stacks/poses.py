@@ -24,7 +24,7 @@ from emdiffuse.imaging.phase_correlation import Spectrum, integer_peak, phase_co
 from emdiffuse.imaging.warping import Image, about_centre, binning_for, smoothed
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.motion_modes import rotation_matrix
-from emdiffuse.registration.stacks.patch_motion import read_ahead, texture_of, thumbnails
+from emdiffuse.registration.stacks.patch_motion import SIGMA, read_ahead, thumbnails
 from emdiffuse.registration.stacks.trajectory import (
     MAX_LAG,
     STRETCH,
@@ -35,6 +35,8 @@ from emdiffuse.registration.stacks.trajectory import (
 )
 
 SIDE, SEARCH_SIDE = 256, 96
+CONTRAST_WINDOW = 25
+"""Side of the window in which the brightness and contrast of a thumbnail are made even."""
 SHIFT_SIGNIFICANCE, ROTATION_SIGNIFICANCE = 6.5, 9.5
 """Significance thresholds for a pure shift, and for the best of all angles."""
 CERTAIN, MATRIX_TOLERANCE = 13.0, 0.15
@@ -76,6 +78,22 @@ class Link(NamedTuple):
 
 def _mirror(mirrored: bool) -> Values:
     return np.diag([-1.0 if mirrored else 1.0, 1.0])
+
+
+def _texture_of(image: Image) -> Image:
+    """Return the detail of an image with the same contrast everywhere, and 0 where the image is uniform.
+
+    A strong edge, such as the outline of the specimen, would otherwise decide the match of whole slices,
+    although it moves through the tissue.
+    """
+    window = (CONTRAST_WINDOW, CONTRAST_WINDOW)
+    smooth = smoothed(image, SIGMA)
+    detail = smooth - cv2.blur(smooth, window)
+    contrast = cv2.blur(np.abs(detail), window)
+    varies = cv2.morphologyEx(smooth, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > 0
+    texture = np.zeros_like(smooth)
+    np.divide(detail, contrast, out=texture, where=varies & (contrast > 0))
+    return texture
 
 
 class _Thumbnail:
@@ -199,7 +217,7 @@ def link_slices(stack: Aligned, zs: range) -> list[Link]:
     for z, image in zip(needed, images, strict=True):
         if image is None:
             continue
-        thumbnail = _Thumbnail(texture_of(image))
+        thumbnail = _Thumbnail(_texture_of(image))
         if not recent:
             recent.append(_Linked(z, thumbnail, np.eye(2)))
             continue

@@ -24,6 +24,7 @@ from emdiffuse.registration.stacks.motion_modes import (
     AFFINE,
     MAX_DEGREE,
     MODE_COUNTS,
+    equivalent_shifts,
     mode_basis,
     transforms_of,
 )
@@ -68,6 +69,8 @@ SIGNIFICANCE = 3.0
 """Standard errors by which a more flexible stage must improve held-out patches."""
 SWAP_GAIN = 1.1
 """Factor by which two slices must match their neighbours better in the other order."""
+NEGLIGIBLE = 0.25
+"""A rotation or stretch that moves the edge of a slice by fewer pixels has no notable effect on its shift."""
 STAGES = ("shift", "rigid", "affine", "elastic")
 Row = TypeVar("Row")
 
@@ -208,14 +211,23 @@ def _coarse_to_fine(
         stack = Aligned(source, replace(transforms, order=tuple(order.tolist())))
         return measure_motions(stack, PatchGrid(size, binning), _mode_counts(method, degree), degree)
 
-    counts = _mode_counts(method, 1)
+    def refined(measured: SliceMotions) -> Values:
+        """Return the moves that also undo the motion that remains."""
+        counts = _mode_counts(method, 1)
+        modes = slice(0, counts[-1])
+        total = measured.motion.of_modes(modes).plus(moves[:, modes])
+        solution = np.zeros_like(moves)
+        solution[:, modes] = solve_trajectory(total, tissue).displacements
+        stages = stages_needed(measured.gains).clip(max=len(counts) - 1)  # moves have no bends
+        solution = restricted(solution, stages, counts)
+        solution[:, SHIFTS] = equivalent_shifts(solution[:, SHIFTS], moves, solution, size)
+        return solution
+
     for level, binning in enumerate(_binnings(size)):
-        measured = measure(binning, 1)
-        motion = measured.motion.plus(moves[:, : counts[-1]])
-        moves[:, : counts[-1]] = solve_trajectory(motion, tissue).displacements
-        moves = restricted(moves, stages_needed(measured.gains), counts)
+        binned = measure(binning, 1)
+        moves = refined(binned)
         if level == 0:
-            order = _order(depth, _swapped(measured.similarity))
+            order = _order(depth, _swapped(binned.similarity))
             moves = moves[order]
 
     degree = _degree(size, method)
@@ -223,13 +235,16 @@ def _coarse_to_fine(
     measured = measure(1, degree)
     # Very noisy slices may match only when they are binned. Their moves then stand for the measurement.
     remaining = measured.motion
-    _fill_in(remaining.offset_errors, motion.offset_errors)
-    _fill_in(remaining.step_errors, motion.step_errors)
+    _fill_in(remaining.offset_errors, binned.motion.offset_errors)
+    _fill_in(remaining.step_errors, binned.motion.step_errors)
+
+    # The shifts must suit the rotations and stretches that the slices will get, not the preliminary ones.
+    expected = np.rint(refined(measured) / NEGLIGIBLE) * NEGLIGIBLE
     applied = moves + coarse_rotation[order]
+    applied[:, SHIFTS] = equivalent_shifts(moves[:, SHIFTS], moves, expected, size)
     motion = remaining.plus(np.pad(applied, ((0, 0), (0, counts[-1])))[:, : counts[-1]])
-    return StackMotion(
-        replace(measured, motion=motion), order, coarse.mirrored[order], applied[:, ROTATION], counts
-    )
+    rotations = expected[:, ROTATION] + coarse.rotations[order]
+    return StackMotion(replace(measured, motion=motion), order, coarse.mirrored[order], rotations, counts)
 
 
 def _fill_in(errors: Values, coarser: Values) -> None:

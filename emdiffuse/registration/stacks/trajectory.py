@@ -9,7 +9,8 @@ Each mode of motion (`motion_modes`) is solved separately, in pixels. A displace
       offsets[k - 1, z] = d(z) - (d(z - k) + d(z + k)) / 2  +  curvature of the tissue
 
   These measurements do not constrain slow trends. A prior keeps d small, with a width estimated from the
-  measurements, so slopes and slow turns are kept as tissue.
+  measurements, so slopes and slow turns are kept as tissue. Only in a very short stack can jitter explain a
+  part of the slope.
 * *Lasting motion* moves all later slices too, so an error in it would never end. It is therefore only what
   tissue and jitter cannot do: a step that is unlike all those around it, or a steady drift that is too fast.
 
@@ -145,7 +146,7 @@ def solve_trajectory(motion: Motion, tissue: TissueLimits, rigid: slice = RIGID)
     jitter = np.zeros((depth, count))
     for window, weights in _overlapping_windows(depth):
         remaining = motion.within(window).plus(-jumps[window].cumsum(0))
-        jitter[window] += weights[:, None] * _jitter(remaining, tissue)
+        jitter[window] += weights[:, None] * (_jitter(remaining, tissue) + _chance_trend(remaining, tissue))
     return Trajectory(jumps, jitter)
 
 
@@ -246,6 +247,27 @@ def _jitter(motion: Motion, tissue: TissueLimits) -> Values:
         jitter = equations.solve()
         offset_weights = _cauchy_weights(_offsets_of(jitter) - motion.offsets, offset_errors)
     return jitter
+
+
+def _chance_trend(motion: Motion, tissue: TissueLimits) -> Values:
+    """Return the linear trend (z, modes) that the jitter of a window has by chance.
+
+    Offsets cannot show it. The slope of the path is therefore divided between jitter and tissue by the
+    ratio of their variances, which leaves nearly all of it to the tissue unless there are only a few slices.
+    """
+    path = _integrate(motion)
+    depth = len(path)
+    if depth < 3:
+        return np.zeros_like(path)
+    zs = np.arange(depth) - (depth - 1) / 2
+    without_outliers = median_filter(path, (3, 1), mode="nearest")
+    slopes, centres = np.polyfit(zs, without_outliers, 1)
+    trend = np.outer(zs, slopes)
+    # With the rounded constant of earlier versions, short stacks keep the alignment that those gave them.
+    scatter = np.median(np.abs(path - centres - trend), axis=0) / round(MEDIAN_DEVIATION, 2)
+    chance_variance = 12 * scatter**2 / depth**3
+    tissue_variance = (tissue.slope / 3) ** 2  # the limit lies at three standard deviations
+    return np.asarray(trend * chance_variance / (chance_variance + tissue_variance))
 
 
 def _cauchy_weights(residuals: Values, errors: Values) -> Values:

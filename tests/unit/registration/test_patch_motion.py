@@ -6,10 +6,11 @@ import pytest
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.imaging.phase_correlation import peaks
-from emdiffuse.imaging.warping import identity, smoothed
+from emdiffuse.imaging.warping import identity
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import patch_motion
 from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.stacks.motion_modes import equivalent_shifts, transforms_of
 from emdiffuse.registration.stacks.patch_motion import PatchGrid
 from emdiffuse.stores.transforms import Transforms, matrix_of
 
@@ -38,7 +39,6 @@ def test_origins_of_a_region_are_those_of_its_pixels(stack):
 def test_areas_of_a_large_slice_equal_those_of_the_warped_slice(stack, monkeypatch, binning):
     monkeypatch.setattr(patch_motion, "MAX_OVERLAPPING", 3)  # so that there are gaps between the areas
     monkeypatch.setattr(patch_motion, "MAX_PATCHES", 3)
-    monkeypatch.setattr(patch_motion, "texture_of", lambda image: smoothed(image, 1))  # it reaches far
     grid = PatchGrid(SIZE, binning)
     expected = np.array(grid.extract(stack, [0, 1]))
     monkeypatch.setattr(patch_motion, "SMALL_SLICE", 0)
@@ -57,3 +57,20 @@ def test_matches_are_those_of_opencv_at_any_scale(stack, scale):
     shifts, heights = earlier.find_in(later)
     np.testing.assert_allclose(shifts[2:], expected[0][2:], atol=0.02)
     np.testing.assert_allclose(heights, [0, 0, *expected[1][2:]], atol=1e-3)
+
+
+def test_weak_match_counts_only_if_its_patch_is_followed_through_the_slices_between():
+    correlations = np.zeros((3, 4, 2))
+    correlations[0, :3] = [[0.8, 0.8], [0.8, 0.2], [0.8, 0.8]]  # the second patch is lost after slice 1
+    correlations[2, 0] = 0.2
+    weights = patch_motion._weights(correlations)
+    np.testing.assert_allclose(weights[0, 1], [0.64, 0])
+    np.testing.assert_allclose(weights[2, 0], [0.04, 0])
+
+
+def test_equivalent_shifts_keep_the_centres_of_slices_in_place():
+    before, after = np.random.default_rng(0).normal(0, [40, 40, 3, 3, 3, 3], (2, 5, 6))
+    after[:, :2] = equivalent_shifts(before[:, :2], before, after, SIZE)
+    centre = [(SIZE[1] - 1) / 2, (SIZE[0] - 1) / 2, 1]
+    old, new = (transforms_of(modes, np.zeros(5, bool), SIZE).matrices @ centre for modes in (before, after))
+    np.testing.assert_allclose(new, old)

@@ -65,7 +65,15 @@ def test_every_jump_of_a_long_stack_is_removed_wherever_it_lies():
 def test_oblique_tissue_keeps_its_slope(depth, slope):
     z = np.arange(depth)
     path = slope * z + np.random.default_rng(0).normal(0, 2, depth)
-    assert abs(np.polyfit(z, solved(path), 1)[0]) < 0.02
+    assert abs(np.polyfit(z, solved(path), 1)[0]) < 0.02 * abs(slope) + 0.01
+
+
+def test_chance_trend_of_a_few_widely_scattered_slices_is_not_kept_as_a_slope():
+    jitter = np.random.default_rng(0).normal(0, 20, (8, 200))
+    solution = solve_trajectory(measured(jitter), TISSUE, rigid=slice(0, 1)).displacements
+    before = np.polyfit(np.arange(8), jitter, 1)[0]
+    after = np.polyfit(np.arange(8), jitter - solution, 1)[0]
+    assert after.std() < 0.7 * before.std()
 
 
 def test_drift_beyond_the_limit_of_tissue_is_removed():
