@@ -26,7 +26,7 @@ from emdiffuse.readers.corrected import SourceView
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.alignment_check import link_registered, measure, report_of
-from emdiffuse.registration.stacks.estimation import StackAlignment
+from emdiffuse.registration.stacks.estimation import TOO_SMALL, StackAlignment
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ReplacedError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
@@ -52,7 +52,9 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     stack = Aligned(job.source, alignment.transforms)
     result = job.finished(alignment) if job.path.exists() else job.volume
     report = report_of(result, measure(result), job.tolerance)
-    report["conclusion"] += f" {alignment.sentence}"
+    is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
+    if not is_said_already:
+        report["conclusion"] += f" {alignment.sentence}"
     write_json(quality, report)
     transforms_file = quality.with_name(f"{quality.name.split('.quality')[0]}.transforms.json")
     alignment.transforms.write(transforms_file, conclusion=alignment.sentence)
