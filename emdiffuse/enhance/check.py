@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -26,6 +26,7 @@ from emdiffuse.enhance.distillation import FEWEST_SLICES
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
+from emdiffuse.evaluation.checks.dense_texture import LostTexture, TextureTest
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, side_view
 from emdiffuse.evaluation.checks.removed import Removal, measure_removal
@@ -49,6 +50,8 @@ WINDOWS = 12
 """Number of regions in which a slice is left out."""
 IMAGES = 6
 """Number of regions that are denoised."""
+DENSE_REGIONS = 6
+"""Number of further regions, those with the densest texture, in which only its loss is measured."""
 ALIGNED = 0.75
 """Largest displacement of a second scan, in pixels."""
 SIDE = 256
@@ -168,14 +171,18 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
         raise DataError(f"{second.path}: a second scan of {' voxels does not match '.join(sizes)} voxels")
     usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
     windows = _windows(volume, usable, IMAGES, name, "images")
+    texture = TextureTest(volume)
+    dense = texture.densest_windows(sorted({window.z for window in windows}), SIDE, DENSE_REGIONS)
 
     def test(settings: Enhancement) -> NoiseCheck:
         with _quiet():
-            measured = on_all_cores(partial(_measure, volume, second, settings), windows)
+            measured = on_all_cores(partial(_measure, texture, second, settings), windows)
             removals = tuple(progress(measured, len(windows), "check", "region"))
+            lost = _lost_texture(texture, settings, removals, dense)
         neighbours = bool(settings.sampler.neighbours)
         strength = settings.sampler.strength
-        return NoiseCheck(name, _name(settings), removals, None, neighbours, strength, volume.voxel_size[2])
+        pixel = volume.voxel_size[2]
+        return NoiseCheck(name, _name(settings), removals, None, neighbours, strength, pixel, texture=lost)
 
     result = test(settings)
     if second is not None and (distance := displacement(result.second_scans)) > ALIGNED:
@@ -189,40 +196,72 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
     return result
 
 
-def _measure(volume: Volume, second: Volume | None, settings: Enhancement, window: Window) -> Removal:
-    """Measure what is removed from a window, with the neighbouring slices that its restoration uses."""
-    count = volume.array.shape[0]
-    missing = volume.facts.missing
-    slices = [window.z]
-    context = read_description(settings.model).context
-    if settings.sampler.neighbours:
-        slices = [z for z in neighbourhood(window.z, count) if z not in missing]
-    elif context:
-        slices = list(context_slices(window.z, count, missing))
-    index, reading = slices.index(window.z), Reading(data_bar=0, odd_slices="keep")
-    settings = replace(settings, reading=reading)
-    reference = Enhancement(model_folder(REFERENCE), reading=reading, device=settings.device)
+def _lost_texture(
+    texture: TextureTest, settings: Enhancement, removals: Sequence[Removal], dense: list[Window]
+) -> LostTexture | None:
+    """Return the largest loss of dense texture, in the tested regions and in some `dense` ones."""
 
-    def restore(stack: list[Image], z: int, model: Enhancement = settings) -> Image:
-        images = np.array(stack, np.float32)
-        return restored_slices(images, model, slice(z, z + 1), volume.intensity.invert)[0].astype(float)
+    def denoise(window: Window) -> tuple[Window, Image, Image]:
+        image = _read(window, texture.volume)
+        return window, image, _denoise(texture, settings, window, image)
 
-    def denoise(scan: Volume, image: Image) -> Image:
-        stack = [_read(window._replace(z=z), scan) for z in slices]
-        return restore([*stack[:index], image, *stack[index + 1 :]], index)
+    results = [(removal.window, removal.scan, removal.restored) for removal in removals]
+    tested = [removal.window for removal in removals]
+    others = [window for window in dense if window not in tested]
+    if others:
+        results += on_all_cores(denoise, others)
+    return texture.worst_loss(results)
+
+
+def _measure(texture: TextureTest, second: Volume | None, settings: Enhancement, window: Window) -> Removal:
+    """Measure what is removed from a window of the volume that `texture` knows."""
+    volume = texture.volume
+    reference = Enhancement(model_folder(REFERENCE), device=settings.device)
 
     def denoise_alone(field: Image) -> Image:  # neighbours would lend it real structure
-        stack = [random_field(field, 1), field, random_field(field, 2)] if context else [field]
-        return restore(stack, len(stack) // 2)
+        if read_description(settings.model).context:
+            return _restore([random_field(field, 1), field, random_field(field, 2)], 1, settings, volume)
+        return _restore([field], 0, settings, volume)
 
     image = _read(window, volume)
-    removal = measure_removal(window, image, partial(denoise, volume), lambda y: restore([y], 0, reference))
+    denoise = partial(_denoise, texture, settings, window)
+    removal = measure_removal(window, image, denoise, lambda scan: _restore([scan], 0, reference, volume))
     tissue = np.where(removal.usable, image, image.mean(where=removal.usable))
     removal = replace(removal, invention=measure_invention(tissue, denoise_alone))
     if second is None:
         return removal
     again = _read(window, second)
-    return replace(removal, second=compare_scans(image, again, (removal.restored, denoise(second, again))))
+    restored = removal.restored, _denoise(texture, settings, window, again, second)
+    return replace(removal, second=compare_scans(image, again, restored))
+
+
+def _denoise(
+    texture: TextureTest, settings: Enhancement, window: Window, image: Image, scan: Volume | None = None
+) -> Image:
+    """Denoise an image in the place of a window, with the slices that its restoration uses.
+
+    These come from the volume that `texture` knows, unless another `scan` of it is given.
+    """
+    volume = texture.volume
+    description = read_description(settings.model)
+    count = volume.array.shape[0]
+    slices = [window.z]
+    if settings.sampler.neighbours:
+        slices = [z for z in neighbourhood(window.z, count) if z not in volume.facts.missing]
+    elif description.context:
+        slices = list(context_slices(window.z, count, volume.facts.missing))
+    index = slices.index(window.z)
+    stack = [_read(window._replace(z=z), scan or volume) for z in slices]
+    stack[index] = image
+    restored = _restore(stack, index, settings, volume)
+    return texture.as_in_the_slice(window, image, restored) if description.keeps_texture else restored
+
+
+def _restore(stack: list[Image], z: int, settings: Enhancement, volume: Volume) -> Image:
+    """Return one restored slice of a stack that was cut from a volume."""
+    settings = replace(settings, reading=Reading(data_bar=0, odd_slices="keep"))
+    images = np.array(stack, np.float32)
+    return restored_slices(images, settings, slice(z, z + 1), volume.intensity.invert)[0].astype(float)
 
 
 def _read(window: Window, volume: Volume) -> Image:

@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
-from emdiffuse.evaluation.checks.pictures import denoised_row, draw, position
+from emdiffuse.evaluation.checks.dense_texture import LostTexture
+from emdiffuse.evaluation.checks.pictures import Panel, denoised_row, draw, marked, position
 from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
 from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
 from emdiffuse.evaluation.checks.spectra import Lattice
@@ -27,6 +28,8 @@ MAX_INVENTED = 0.04
 """Invented detail, as a fraction of the contrast, above which it is visible."""
 MAX_LATTICE_LOSS = 0.3
 """Loss of contrast above which a periodic pattern is reported."""
+NOTED_TEXTURE_LOSS, MAX_TEXTURE_LOSS = 0.25, 0.5
+"""Loss of contrast from which dense texture is pointed out, and from which it counts as erased."""
 ACCURACY, STACK_ACCURACY = 5.0, 0.6
 """Accuracy of the estimates from single images, in percentage points, and from a stack, in dB."""
 OPTIMISM = 5.0
@@ -35,6 +38,7 @@ DOUBTS = (0.1, 0.5)
 """The `NoiseCheck.doubt` that is worth a remark, and its largest value."""
 FAULTS = {
     "erases": "{model} erases a periodic pattern in {source}.",
+    "smooths": "{model} erases dense texture in {source}.",
     "invents": "{model} invents detail in noise like that of {source}.",
     "ineffective": "{model} leaves most of the noise in {source}.",
     "unclear": "The test cannot tell whether {model} is better than a Gaussian filter on {source}, which has "
@@ -55,6 +59,7 @@ class NoiseCheck(Answer):
     * shipped: the result of the shipped model, if the user trained this one.
     * adaptable: whether the data are a stack that `adapt` can train on.
     * interpolator: the model that was asked for, if it denoises with this one and mainly interpolates.
+    * texture: the largest loss of dense texture, if any was found.
     """
 
     source: str
@@ -67,6 +72,7 @@ class NoiseCheck(Answer):
     shipped: NoiseCheck | None = None
     adaptable: bool = False
     interpolator: str | None = None
+    texture: LostTexture | None = None
 
     @cached_property
     def second_scans(self) -> list[SecondScan]:
@@ -119,6 +125,13 @@ class NoiseCheck(Answer):
     def worst(self) -> Removal:
         """The region from which the model takes the most fine structure."""
         return max(self.removals, key=_lost_structure)
+
+    @property
+    def lost_texture(self) -> LostTexture | None:
+        """The dense texture that loses the most contrast, if it loses much."""
+        if self.texture is None or self.texture.share < NOTED_TEXTURE_LOSS:
+            return None
+        return self.texture
 
     @property
     def gaussian_sigma(self) -> float:
@@ -222,6 +235,7 @@ class NoiseCheck(Answer):
         """The most serious of the `FAULTS`, or else the outcome of the `comparisons` together."""
         faults = {
             "erases": self.lattice,
+            "smooths": self.texture is not None and self.texture.share > MAX_TEXTURE_LOSS,
             "invents": round(self.invented or 0, 3) > MAX_INVENTED,
             "ineffective": self.noise_removed < MIN_REMOVED,
             "unclear": not self.measurable,
@@ -247,12 +261,14 @@ class NoiseCheck(Answer):
     def advice(self) -> str:
         """What to do next; the settings that a measurement favours come first."""
         if self.interpolator:
-            harmful = self.outcome in ("erases", "invents", "worse")
+            harmful = self.outcome in ("erases", "smooths", "invents", "worse")
             return "Restore it with `denoise_first: false`." if harmful else RESTORE_AS_CHECKED
         if self._switch_to_shipped:
             return self._switch_to_shipped
         if self.outcome == "erases":
             return "Use the model only if that pattern is an artefact."
+        if self.outcome == "smooths":
+            return "If that texture is real, use the newest emdiffuse-n, or a lower `strength`."
         if self.outcome == "invents":
             return "Do not trust fine texture in the result."
         if self.better_strength is not None:
@@ -294,7 +310,12 @@ class NoiseCheck(Answer):
                 f"Fine structure loses {percent(self.weakening)} of its contrast ({low} to {high} %). "
                 f"Some loss is unavoidable; {self._gaussian} costs {percent(self.gaussian_weakening)}."
             ]
-        if self.measurable and len(self.removals) > 1:
+        if self.lost_texture is not None:
+            remarks.append(
+                f"Dense texture loses at least {percent(self.lost_texture.share)} of its contrast in the "
+                f"region that loses most ({self._texture_place(self.lost_texture)}), which the picture marks."
+            )
+        elif self.measurable and len(self.removals) > 1:
             remarks[0] += f" Look at the region that loses most ({self._place(self.worst)})."
         if self.measurable and self.doubt > DOUBTS[0]:
             remarks.append("The test cannot tell this grain from fine tissue, so the gains may be far lower.")
@@ -329,17 +350,32 @@ class NoiseCheck(Answer):
             shown = next(removal for removal in self.removals if removal.lattice == self.lattice)
         sigma = self.better_gaussian or self.gaussian_sigma
         rows = [denoised_row(f"Scan ({self._place(shown)})", shown.scan, shown.restored, sigma, self.model)]
+        if self.lost_texture is not None:
+            of_lattice = [] if self.lattice is None else rows
+            rows = [self._texture_row(self.lost_texture, sigma), *of_lattice]
         if inventions := [removal.invention for removal in self.removals if removal.invention]:
             worst = max(inventions, key=lambda invention: invention.fraction)
             title = "Pure noise: shapes in its result are invented"
             rows.append(denoised_row(title, worst.field, worst.restored, sigma, self.model))
         draw(path, self.conclusion, rows, self.pixel_size)
 
+    def _texture_row(self, lost: LostTexture, sigma: float) -> list[Panel]:
+        title = f"Scan ({self._texture_place(lost)})"
+        return marked(denoised_row(title, lost.scan, lost.restored, sigma, self.model), lost.centre)
+
+    def _texture_place(self, lost: LostTexture) -> str:
+        row, column = lost.place
+        place = f"around row {row}, column {column}"
+        in_stack = any(each.window.z for each in self.removals)
+        return f"slice {lost.window.z}, {place}" if in_stack else place
+
     def _place(self, removal: Removal) -> str:
         return position(removal.window, in_stack=any(each.window.z for each in self.removals))
 
     def as_json(self) -> dict[str, Any]:
         """Return the figures and sentences as JSON data."""
+        lost = self.lost_texture
+        worst = self.worst if lost is None else lost
         return {
             "kind": "removed noise",
             **self._common_json(),
@@ -357,7 +393,8 @@ class NoiseCheck(Answer):
             "gains": self.gains,
             "resolutions": self.resolutions,
             "places": [removal.window.as_json() for removal in self.removals],
-            "worst_place": self.worst.window.as_json(),
+            "worst_place": worst.window.as_json(),
+            "lost_texture": None if lost is None else round(lost.share, 4),
         }
 
 

@@ -69,6 +69,13 @@ def denoised_row(
     ]
 
 
+def marked(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:
+    """Return panels in which the block around a pixel (y, x) is marked."""
+    last_corner = np.maximum(np.subtract(row[0].image.shape, BLOCK), 0)
+    y, x = np.clip(np.subtract(centre, BLOCK // 2), 0, last_corner).tolist()
+    return [panel._replace(marks=[(y, x)]) for panel in row]
+
+
 def draw(path: str | Path, heading: str, rows: Sequence[Sequence[Panel]], pixel_size: float | None) -> None:
     """Write rows of panels as a PNG, each with a scale bar; `pixel_size` is in nanometres."""
     from matplotlib.figure import Figure

@@ -28,6 +28,7 @@ QUALITY = 80
 WARNINGS = {
     "invents": "Invents detail in pure noise",
     "erases": "Erases periodic structure",
+    "smooths": "Erases dense texture",
     "ineffective": "Leaves the noise in place",
     WORSE_THAN_GAUSSIAN: "Worse than a Gaussian filter",
 }

@@ -37,14 +37,15 @@ class NoiseBounds:
             return None
         strips = []
         for y in rows:
-            strips.append(torch.cat([self._powers(volume, z, y, x) for x in columns], 2))
+            strips.append(torch.cat([self.powers(volume, z, y, x) for x in columns], 2))
         return noise_bound(torch.cat(strips, 1))
 
-    def _powers(self, volume: Volume, z: int, y: slice, x: slice) -> Tensor:
-        return self._blocks.get((z, y.start, x.start), partial(read_powers, volume, z, (y, x)))
+    def powers(self, volume: Volume, z: int, y: slice, x: slice) -> Tensor:
+        """Return the powers of a block."""
+        return self._blocks.get((z, y.start, x.start), partial(_read_powers, volume, z, (y, x)))
 
 
-def read_powers(volume: Volume, z: int, sides: Box) -> Tensor:
+def _read_powers(volume: Volume, z: int, sides: Box) -> Tensor:
     """Return the powers of the whole cells in some rows and columns of a slice, in network units."""
     height, width = (length // CELL * CELL for length in shape_of(sides))
     pixels = volume.array[(slice(z, z + 1), *sides)][:, :height, :width]

@@ -95,3 +95,14 @@ def test_noise_is_not_put_back(kind):
     scan = noise.nan_to_num()  # as a network sees it
     result = keep_texture(scan, torch.zeros_like(scan), bound)
     assert float(result.square().mean()) <= 0.005 * float(scan.square().mean())
+
+
+def test_check_names_and_shows_texture_that_was_erased(tmp_path):
+    (scan,), _ = specimen()
+    erased, saved = (emdiffuse.check(scan[:, ::-1], model) for model in (OLD, NEW))
+    row, column = erased.lost_texture.place
+    assert erased.verdict == "smooths" and column >= 160
+    assert f"around row {row}, column {column}" in str(erased)
+    assert saved.verdict != "smooths" and saved.as_json()["lost_texture"] is None
+    erased.save(tmp_path / "check.png")
+    assert (tmp_path / "check.png").stat().st_size > 0

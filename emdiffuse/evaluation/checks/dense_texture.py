@@ -1,0 +1,137 @@
+"""Find the region in which a denoiser erased the most dense texture.
+
+The other tests of a denoiser measure the noise in the window that they test, and so take such texture for
+noise, as the denoiser did. This one bounds the noise by the plainest regions of the slice
+(`corrections.texture`). The loss that it states is a lower limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from emdiffuse.evaluation.checks.second_scan import Image
+from emdiffuse.restoration.corrections.texture import CELL, CENTRES, band_powers, keep_texture, pooled
+from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.restoration.running.noise_bounds import BLOCK, NoiseBounds
+from emdiffuse.stores.intensity import from_unit, to_unit
+from emdiffuse.stores.volume import Volume
+
+DISTINCT = 2.0
+"""Power of the scan, relative to the bound of its noise, from which there is certainly texture."""
+SEARCHED_BLOCKS = 64
+"""Most blocks that are searched for dense texture."""
+FINE = slice(1, len(CENTRES))
+"""The bands that count as texture; the coarsest is left out."""
+
+
+class LostTexture(NamedTuple):
+    """A window before and after denoising, and the `share` of the contrast that is lost around a pixel."""
+
+    window: Window
+    scan: Image
+    restored: Image
+    centre: tuple[int, int]
+    share: float
+
+    @property
+    def place(self) -> tuple[int, int]:
+        """Row and column of the centre in the slice."""
+        return self.window.y.start + self.centre[0], self.window.x.start + self.centre[1]
+
+
+class TextureTest:
+    """Judges windows of a volume by the noise of their surroundings."""
+
+    def __init__(self, volume: Volume) -> None:
+        self.volume = volume
+        self.bounds = NoiseBounds()
+
+    def densest_windows(self, slices: Sequence[int], side: int, count: int) -> list[Window]:
+        """Return up to `count` windows of some slices, around the places with the densest texture."""
+        rows, columns = self.volume.valid
+        corners = [
+            (z, y, x)
+            for z in slices
+            for y in range(0, rows.stop - CELL + 1, BLOCK)
+            for x in range(0, columns.stop - CELL + 1, BLOCK)
+        ]
+        spread = np.random.default_rng(0).permutation(corners)[:SEARCHED_BLOCKS].tolist()
+        places = sorted((self._densest_place(*corner) for corner in spread), reverse=True)
+        windows = [
+            Window(z, _around(y, side, rows), _around(x, side, columns))
+            for density, z, y, x in places
+            if density > DISTINCT
+            and self.volume.is_tissue((slice(z, z + 1), slice(y, y + 1), slice(x, x + 1)))
+        ]
+        return windows[:count]
+
+    def _densest_place(self, z: int, y: int, x: int) -> tuple[float, int, int, int]:
+        """Return the highest power in a block relative to the noise, and its slice, row and column."""
+        _, height, width = self.volume.array.shape
+        sides = slice(y, min(y + BLOCK, height)), slice(x, min(x + BLOCK, width))
+        bound = self.bounds.around(self.volume, z, sides)
+        if bound is None:
+            return 0.0, z, y, x
+        powers = self.bounds.powers(self.volume, z, *sides)
+        excess = (powers[:-1] / bound.at(pooled(powers)[-1]))[FINE].nan_to_num(0.0, 0.0)
+        # The weakest of nine cells counts, because a membrane does not fill them all.
+        density = -F.max_pool2d(-excess, 3, stride=1, padding=1).amin(0)
+        row, column = _centre_of_highest(density)
+        return float(density.max()), z, y + row, x + column
+
+    def as_in_the_slice(self, window: Window, scan: Image, restored: Image) -> Image:
+        """Add the texture to the restoration of a bare window that its surroundings would have saved."""
+        bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
+        before = self._in_units(window, restored)
+        after = keep_texture(self._in_units(window, scan), before, bound)
+        if torch.equal(before, after):
+            return restored
+        image = from_unit(after[None].numpy(), self.volume.intensity.at(window.z))[0]
+        return image[: scan.shape[0], : scan.shape[1]].astype(float)
+
+    def worst_loss(self, results: Iterable[tuple[Window, Image, Image]]) -> LostTexture | None:
+        """Return the largest loss among windows, each with its scan and restoration; None without any."""
+        losses = filter(None, (self._loss(*result) for result in results))
+        return max(losses, key=lambda loss: loss.share, default=None)
+
+    def _loss(self, window: Window, scan: Image, restored: Image) -> LostTexture | None:
+        bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
+        if bound is None:
+            return None
+        images = [self._in_units(window, scan), self._in_units(window, restored)]
+        images.append(images[0] - images[1])
+        before, after, removed = (pooled(pooled(band_powers(image))) for image in images)
+        noise = bound.at(before[-1])[FINE]
+        texture = (before[FINE] - noise).clamp(min=0)
+        # the covariance of the removed part with the scan, of which the noise explains at most its own power
+        lost = ((before - after + removed)[FINE] / 2 - noise).clamp(min=0)
+        sizes = torch.tensor(CENTRES[FINE])[:, None, None]  # a ring grows with its radius
+        shares = (sizes * lost).sum(0) / (sizes * texture).sum(0)
+        is_distinct = (before[FINE] / noise).amax(0) > DISTINCT
+        shares = torch.where(is_distinct, shares, 0).nan_to_num(0.0).clamp(max=1)
+        if not shares.any():
+            return None
+        return LostTexture(window, scan, restored, _centre_of_highest(shares), float(shares.max()))
+
+    def _in_units(self, window: Window, image: Image) -> Tensor:
+        """Return an image in network units, mirrored so that it consists of whole cells."""
+        padded = np.pad(image, [(0, -length % CELL) for length in image.shape], "symmetric")
+        return torch.from_numpy(to_unit(padded[None], self.volume.intensity.at(window.z))[0])
+
+
+def _centre_of_highest(cells: Tensor) -> tuple[int, int]:
+    """Return the central pixel of the cell with the highest value."""
+    row, column = divmod(int(cells.argmax()), cells.shape[1])
+    return row * CELL + CELL // 2, column * CELL + CELL // 2
+
+
+def _around(centre: int, side: int, limits: slice) -> slice:
+    """Return a range of at most `side` pixels within some limits, as nearly centred as possible."""
+    start = max(min(centre - side // 2, limits.stop - side), limits.start)
+    return slice(start, min(start + side, limits.stop))
