@@ -3,7 +3,7 @@
     tests/cluster/cluster.sh start
     python -m benchmarks local_changes FOLDER --slices 2000 --side 512
 
-The slices are simulated, noisy and four pixels thick. Block-face images need no alignment, whereas serial
+The slices are simulated, noisy and thick. Block-face images need no alignment, whereas serial
 sections are shifted. `emdiffuse init` sets up a project for each, and `snakemake --profile profiles/slurm`
 runs it to the report. The changes are then made one after the other, each followed by the same command.
 
@@ -30,8 +30,11 @@ from benchmarks.support.tables import Table
 from emdiffuse.restoration.planning.plan import kept_slabs, read_plan
 from emdiffuse.stores.array import Array
 
-FACTOR, NOISE, SHIFT = 4, 8, 6
-"""Thickness of the slices, standard deviation of their noise, and the largest shift of a section."""
+NOISE = 8
+"""Standard deviation of the noise, in grey levels."""
+SHIFT = 6
+"""Largest shift of a section, in pixels."""
+MAIN_PROCESS = "main process"
 APPENDED = 0.05
 """Share by which the stack grows."""
 SAMPLE_SECONDS = 1.0
@@ -42,14 +45,18 @@ Change = Literal["left-out", "replaced", "masked", "appended"]
 class Project:
     """A stack in the folder ``raw``, and its project in the folder ``run`` beside it."""
 
-    def __init__(self, folder: Path, instrument: Instrument, slices: int, side: int) -> None:
-        self.folder, self.instrument, self.slices, self.side = folder, instrument, slices, side
+    def __init__(self, folder: Path, instrument: Instrument, slices: int, side: int, factor: int) -> None:
+        self.folder = folder
+        self.instrument = instrument
+        self.slices = slices
+        self.side = side
+        self.factor = factor
         self.run = folder / "run"
         (folder / "raw").mkdir(parents=True)
         for number in range(slices):
             self.scan(number)
         command = ["emdiffuse", "init", "run", "--raw", "raw", "--instrument", instrument, "--yes"]
-        command += ["--voxel-size", f"{10 * FACTOR},10,10", "--partition", "cpu"]
+        command += ["--voxel-size", f"{10 * factor},10,10", "--partition", "cpu"]
         subprocess.run(command, cwd=folder, check=True, capture_output=True)
         (profile,) = self.run.glob("profiles/slurm/*.yaml")
         without_gpus = profile.read_text(encoding="utf-8").replace("gpu: 1", "gpu: 0")
@@ -57,7 +64,7 @@ class Project:
 
     def scan(self, number: int, attempt: int = 0) -> None:
         """Write a slice; another attempt has other noise."""
-        zs = range(FACTOR * number, FACTOR * (number + 1))
+        zs = range(self.factor * number, self.factor * (number + 1))
         image = np.pad(tissue(zs, *simulated_volume().shape[1:]).mean(0), (0, self.side), "reflect")
         if self.instrument == "serial-sections":
             y, x = np.random.default_rng(number).integers(SHIFT + 1, size=2)
@@ -97,9 +104,10 @@ class Project:
         file.write_text(yaml.safe_dump(configuration), encoding="utf-8")
 
 
-def run_workflow(run: Path) -> tuple[float, float]:
-    """Run a project; return the CPU seconds of all processes, and of those that restore."""
-    monitor, log = Monitor(run), run.parent / "snakemake.log"
+def run_workflow(run: Path) -> dict[str, float]:
+    """Run a project; return the CPU seconds of each stage."""
+    monitor = Monitor(run)
+    log = run.parent / "snakemake.log"
     before = _seconds_of_children()
     command = ["snakemake", "--profile", "profiles/slurm"]
     with log.open("ab") as file, subprocess.Popen(command, cwd=run, stdout=file, stderr=file) as workflow:
@@ -109,7 +117,8 @@ def run_workflow(run: Path) -> tuple[float, float]:
     if workflow.returncode:
         raise RuntimeError(f"the run failed; see {log}")
     stages = {stage: sum(usage.seconds.values()) for stage, usage in monitor.stages.items()}
-    return sum(stages.values()) + _seconds_of_children() - before, stages.get("restore", 0.0)
+    stages[MAIN_PROCESS] = _seconds_of_children() - before
+    return stages
 
 
 def _seconds_of_children() -> float:
@@ -139,21 +148,24 @@ def main(
     *,
     slices: Annotated[int, "number of slices before the changes"] = 2000,
     side: Annotated[int, "height and width of a slice"] = 512,
+    factor: Annotated[int, "thickness of a slice, in pixels"] = 4,
     instruments: Annotated[Sequence[Instrument], "one project each"] = ("sbf-sem", "serial-sections"),
     changes: Annotated[Sequence[Change], "in this order"] = ("left-out", "replaced", "masked", "appended"),
     no_comparison: Annotated[bool, "omit the comparison with a new project"] = False,
 ) -> None:
     for instrument in instruments:
-        project = Project(folder.resolve() / instrument, instrument, slices, side)
+        project = Project(folder.resolve() / instrument, instrument, slices, side, factor)
         title = f"{instrument}, {slices} x {side} x {side}"
-        table = Table(title, "CPU (s)", "of which restore", "% of the first run", "% of the slabs kept")
-        first, restoring = run_workflow(project.run)
-        table.row("first run", round(first), round(restoring))
+        first = run_workflow(project.run)
+        table = Table(title, "CPU (s)", "% of the first run", "% of the slabs kept", *first)
+        table.row("first run", round(sum(first.values())), None, None, *map(round, first.values()))
         for change in changes:
             project.change(change)
-            seconds, restoring = run_workflow(project.run)
-            share = round(100 * seconds / first)
-            table.row(change, round(seconds), round(restoring), share, kept_percent(project.run))
+            second = run_workflow(project.run)
+            seconds = sum(second.values())
+            percent = 100 * seconds / sum(first.values())
+            stages = [round(second.get(stage, 0)) for stage in first]
+            table.row(change, round(seconds), f"{percent:.1f}", kept_percent(project.run), *stages)
         if not no_comparison:
             print(f"\nShards that differ from those of a new project: {differing_shards(project.run)}")
         shutil.rmtree(project.folder)
