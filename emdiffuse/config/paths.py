@@ -85,9 +85,11 @@ def _candidates(text: str, folders: Folders) -> list[str]:
 
 def _located(section: SectionType, folders: Folders) -> SectionType:
     """Return a section and its subsections with each path as it was found; a missing one stays as it is."""
-    updates: dict[str, Any] = {
-        key: _located(value, folders) for key, value in section if isinstance(value, Section)
-    }
+    updates: dict[str, Any] = {}
+    for key, value in section:
+        # A subsection that was left out must not count as given, because a decision may choose it.
+        if isinstance(value, Section) and key in section.model_fields_set:
+            updates[key] = _located(value, folders)
     for key in path_keys(type(section)):
         text = getattr(section, key)
         if text is not None and (key, text) not in NAMED_WEIGHTS:

@@ -122,3 +122,10 @@ def test_sheet_takes_the_voxel_size_in_one_cell(cell, tmp_path):
     sheet.write_text(f"name\tsource\tinstrument\tvoxel size\ncell\tcell.mrc\tfib-sem\t{cell}\n")
     config = complete(validate({"sheet": str(sheet)}, require_raw=False))
     assert config.voxel_size("cell") == (20, 5, 5) and config.restorations[0].model == "vemdiffuse"
+
+
+def test_tiles_fit_the_image_unless_a_tiling_is_given():
+    restorations = [{"dataset": "a"}, {"dataset": "a", "name": "b", "tiling": {"tile": 128}}]
+    chosen, given = project(restorations=restorations).restorations
+    assert chosen.tiling.fit
+    assert not given.tiling.fit
