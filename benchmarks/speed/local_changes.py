@@ -9,26 +9,40 @@ runs it to the report. The changes are then made one after the other, each follo
 
 The CPU time includes every process of every job, and Snakemake's main process. At the end, all levels of the
 result are compared with those of a new project, which takes as long as the first run.
+
+On a small machine, `--extrapolate` saves most of the first run. Only two of its slabs are then restored, and
+their time is scaled up, without the start of the jobs. The other slabs are filled with copies of the slices,
+so there is no comparison. All other stages, and all later runs, are measured in full.
 """
 
 import resource
 import shutil
 import subprocess
 import time
+from collections import Counter
 from collections.abc import Sequence
+from contextlib import chdir
+from itertools import filterfalse
+from math import prod
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import numpy as np
 import tifffile
+import torch
 import yaml
 
 from benchmarks.speed.throughput import tissue
 from benchmarks.support.data import simulated_volume, to_uint8
 from benchmarks.support.slurm_jobs import Monitor
 from benchmarks.support.tables import Table
-from emdiffuse.restoration.planning.plan import kept_slabs, read_plan
+from benchmarks.support.timing import timed
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.planning.plan import Plan, kept_slabs, read_plan
+from emdiffuse.restoration.running.worker import restore
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.volume import open_volume
 
 NOISE = 8
 """Standard deviation of the noise, in grey levels."""
@@ -37,7 +51,7 @@ SHIFT = 6
 MAIN_PROCESS = "main process"
 APPENDED = 0.05
 """Share by which the stack grows."""
-SAMPLE_SECONDS = 1.0
+SAMPLE_SECONDS = 2.0
 Instrument = Literal["sbf-sem", "serial-sections"]
 Change = Literal["left-out", "replaced", "masked", "appended"]
 
@@ -104,12 +118,12 @@ class Project:
         file.write_text(yaml.safe_dump(configuration), encoding="utf-8")
 
 
-def run_workflow(run: Path) -> dict[str, float]:
+def run_workflow(run: Path, *options: str) -> dict[str, float]:
     """Run a project; return the CPU seconds of each stage."""
     monitor = Monitor(run)
     log = run.parent / "snakemake.log"
     before = _seconds_of_children()
-    command = ["snakemake", "--profile", "profiles/slurm"]
+    command = ["snakemake", "--profile", "profiles/slurm", *options]
     with log.open("ab") as file, subprocess.Popen(command, cwd=run, stdout=file, stderr=file) as workflow:
         while workflow.poll() is None:
             monitor.sample()
@@ -121,6 +135,46 @@ def run_workflow(run: Path) -> dict[str, float]:
     return stages
 
 
+def run_extrapolated(run: Path) -> dict[str, float]:
+    """Run a project, but restore only a sample of its slabs; return the CPU seconds of each stage."""
+    seconds = Counter(run_workflow(run, "--until", "plan"))
+    with chdir(run):
+        plan = plan_of(Path())
+        restoring = _seconds_to_restore(plan)
+        _fill_with_slices(plan)
+    seconds.update(run_workflow(run))
+    return {**seconds, "restore": restoring}
+
+
+def _seconds_to_restore(plan: Plan) -> float:
+    """Restore two slabs in the middle of a volume, and return the CPU time that all would take."""
+    result = Array(plan.finest_level)
+    workers = max(result.grid[0] // 2, 1)
+    keep_freed_memory()
+    torch.set_num_threads(1)
+    model = RestorationModel.load(plan.model)
+    with timed() as elapsed:
+        restore(plan, (workers + 1) // 2, workers, model=model)
+    return elapsed.cpu * prod(result.grid) / len(list(result.written()))
+
+
+def _fill_with_slices(plan: Plan) -> None:
+    """Write the missing shards of a result from the nearest slices of its input."""
+    slices = open_volume(plan.input).array
+    result = Array(plan.finest_level)
+    for index in filterfalse(result.exists, np.ndindex(*result.grid)):
+        zs, *sides = result.box(index)
+        sources = np.arange(zs.start, zs.stop) * plan.slices // plan.shape[0]
+        slab = slices[(slice(sources[0], sources[-1] + 1), *sides)]
+        result[result.box(index)] = slab[sources - sources[0]]
+
+
+def plan_of(run: Path) -> Plan:
+    """Return the plan of the only restoration of a project."""
+    (path,) = run.glob("results/restored/*/*/plan.json")
+    return read_plan(path)
+
+
 def _seconds_of_children() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
@@ -128,7 +182,7 @@ def _seconds_of_children() -> float:
 
 def kept_percent(run: Path) -> int:
     """Return the percentage of the slabs that the latest run has kept."""
-    (plan,) = map(read_plan, run.glob("results/restored/*/*/plan.json"))
+    plan = plan_of(run)
     return 100 * len(kept_slabs(plan)) // Array(plan.finest_level).grid[0]
 
 
@@ -152,11 +206,12 @@ def main(
     instruments: Annotated[Sequence[Instrument], "one project each"] = ("sbf-sem", "serial-sections"),
     changes: Annotated[Sequence[Change], "in this order"] = ("left-out", "replaced", "masked", "appended"),
     no_comparison: Annotated[bool, "omit the comparison with a new project"] = False,
+    extrapolate: Annotated[bool, "restore only a sample in the first run"] = False,
 ) -> None:
     for instrument in instruments:
         project = Project(folder.resolve() / instrument, instrument, slices, side, factor)
         title = f"{instrument}, {slices} x {side} x {side}"
-        first = run_workflow(project.run)
+        first = run_extrapolated(project.run) if extrapolate else run_workflow(project.run)
         table = Table(title, "CPU (s)", "% of the first run", "% of the slabs kept", *first)
         table.row("first run", round(sum(first.values())), None, None, *map(round, first.values()))
         for change in changes:
@@ -166,6 +221,6 @@ def main(
             percent = 100 * seconds / sum(first.values())
             stages = [round(second.get(stage, 0)) for stage in first]
             table.row(change, round(seconds), f"{percent:.1f}", kept_percent(project.run), *stages)
-        if not no_comparison:
+        if not (no_comparison or extrapolate):
             print(f"\nShards that differ from those of a new project: {differing_shards(project.run)}")
         shutil.rmtree(project.folder)
