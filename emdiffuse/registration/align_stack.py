@@ -137,7 +137,7 @@ def aligned(
     suspects = None
     if method == IF_NEEDED and transforms is None:
         method = "elastic"
-        suspects = journal.once("suspects", lambda: check_stack(source, spacing, tolerance).suspects)
+        suspects = journal.once("suspects", lambda: check_stack(source, spacing, tolerance, journal).suspects)
         if suspects is not None and len(suspects) == 0:
             still = Transforms.still(source.shape[0], source.shape[1:])
             return Aligned(source, still), StackAlignment(still)

@@ -29,23 +29,25 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Alignment
 from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.core.boxes import shape_of
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.figures import save_figure
 from emdiffuse.imaging.phase_correlation import Spectrum, correlate_patches, patch_spectra, peak
 from emdiffuse.imaging.sampling import tissue_field
+from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.registration.stacks.pair_selection import chosen_pairs, without_padding_edge
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.wording import first_few
@@ -157,47 +159,94 @@ def link_registered(
         write_image(partial, name, volume.voxel_size, facts, volume.translation)
 
 
-def measure(volume: Volume, pairs: Sequence[int] | None = None) -> MeasuredAlignment:
-    """Measure shifts and jitter in the `pairs` with these first slices, by default in the worst ones."""
+def measure(
+    volume: Volume, pairs: Sequence[int] | None = None, journal: Journal = NO_JOURNAL
+) -> MeasuredAlignment:
+    """Measure shifts and jitter in the `pairs` with these first slices, by default in the worst ones.
+
+    A `journal` recalls the pairs whose pixels it has seen before.
+    """
     middle = tissue_field(volume.array, FIELD)
     height, width = shape_of(middle)
+    fields = _Fields(volume.array, middle)
     blank = set(volume.facts.missing)
-
-    @lru_cache(maxsize=2)
-    def read_field(z: int) -> tuple[NDArray[np.float32], Spectrum]:
-        field = without_padding_edge(volume.array[(slice(z, z + 1), *middle)][0])
-        return field, patch_spectra(field)
-
-    @lru_cache(maxsize=2)
-    def surfaces(z: int) -> NDArray[np.float32]:
-        return correlate_patches(read_field(z)[1], read_field(z + 1)[1])
-
-    def tissue(z: int) -> NDArray[np.bool_]:
-        structured = _is_structured(read_field(z)[1]) & _is_structured(read_field(z + 1)[1])
-        return np.asarray(structured | (surfaces(z).max((1, 2)) > TISSUE_MATCH))
-
     measured = MeasuredAlignment((height, width), {}, {}, {}, [])
     chosen = chosen_pairs(volume.array, middle, blank) if pairs is None else pairs
     for z in progress(chosen, len(chosen), "checking the alignment", "slice pair"):
-        blank |= {n for n in (z, z + 1) if np.ptp(read_field(n)[0]) == 0}
+        blank |= {n for n in (z, z + 1) if fields.is_uniform(n)}
         if blank & {z, z + 1}:
             continue
-        measured.shifts[z] = peak(surfaces(z).sum(0))
-        measured.ncc[z] = float(np.corrcoef(read_field(z)[0].ravel(), read_field(z + 1)[0].ravel())[0, 1])
-        if (patches := tissue(z)).sum() < min(MIN_PATCHES, len(patches) / 2):
+        with_jitter = z - 1 in measured.shifts and z - 1 not in measured.empty
+        first = z - 1 if with_jitter else z
+        inputs = ("pair", [fields.pixels(n) for n in range(first, z + 2)])
+        pair = _Pair(*journal.recalled(inputs, partial(fields.compare, z, with_jitter)))
+        measured.shifts[z] = pair.shift
+        measured.ncc[z] = pair.ncc
+        if pair.is_empty:
             measured.empty.append(z)
-            continue
-        side = np.clip(np.sqrt(patches.mean() * height * width), *CHANCE_SIDES)
-        if surfaces(z)[patches].mean(0).max() < CHANCE / side:
+        if pair.is_unrelated:
             measured.unrelated.append(z)
-        if z - 1 in measured.shifts and z - 1 not in measured.empty:
-            measured.jitter[z] = _jitter(surfaces(z - 1), surfaces(z))
+        if pair.jitter is not None:
+            measured.jitter[z] = pair.jitter
     if not measured.shifts:
         raise DataError(
             f"{volume.path}: there are no two neighbouring slices with an image; alignment cannot be judged"
         )
     measured.blank.extend(sorted(blank))
     return measured
+
+
+class _Pair(NamedTuple):
+    """The part of a `MeasuredAlignment` that belongs to a slice and the next one."""
+
+    shift: NDArray[np.float64]
+    ncc: float
+    is_empty: bool = False
+    is_unrelated: bool = False
+    jitter: NDArray[np.float64] | None = None
+
+
+class _Fields:
+    """The same `box` (y, x) of each slice of an array; what the next pair needs too is cached."""
+
+    def __init__(self, array: Voxels, box: Box) -> None:
+        self.array = array
+        self.box = box
+        self.pixels = lru_cache(3)(self._pixels)
+        self.image = lru_cache(3)(self._image)
+        self.spectra = lru_cache(3)(self._spectra)
+        self.surfaces = lru_cache(2)(self._surfaces)
+
+    def _pixels(self, z: int) -> NDArray[Any]:
+        return np.asarray(self.array[(slice(z, z + 1), *self.box)][0])
+
+    def _image(self, z: int) -> NDArray[np.float32]:
+        return without_padding_edge(self.pixels(z))
+
+    def _spectra(self, z: int) -> Spectrum:
+        return patch_spectra(self.image(z))
+
+    def _surfaces(self, z: int) -> NDArray[np.float32]:
+        return correlate_patches(self.spectra(z), self.spectra(z + 1))
+
+    def is_uniform(self, z: int) -> bool:
+        """Return whether a slice has one value, apart from its padding."""
+        return bool(np.ptp(self.image(z)) == 0)
+
+    def compare(self, z: int, with_jitter: bool) -> _Pair:
+        """Compare a slice with the next one, and for its jitter also with the preceding one."""
+        surfaces = self.surfaces(z)
+        shift = peak(surfaces.sum(0))
+        ncc = float(np.corrcoef(self.image(z).ravel(), self.image(z + 1).ravel())[0, 1])
+        structured = _is_structured(self.spectra(z)) & _is_structured(self.spectra(z + 1))
+        tissue = structured | (surfaces.max((1, 2)) > TISSUE_MATCH)
+        if tissue.sum() < min(MIN_PATCHES, len(tissue) / 2):
+            return _Pair(shift, ncc, is_empty=True)
+        height, width = shape_of(self.box)
+        side = np.clip(np.sqrt(tissue.mean() * height * width), *CHANCE_SIDES)
+        is_unrelated = bool(surfaces[tissue].mean(0).max() < CHANCE / side)
+        jitter = _jitter(self.surfaces(z - 1), surfaces) if with_jitter else None
+        return _Pair(shift, ncc, is_unrelated=is_unrelated, jitter=jitter)
 
 
 def _is_structured(patches: Spectrum) -> NDArray[np.bool_]:

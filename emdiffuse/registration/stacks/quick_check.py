@@ -10,6 +10,7 @@ from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.alignment_check import MeasuredAlignment, judge, measure
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.volume import Volume
 
@@ -27,31 +28,36 @@ class Verdict(NamedTuple):
     suspects: Sequence[int] | None = None
 
 
-def check_stack(source: Source, spacing: float, tolerance: float = 1.0) -> Verdict:
+def check_stack(
+    source: Source, spacing: float, tolerance: float = 1.0, journal: Journal = NO_JOURNAL
+) -> Verdict:
     """Check the alignment of a stack; slice `spacing` and `tolerance` are in pixels."""
     if source.shape[0] < 2:
         return Verdict("There is a single slice: nothing to align.", False)
-    verdict = _judged(source, spacing, tolerance)
+    verdict = _judged(source, spacing, tolerance, journal)
     if verdict.needs_alignment and not is_screened_in_parts(source):  # odd slices also look displaced
         from emdiffuse.acquisition.screening import screened
 
         if (corrected := screened(source)).altered != source.altered:
-            return _judged(corrected, spacing, tolerance)
+            return _judged(corrected, spacing, tolerance, journal)
     return verdict
 
 
-def measure_source(source: Source, pairs: Sequence[int] | None = None) -> MeasuredAlignment | None:
+def measure_source(
+    source: Source, pairs: Sequence[int] | None = None, journal: Journal = NO_JOURNAL
+) -> MeasuredAlignment | None:
     """Apply `measure` to a source; return None if no pair of slices shows anything."""
     facts = VolumeFacts(missing=tuple(source.missing))
     voxels: Any = source.voxels
     try:
-        return measure(Volume(Path(source.name), voxels, (1.0, 1.0, 1.0), facts), pairs)
+        return measure(Volume(Path(source.name), voxels, (1.0, 1.0, 1.0), facts), pairs, journal)
     except DataError:
         return None
 
 
-def _judged(source: Source, spacing: float, tolerance: float) -> Verdict:
-    if (measured := measure_source(source)) is None:
+def _judged(source: Source, spacing: float, tolerance: float, journal: Journal) -> Verdict:
+    measured = measure_source(source, journal=journal)
+    if measured is None:
         return Verdict("No two neighbouring slices show anything: alignment cannot be judged.", False)
     report = judge(measured, (spacing, 1.0, 1.0), tolerance, 0.0 if source.evenly_spaced else spacing)
     suspects = None

@@ -9,6 +9,7 @@ interruption (`runtime.journal`). The transforms end up beside the quality file,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -25,7 +26,12 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.registration.stacks.alignment_check import link_registered, measure, report_of
+from emdiffuse.registration.stacks.alignment_check import (
+    MeasuredAlignment,
+    link_registered,
+    measure,
+    report_of,
+)
 from emdiffuse.registration.stacks.estimation import TOO_SMALL, StackAlignment
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ReplacedError, StoreError
@@ -33,14 +39,13 @@ from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import discard
 from emdiffuse.runtime.files.work_folders import join_work_folder
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
-from emdiffuse.runtime.memory import Memory
+from emdiffuse.runtime.memory import Memory, this_build
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import digest, made_by, raw_file
 from emdiffuse.stores.volume import Volume, open_volume, write_image
-from emdiffuse.version import __version__
 
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
@@ -51,7 +56,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     alignment = job.alignment()
     stack = Aligned(job.source, alignment.transforms)
     result = job.finished(alignment) if job.path.exists() else job.volume
-    report = report_of(result, measure(result), job.tolerance)
+    report = report_of(result, job.check(result), job.tolerance)
     is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
     if not is_said_already:
         report["conclusion"] += f" {alignment.sentence}"
@@ -137,7 +142,7 @@ class AlignmentJob:
         self.provenance = made_by("register", name, settings, *inputs)
         # earlier versions kept the intensity ranges of the unaligned slices
         self.result = made_by("register", name, settings | {"ranges": "aligned"}, *inputs)
-        self._records = work_folder / digest(__version__, self.provenance.hash)
+        self._records = work_folder / digest(this_build(), self.provenance.hash)
         self.memory = Memory(self._records, builds_on)
 
     def _journal(self, share: Share | None) -> Journal:
@@ -197,6 +202,11 @@ class AlignmentJob:
 
         write_shards(array, stack.voxels.read, journal, inputs_of)
         return measure_slices(array, self.volume.valid, "measure aligned slices", journal, thread_count(4))
+
+    def check(self, result: Volume) -> MeasuredAlignment:
+        """Measure how well the slices of the result are aligned."""
+        cached = replace(result, array=Array(result.array.path, CACHE_BYTES))
+        return measure(cached, journal=self._journal(None))
 
     def finished(self, alignment: StackAlignment) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""

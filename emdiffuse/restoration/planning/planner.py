@@ -41,24 +41,28 @@ from emdiffuse.restoration.compat.begun import as_begun, remove_other_tile_store
 from emdiffuse.restoration.compat.plans import denoising_in_keys
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.judges import judges_of, slice_judge
+from emdiffuse.restoration.corrections.trust import SliceTrust
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
 from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
 from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
+from emdiffuse.restoration.planning.remembered import STRETCH, RememberedTrust
 from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
 from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.outputs import require_apart, require_free
+from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
 from emdiffuse.stores.array import CHUNK, SHARD, Array
 from emdiffuse.stores.cached import CachedArray
 from emdiffuse.stores.context import require_neighbours
+from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.facts import Denoising, RealSlices, RestoredFacts, require_made
 from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import Link
@@ -97,7 +101,8 @@ def make_plan(
     volume, description = masked(open_volume(dataset), tissue_mask), read_description(model)
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
-    plan = with_noise(prepare(volume, model, settings, calibration, denoiser, denoising), volume)
+    memory = None if temporary else Memory(out.parent, earlier=out.parent)
+    plan = with_noise(prepare(volume, model, settings, calibration, denoiser, denoising), volume, memory)
     plan = as_begun(plan.but(folder=out.parent), out)
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
@@ -204,10 +209,13 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
         logger.warning("%s: %s", volume.path, warning)
 
 
-def with_noise(plan: Plan, volume: Volume) -> Plan:
+def with_noise(plan: Plan, volume: Volume, memory: Memory | None = None) -> Plan:
     """Return a plan that has judged the noise of all slices of a volume, and records what follows."""
     cached = replace(volume, array=cast(Array, CachedArray(volume.array, JUDGED_CELL)))
-    plan = with_facts(slice_judge(plan, lambda z: cached).plan_for(range(plan.slices)), volume)
+    judge = slice_judge(plan, lambda z: cached)
+    if memory is not None and isinstance(judge, SliceTrust) and plan.slices > STRETCH:
+        judge = RememberedTrust(plan, cached, slice_digests(volume), memory)
+    plan = with_facts(judge.plan_for(range(plan.slices)), volume)
     verdicts = {"denoising": denoising_of(plan), "shown_inverted": sum(map(plan.inverts, range(plan.slices)))}
     return plan.but(facts=plan.facts.but(**verdicts))
 
