@@ -56,3 +56,10 @@ def test_the_margin_after_a_jump_is_empty(instrument, specimen, tmp_path):
     aligned = moved_back(specimen[:8, :48, :128].clip(1), [0] * 3 + [9] * 5, tmp_path)
     restored = emdiffuse.restore(aligned, instrument=instrument, align=False, odd_slices="keep")
     assert restored[0].all() and not restored[-1, :, :7].any() and restored[-1, :, 7:].all()
+
+
+def test_between_different_margins_only_their_common_part_is_empty(specimen, tmp_path):
+    aligned = moved_back(specimen[:6, :48, :128].clip(1), [9] * 3 + [20] * 3, tmp_path)
+    restored = emdiffuse.restore(aligned, instrument="fib-sem", align=False, odd_slices="keep")
+    between = restored[5]  # of the third and the fourth measured slice
+    assert not between[:, :7].any() and between[:, 7:].all()
