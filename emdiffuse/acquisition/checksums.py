@@ -14,6 +14,7 @@ import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
@@ -23,9 +24,19 @@ from emdiffuse.stores.provenance import SourceFile, digest, kept_copy
 from emdiffuse.stores.volume import open_volume
 
 THREADS = 4
+"""Files that are hashed at once; hashlib releases the GIL."""
 MAX_WHOLE, PIECE = 2**37, 2**32
 """Bytes of the largest file that is hashed as a whole (a few minutes), and of the pieces of a larger one."""
 BUFFER = 2**20
+"""Bytes that are read at once."""
+
+
+class _Piece(NamedTuple):
+    """A range of a file's bytes that has a checksum of its own."""
+
+    file: Path
+    start: int
+    length: int
 
 
 def checksums(
@@ -33,8 +44,8 @@ def checksums(
 ) -> tuple[SourceFile, ...]:
     """Return path, size in bytes and SHA-256 of all files of a source, comparable with those of a `store`."""
     if not source.files:
-        size, sha256 = len(source.metadata), hashlib.sha256(source.metadata).hexdigest()
-        return (SourceFile(path=source.name, bytes=size, sha256=sha256),)
+        sha256 = hashlib.sha256(source.metadata).hexdigest()
+        return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=sha256),)
     whole = store is not None and _hashed_whole(store)
     return file_checksums(source.files, name, source.checksums, journal, whole)
 
@@ -59,37 +70,43 @@ def file_checksums(
     contents = {path: sorted(_files(path)) for path in paths}
     sizes = {file: _status(file).st_size for files in contents.values() for file in files}
     large = set() if whole else {path for path in paths if sizes.get(path, 0) > MAX_WHOLE}
-    pieces = [
-        (file, start) for file in sizes for start in (range(0, sizes[file], PIECE) if file in large else [0])
-    ]
+    pieces = [piece for file, size in sizes.items() for piece in _pieces_of(file, size, file in large)]
 
     def hash_pieces(numbers: range) -> Iterator[str]:
-        for file, start in (pieces[number] for number in numbers):
-            length = min(PIECE, sizes[file] - start) if file in large else sizes[file]
-            yield known[file][1] if known and file in known else _sha256(file, start, length)
+        for number in numbers:
+            piece = pieces[number]
+            if known and piece.file in known:
+                _, sha256 = known[piece.file]
+                yield sha256
+            else:
+                yield _sha256(*piece)
 
-    label = f"checksums {name}"
+    step, unit = ("checksums", "piece") if large else ("whole checksums", "file")
+    results = journal.map(step, hash_pieces, len(pieces), f"checksums {name}", unit, threads=THREADS)
     hashes: dict[Path, str] = dict.fromkeys(sizes, "")
-    step = "checksums" if large else "whole checksums"
-    results = journal.map(
-        step, hash_pieces, len(pieces), label, "piece" if large else "file", threads=THREADS
-    )
-    for (file, _), sha256 in zip(pieces, results, strict=True):
-        hashes[file] += sha256
+    for piece, sha256 in zip(pieces, results, strict=True):
+        hashes[piece.file] += sha256
 
     def describe(path: Path) -> SourceFile:
-        if path in hashes and path not in large:
-            return SourceFile(path=str(path), bytes=sizes[path], sha256=hashes[path])
-        listing = hashes.get(path) or "".join(
-            f"{file.relative_to(path).as_posix()}\0{hashes[file]}\n" for file in contents[path]
-        )
         size = sum(sizes[file] for file in contents[path])
-        sha256 = hashlib.sha256(listing.encode()).hexdigest()
-        return SourceFile(
-            path=str(path), bytes=size, sha256=sha256, piece_bytes=PIECE if path in large else None
-        )
+        if path in large:
+            return SourceFile(path=str(path), bytes=size, sha256=_of_text(hashes[path]), piece_bytes=PIECE)
+        if path in hashes:
+            return SourceFile(path=str(path), bytes=size, sha256=hashes[path])
+        listing = "".join(f"{file.relative_to(path).as_posix()}\0{hashes[file]}\n" for file in contents[path])
+        return SourceFile(path=str(path), bytes=size, sha256=_of_text(listing))
 
     return tuple(map(describe, paths))
+
+
+def _pieces_of(file: Path, size: int, is_divided: bool) -> list[_Piece]:
+    if not is_divided:
+        return [_Piece(file, 0, size)]
+    return [_Piece(file, start, min(PIECE, size - start)) for start in range(0, size, PIECE)]
+
+
+def _of_text(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def _status(file: Path) -> os.stat_result:
@@ -117,7 +134,10 @@ def _unreadable(file: Path, error: OSError) -> DataError:
 
 def _files(path: Path) -> Iterator[Path]:
     """Yield a file, or all files in a folder."""
-    yield from (file for file in path.rglob("*") if file.is_file()) if path.is_dir() else (path,)
+    if path.is_dir():
+        yield from (file for file in path.rglob("*") if file.is_file())
+    else:
+        yield path
 
 
 def state_of(source: Source) -> str:
@@ -154,9 +174,11 @@ def require_unchanged(store: Path) -> None:
     for source in facts.sources:
         path = Path(source.path)
         times = (max(status.st_mtime, status.st_ctime) for status in map(Path.stat, _files(path)))
-        if not (path.exists() and any(time > since for time in times)):
+        was_touched = path.exists() and any(time > since for time in times)
+        if not was_touched:
             continue
-        if file_checksums([path], path.name, whole=not source.piece_bytes)[0].sha256 != source.sha256:
+        (current,) = file_checksums([path], path.name, whole=not source.piece_bytes)
+        if current.sha256 != source.sha256:
             raise DataError(
                 f"{path}: changed since {store} was made from it; acquire it again (`emdiffuse acquire`, or "
                 "start the workflow)",

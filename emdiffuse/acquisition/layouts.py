@@ -289,19 +289,7 @@ def _by_content(folder: Path, files: list[str], reading: Reading, pair_detectors
     }
     candidates = {roles: each for roles, each in candidates.items() if roles not in detectors}
 
-    clear: list[Roles] = []
-    unclear: list[Roles] = []
-    for (first, second), listing in islice(candidates.items(), MOST_TRIED):
-        side = _input_side(listing, reading)
-        if side is Side.FIRST:
-            clear.append((first, second))
-        elif side is Side.SECOND:
-            clear.append((second, first))
-        elif side is Side.UNCLEAR:
-            unclear.append((first, second))
-        explains_all_files = 2 * len(listing.pairs) == len(files)
-        if explains_all_files and side in (Side.FIRST, Side.SECOND):
-            break
+    clear, unclear = _judge_candidates(candidates, len(files), reading)
     if len(clear) == 1:
         return _by_roles(folder, files, clear[0])
 
@@ -327,6 +315,24 @@ def _by_content(folder: Path, files: list[str], reading: Reading, pair_detectors
     if nested and len(subfolders) > 1:  # such a folder can be nothing but pairs
         raise DataError(message)
     raise NoPairsError(message)
+
+
+def _judge_candidates(
+    candidates: dict[Roles, PairListing], file_count: int, reading: Reading
+) -> tuple[list[Roles], list[Roles]]:
+    """Return the roles that show the same fields: those with a clear input, named first, and the others."""
+    clear: list[Roles] = []
+    unclear: list[Roles] = []
+    for (first, second), listing in islice(candidates.items(), MOST_TRIED):
+        side = _input_side(listing, reading)
+        if side is Side.UNCLEAR:
+            unclear.append((first, second))
+        elif side in (Side.FIRST, Side.SECOND):
+            clear.append((first, second) if side is Side.FIRST else (second, first))
+            explains_all_files = 2 * len(listing.pairs) == file_count
+            if explains_all_files:
+                break
+    return clear, unclear
 
 
 def _candidates(folder: Path, files: list[str], nested: bool) -> dict[Roles, PairListing]:

@@ -336,7 +336,8 @@ class Dataset(Reading):
     def _instrument_defaults(cls, values: Any) -> Any:
         if not isinstance(values, dict) or str(values.get("instrument")).lower() not in list(Instrument):
             return values
-        instrument, alignment = Instrument(values["instrument"]), values.get("alignment", {})
+        instrument = Instrument(values["instrument"])
+        alignment = values.get("alignment", {})
         if isinstance(alignment, dict):
             alignment = {"method": instrument.alignment, **alignment}
         return {
@@ -347,23 +348,42 @@ class Dataset(Reading):
         }
 
     @model_validator(mode="after")
-    def _one_origin(self) -> Dataset:
+    def _keys_suit_origin(self) -> Dataset:
         origins = (self.source, self.pairs, self.keep_every, self.degrade)
         if sum(origin is not None for origin in origins) != 1:
             raise ValueError("give exactly one of `source`, `pairs`, `keep_every` and `degrade`")
-        is_volume = self.source is not None and not self.images
-        is_unsized = self.derived is None and self.voxel_size is None
-        if is_unsized and (self.source is None or parse_source(self.source).kind == "raw"):
-            raise ValueError("`voxel_size` is missing")
-        keys = [key for key in self.reading.changed if not (self.pairs and key in PAIR_KEYS)]
+        if self.derived is None and self.voxel_size is None:
+            has_metadata = self.source is not None and parse_source(self.source).kind != "raw"
+            if not has_metadata:
+                raise ValueError("`voxel_size` is missing")
+        if self.source is None:
+            self._refuse_keys_of_sources()
+        self._check_keys_of_stacks()
+        self._check_repairs()
+        if self.derived is not None:
+            self._refuse_inherited_keys()
+        return self
+
+    @property
+    def _is_raw_volume(self) -> bool:
+        return self.source is not None and not self.images
+
+    def _refuse_keys_of_sources(self) -> None:
+        """Refuse the keys that say how a `source` is read; pairs share a few of them."""
+        allowed = PAIR_KEYS if self.pairs else ()
+        keys = [key for key in self.reading.changed if key not in allowed]
         if self.float32:
             keys.append("float32")
-        if self.source is None and keys:
+        if self.images and self.degrade is None:
+            keys.append("images")
+        if keys:
             raise ValueError(f"`{keys[0]}` applies only to a `source`; remove it")
-        if self.images and self.source is None and self.degrade is None:
-            raise ValueError("`images` applies only to a `source`; remove it")
+
+    def _check_keys_of_stacks(self) -> None:
+        """Refuse the keys that contradict how the slices or images belong together."""
+        is_stack = self._is_raw_volume or self.aligned_by is not None
         for key in ("instrument", "slice_thickness"):
-            if getattr(self, key) and not (is_volume or self.aligned_by):
+            if getattr(self, key) and not is_stack:
                 raise ValueError(f"`{key}` applies only to a `source` that is a volume; remove it")
         if self.aligned_by and self.alignment != Alignment(method=self.aligned_by):
             raise ValueError("`alignment` of separate images follows from their `instrument`; remove it")
@@ -373,18 +393,22 @@ class Dataset(Reading):
             raise ValueError("`frames` gives a single image; also set `images: true`")
         if self.without and self.images and not self.frames:
             raise ValueError("`without` applies only to the slices of a volume; remove it")
-        if self.repairs_slices and not is_volume:
+
+    def _check_repairs(self) -> None:
+        if self.repairs_slices and not self._is_raw_volume:
             raise ValueError("`repair` applies only to the slices of a volume; remove it")
         if self.repairs_stripes and self.source is None:
             raise ValueError("`repair: stripes` applies only to a `source`; remove it")
-        if self.repairs_brightness and not is_volume:
+        if self.repairs_brightness and not self._is_raw_volume:
             raise ValueError("`repair: brightness` applies only to a `source` that is a volume; remove it")
+
+    def _refuse_inherited_keys(self) -> None:
+        """Refuse the keys that a derived dataset takes from its origin."""
         name = "keep_every" if self.keep_every else "degrade"
-        if self.invert and self.derived is not None:
+        if self.invert:
             raise ValueError(f"`invert` follows from the dataset of `{name}`; remove it")
-        if self.derived is not None and self.voxel_size is not None:
+        if self.voxel_size is not None:
             raise ValueError(f"`voxel_size` follows from `{name}`; remove it")
-        return self
 
     def for_conversion(self) -> str:
         """Return the `canonical` settings without those of later stages."""

@@ -242,7 +242,7 @@ class Training(Section):
     def part(self, share: float) -> Training:
         """Return the settings for a share of the steps and of the minutes; it has at least one step."""
         steps = max(round(share * self.steps), 1)
-        minutes = share * (self.minutes or 0) or None
+        minutes = share * self.minutes if share and self.minutes else None
         return self.but(steps=steps, minutes=minutes, uncertainty_share=0.0)
 
     @field_validator("extra_steps")
@@ -313,49 +313,74 @@ class Model(Section):
     @model_validator(mode="after")
     def _check_task(self) -> Model:
         if self.weights is not None:
-            for key, field in type(self).model_fields.items():
-                value = key not in ("task", "weights", "plugins") and getattr(self, key)
-                if value and value != field.get_default(call_default_factory=True):
-                    raise ValueError(
-                        f"`{key}` is for training, but `weights` are given; remove one of the two"
-                    )
+            self._refuse_training_keys()
             return self
         if not self.datasets:
             raise ValueError("`datasets` is missing: name the training data, or give `weights`")
+        self._check_keys_of_volumes()
+        self._check_patches()
+        self._check_learning()
+        return self
+
+    def _refuse_training_keys(self) -> None:
+        """Refuse the keys that would have no effect on a model whose weights are given."""
+        for key, field in type(self).model_fields.items():
+            if key in ("task", "weights", "plugins"):
+                continue
+            value = getattr(self, key)
+            if value and value != field.get_default(call_default_factory=True):
+                raise ValueError(f"`{key}` is for training, but `weights` are given; remove one of the two")
+
+    def _check_keys_of_volumes(self) -> None:
+        """Require the keys that describe gaps for a model of volumes, and refuse them for one of images."""
         volumetric = TASKS[self.task].volumetric
-        if volumetric and not self.factor:
-            raise ValueError(f"`factor` is missing: {self.task} needs the anisotropy factors to train for")
-        if not volumetric and self.factor is not None:
+        if volumetric:
+            if not self.factor:
+                raise ValueError(
+                    f"`factor` is missing: {self.task} needs the anisotropy factors to train for"
+                )
+        elif self.factor is not None:
             raise ValueError(f"`factor` is for volumes, but {self.task} restores images; remove it")
-        if not volumetric and self.thickness:
+        elif self.thickness:
             raise ValueError(f"`thickness` is for volumes, but {self.task} restores images; remove it")
-        if not volumetric and self.augmentation.disturbances:
+        elif self.augmentation.disturbances:
             raise ValueError("`augmentation.disturbances` is for volumes; for images, use `scan_noise`")
-        if self.augmentation.denoiser and not (volumetric and self.network.architecture == "native"):
+
+        fills_gaps_natively = volumetric and self.network.architecture == "native"
+        if self.augmentation.denoiser and not fills_gaps_natively:
             raise ValueError("`augmentation.denoiser` is for native networks that fill gaps; remove it")
-        if unknown := set(self.patches.validation_datasets) - set(self.datasets):
+
+    def _check_patches(self) -> None:
+        """Refuse the keys of `patches` that belong to another task."""
+        patches = self.patches
+        if unknown := set(patches.validation_datasets) - set(self.datasets):
             raise ValueError(
                 f"`patches.validation_datasets` names {min(unknown)}, which is not in `datasets`"
             )
-        if self.patches.axes != Patches().axes and self.task != "vemdiffuse-i":
+        if patches.axes != Patches().axes and self.task != "vemdiffuse-i":
             raise ValueError("`patches.axes` is for vemdiffuse-i; remove it")
-        if self.patches.left_out_slices and self.task != "vemdiffuse-a":
+        if patches.left_out_slices and self.task != "vemdiffuse-a":
             raise ValueError("`patches.left_out_slices` is for vemdiffuse-a; remove it")
-        if self.patches.restored_planes and (self.task != "vemdiffuse-a" or self.patches.left_out_slices):
+        learns_from_planes = self.task == "vemdiffuse-a" and not patches.left_out_slices
+        if patches.restored_planes and not learns_from_planes:
             raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
-        if self.patches.context and self.task != "emdiffuse-n":
+        if patches.context and self.task != "emdiffuse-n":
             raise ValueError("`patches.context` is for emdiffuse-n; remove it")
+
+    def _check_learning(self) -> None:
+        """Refuse the ways of training that do not suit the task."""
+        sees_single_images = not (TASKS[self.task].volumetric or self.patches.context)
+        is_denoiser = self.task == "emdiffuse-n"
         noise = self.augmentation.scan_noise
-        denoises_single_images = self.task == "emdiffuse-n" and not self.patches.context
-        if noise and noise.share and not denoises_single_images:
+        adds_scan_noise = noise is not None and noise.share > 0
+        if adds_scan_noise and not (is_denoiser and sees_single_images):
             raise ValueError("`augmentation.scan_noise.share` is for denoisers of single images; remove it")
         if self.training.uncertainty_share == 1 and not self.training.init_from:
             raise ValueError("`training.uncertainty_share: 1` leaves no steps for the mean; lower it")
-        if self.training.blind_spot and self.task != "emdiffuse-n":
+        if self.training.blind_spot and not is_denoiser:
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
-        if self.network.mean and (volumetric or self.patches.context):
+        if self.network.mean and not sees_single_images:
             raise ValueError("`network.mean` is for single images; remove it")
-        return self
 
     @model_validator(mode="after")
     def _check_examples(self) -> Model:
@@ -374,7 +399,9 @@ class Model(Section):
 
     @model_validator(mode="after")
     def _check_architecture(self) -> Model:
-        name, kind, loss = self.network.architecture, self.network.kind, self.training.loss
+        name = self.network.architecture
+        kind = self.network.kind
+        loss = self.training.loss
         for key, registry, value in (
             ("network.architecture", NETWORKS, name),
             ("training.loss", LOSSES, loss),
@@ -383,9 +410,10 @@ class Model(Section):
             if not (self.plugins or plugin_files() or registry.knows(value)):
                 raise ValueError(f"`{key}`: {registry.missing(value)}")
         kinds = {**ARCHITECTURES, "plug-ins": PLUGIN}
-        for key in sorted({key for other in kinds.values() for key in other.keys} - kind.keys):
-            section = getattr(self, key.partition(".")[0])
-            field = key.partition(".")[2]
+        keys_of_others = {key for other in kinds.values() for key in other.keys} - kind.keys
+        for key in sorted(keys_of_others):
+            section_name, _, field = key.partition(".")
+            section = getattr(self, section_name)
             if getattr(section, field) != type(section).model_fields[field].default:
                 users = " and ".join(user for user, other in kinds.items() if key in other.keys)
                 raise ValueError(f"`{key}` is for {users}, not for the architecture {name}; remove it")

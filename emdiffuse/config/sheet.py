@@ -15,7 +15,7 @@ from __future__ import annotations
 import os
 import re
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -49,18 +49,28 @@ def expand(values: Any, folders: Sequence[Path] = ()) -> Any:
     if duplicates := sorted(datasets.keys() & rows.keys()):
         raise ConfigError(f"{path}: '{duplicates[0]}' is also a dataset of the configuration; rename one")
     truths = {name: row.pop("truth") for name, row in rows.items() if "truth" in row}
-    restorations: list[Any] = []
-    for item in values.get("restorations") or []:
-        if isinstance(item, dict) and item.get("dataset") == EVERY:
-            for name in rows:
-                truth = {"truth": truths[name]} if name in truths else {}
-                restorations.append({**item, "dataset": name, **truth})
-        else:
-            restorations.append(item)
+    restorations = _for_each_row(values.get("restorations") or [], rows, truths)
     listed = {item.get("dataset") for item in restorations if isinstance(item, dict)}
     if values.get("decide", not values.get("models")):  # the other rows get their restoration later
         restorations += [{"dataset": name, "truth": truths[name]} for name in truths if name not in listed]
     return {**values, "datasets": {**datasets, **rows}, "restorations": restorations}
+
+
+def _for_each_row(
+    restorations: Iterable[Any], names: Collection[str], truths: Mapping[str, str]
+) -> list[Any]:
+    """Replace each restoration of the dataset ``"*"`` by one for every row of the sheet."""
+    expanded = []
+    for item in restorations:
+        if not isinstance(item, dict) or item.get("dataset") != EVERY:
+            expanded.append(item)
+            continue
+        for name in names:
+            of_row = {**item, "dataset": name}
+            if name in truths:
+                of_row["truth"] = truths[name]
+            expanded.append(of_row)
+    return expanded
 
 
 def read_sheet(path: Path) -> dict[str, dict[str, Any]]:

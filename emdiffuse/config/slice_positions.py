@@ -10,7 +10,7 @@ import logging
 import math
 import os
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any
@@ -93,6 +93,19 @@ def _text_of(value: str) -> str:
         raise ValueError(f"'{value}' is not a readable text file; write one position per line") from None
 
 
+def _cells_of(column: int, rows_by_line: Mapping[int, Sequence[str]]) -> list[str]:
+    """Return the cells of a column, none of which may be empty."""
+    cells = []
+    for line, row in rows_by_line.items():
+        cell = with_decimal_point(row[column]) if column < len(row) else ""
+        if not cell:
+            raise ValueError(
+                f"line {line} has no position; give one for each slice, also if it is missing or left out"
+            )
+        cells.append(cell)
+    return cells
+
+
 def _numbers_in(text: str) -> list[float]:
     """Return the positions in a list or a table, in nanometers."""
     title, headings, numbered_rows = _table_in(re.sub(r"#.*", "", text))
@@ -101,16 +114,12 @@ def _numbers_in(text: str) -> list[float]:
         rows = [[number for cell in row for number in _words(cell)] for row in rows]
     column = _column(headings, rows)
     heading = headings[min(column or 0, len(headings) - 1)] if headings else ""
-    unit = _unit(heading, " ".join([*re.findall(r"(?m)^#.*", text), title]))
+    comments = re.findall(r"(?m)^#.*", text)
+    unit = _unit(heading, " ".join([*comments, title]))
     if column is None:
         cells = [cell for row in rows for cell in row]
     else:
-        cells = [with_decimal_point(row[column]) if column < len(row) else "" for row in rows]
-        for line, cell in zip(numbered_rows, cells, strict=True):
-            if not cell:
-                raise ValueError(
-                    f"line {line} has no position; give one for each slice, also if it is missing or left out"
-                )
+        cells = _cells_of(column, dict(zip(numbered_rows, rows, strict=True)))
     if heading and unit is None and _counts(cells):
         raise ValueError(f"'{heading}' only counts the slices; add a column z with positions in nanometers")
     return [(unit or 1.0) * _number(cell) for cell in cells]

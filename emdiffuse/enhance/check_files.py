@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.migrations import numbered
@@ -32,6 +34,11 @@ from emdiffuse.stores.volume import open_volume
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
 
+class _Outputs(NamedTuple):
+    picture: Path
+    json: Path | None
+
+
 def check_files(
     sources: Sequence[str],
     settings: Enhancement,
@@ -50,27 +57,18 @@ def check_files(
     several = len(files) > 1 and not settings.reading.frames
     if several and second_scan:
         raise ConfigError("--second-scan: this belongs to one image; check the files one by one")
-    inputs = [*files, *([second_scan] if second_scan else [])]
-    files = without_results(files) if several else files
-    outputs = {
-        file: (
-            _output(file, out or _folder_of(file), ".png", several),
-            _output(file, figures, ".json", several) if figures else None,
-        )
-        for file in (files if several else files[:1])
-    }
-    paths = [path for pair in outputs.values() for path in pair if path]
-    for file, pair in outputs.items():
-        for path in filter(None, pair):
-            if paths.count(path) > 1:
-                raise ConfigError(f"{path}: two of the files would have this output; check them one by one")
-            require_free(path, inputs, overwrite)
-            if not overwrite and names_its_input(path):
-                require_replaceable(path, stamp(file, path))
+    inputs = [*files, second_scan] if second_scan else files
+    if several:
+        files = without_results(files)
+    # Frames are checked together, under the name of the first.
+    checked = files if several else files[:1]
+    outputs = {file: _outputs_of(file, out, figures, several) for file in checked}
+    _require_free(outputs, inputs, overwrite)
 
     def check_one(file: str) -> None:
         picture, json = outputs[file]
-        source = tuple(files) if len(files) > 1 and not several else file
+        are_frames = len(files) > 1 and not several
+        source = tuple(files) if are_frames else file
         restored = Restored(source, settings)
         result = check(restored, second_scan or None)
         if picture.exists() and not (overwrite or names_its_input(picture)):
@@ -89,6 +87,25 @@ def check_files(
         for_each_file(files, check_one, "checked")
     else:
         check_one(files[0])
+
+
+def _outputs_of(source: str, out: Path | None, figures: Path | None, several: bool) -> _Outputs:
+    picture = _output(source, out or _folder_of(source), ".png", several)
+    if figures is None:
+        return _Outputs(picture, None)
+    return _Outputs(picture, _output(source, figures, ".json", several))
+
+
+def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str], overwrite: bool) -> None:
+    """Refuse outputs that would replace an input, each other, or the result of another file."""
+    owned = [(source, path) for source, paths in outputs.items() for path in paths if path is not None]
+    uses = Counter(path for _, path in owned)
+    for source, path in owned:
+        if uses[path] > 1:
+            raise ConfigError(f"{path}: two of the files would have this output; check them one by one")
+        require_free(path, inputs, overwrite)
+        if not overwrite and names_its_input(path):
+            require_replaceable(path, stamp(source, path))
 
 
 def _output(source: str, target: Path, suffix: str, several: bool) -> Path:

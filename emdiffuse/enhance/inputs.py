@@ -217,6 +217,19 @@ def _warn_of_labels(source: Source) -> None:
         )
 
 
+def _pixel_beside_positions(source: Source, settings: Enhancement) -> tuple[float, float]:
+    """Return the pixel size (y, x) of a stack whose spacing follows from the positions of its slices."""
+    if settings.factor is not None:
+        raise ConfigError("give either `--factor` or `--positions`, not both")
+    in_file = source.voxel_size or (None, None, None)
+    _, y, x = settings.voxel_size or in_file
+    if y is None or x is None:
+        raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
+    stated = (in_file[0] or y, y, x)  # its spacing is not used, so it need only agree with the file
+    _, y, x = agreed_voxel_size(source, stated, settings.override, False, not settings.reading.square_pixels)
+    return y, x
+
+
 def _voxel_size(
     source: Source, settings: Enhancement, volumetric: bool
 ) -> tuple[tuple[float, float, float], tuple[bool, bool]]:
@@ -227,16 +240,9 @@ def _voxel_size(
     if settings.factor is not None and settings.voxel_size is not None:
         raise ConfigError("give either `--factor` or `--voxel-size`, not both")
     spacing, height, pixel = source.voxel_size or (None, None, None)
-    if volumetric and (positions := settings.reading.slice_positions(source.shape[0], source.name)):
-        if settings.factor is not None:
-            raise ConfigError("give either `--factor` or `--positions`, not both")
-        _, y, x = settings.voxel_size or (None, height, pixel)
-        if y is None or x is None:
-            raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
-        _, y, x = agreed_voxel_size(
-            source, (spacing or y, y, x), settings.override, False, not settings.reading.square_pixels
-        )
-        return (mean_spacing(positions), y, x), (True, True)
+    positions = settings.reading.slice_positions(source.shape[0], source.name) if volumetric else ()
+    if positions:
+        return (mean_spacing(positions), *_pixel_beside_positions(source, settings)), (True, True)
     stated = settings.voxel_size
     measured = pixel is not None or settings.voxel_size is not None
     if settings.factor is not None:
@@ -252,7 +258,9 @@ def _voxel_size(
     z, y, x = agreed_voxel_size(
         source, stated, settings.override, not volumetric, not settings.reading.square_pixels
     )
-    return (z if stated else spacing or z, y, x), (bool(stated or spacing), measured)
+    if not stated and spacing:
+        z = spacing
+    return (z, y, x), (bool(stated or spacing), measured)
 
 
 def source_of(given: Any, settings: Enhancement, images: bool) -> Source:

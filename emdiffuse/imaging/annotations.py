@@ -209,25 +209,37 @@ class Ink(NamedTuple):
         return float(np.quantile((closest - self.value) / (self.median - self.value), 0.2))
 
 
+def _text_in(ink: Ink, tolerance: float) -> tuple[Mask, list[Glyph]]:
+    """Return the pixels that have the value of an ink, and those of their glyphs that are text."""
+    headroom = ink.headroom()
+    inked = ink.within(tolerance)
+    glyphs = [glyph for glyph in _glyphs(inked, ink) if _is_crisp(glyph, ink)]
+    sharp = [glyph for glyph in glyphs if glyph.sharpness >= MIN_SHARPNESS[1]]
+    large = [glyph for glyph in sharp if max(glyph.mask.shape) >= LARGE_SIZE]
+    text = _in_lines(glyphs) + [glyph for glyph in large if headroom > tolerance or glyph.is_bar]
+
+    # If no tissue comes near the ink, pixels that have only part of it are text too.
+    if headroom >= MIN_HEADROOM:
+        inked |= ink.within(min(0.8 * headroom, 0.5))
+        sharp = [glyph for glyph in _glyphs(inked, ink) if glyph.sharpness >= MIN_SHARPNESS[1]]
+        text += _in_lines(sharp) + [glyph for glyph in sharp if glyph.is_bar]
+    return inked, text
+
+
 def find_lettering(plane: NDArray[Any], covered: Mask) -> Iterator[tuple[Box, Mask]]:
     """Yield the box and mask of each line of text in a slice (y, x), outside the pixels `covered`."""
     visible = plane[~covered] if covered.any() else plane.ravel()
     if not visible.size:
         return
-    low, high, median = float(visible.min()), float(visible.max()), float(np.median(visible[::16]))
+    low, high = float(visible.min()), float(visible.max())
+    median = float(np.median(visible[::16]))
     if visible.size < plane.size:
         plane = np.where(covered, np.float32(median), plane)
-    for ink in (Ink(plane, value, median) for value in {low, high} - {median}):
-        tolerance = JPEG_TOLERANCE * (high - low) / abs(median - ink.value)
-        headroom = ink.headroom()
-        inked = ink.within(tolerance)
-        glyphs = [glyph for glyph in _glyphs(inked, ink) if _is_crisp(glyph, ink)]
-        large = [g for g in glyphs if max(g.mask.shape) >= LARGE_SIZE and g.sharpness >= MIN_SHARPNESS[1]]
-        text = _in_lines(glyphs) + [glyph for glyph in large if headroom > tolerance or glyph.is_bar]
-        if headroom >= MIN_HEADROOM:
-            inked |= ink.within(min(0.8 * headroom, 0.5))
-            glyphs = [glyph for glyph in _glyphs(inked, ink) if glyph.sharpness >= MIN_SHARPNESS[1]]
-            text += _in_lines(glyphs) + [glyph for glyph in glyphs if glyph.is_bar]
+    # Text is drawn in the darkest or in the brightest value.
+    for value in {low, high} - {median}:
+        ink = Ink(plane, value, median)
+        tolerance = JPEG_TOLERANCE * (high - low) / abs(median - value)
+        inked, text = _text_in(ink, tolerance)
         for line in _clear_lines(inked, text):
             yield line, dilate(inked[line], MARGIN)
 

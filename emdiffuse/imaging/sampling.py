@@ -114,6 +114,23 @@ def spread_positions(slices: Sequence[int], count: int) -> list[tuple[int, Posit
     ]
 
 
+def _placed_windows(surveys: Sequence[tuple[int, Position, Box, Survey]]) -> list[Window]:
+    """Return a window in the tissue of each surveyed slice, without mere specks and repeated ones."""
+    if not surveys:
+        return []
+    highest = max(survey.highest for *_, survey in surveys)
+    placed = [(z, survey.place(usual, position, highest)) for z, position, usual, survey in surveys]
+    in_tissue = [(z, box) for z, box in placed if box]
+    largest = max((prod(shape_of(box)) for _, box in in_tissue), default=0)
+    windows: list[Window] = []
+    for z, box in in_tissue:
+        window = (z, box[0], box[1])
+        is_speck = prod(shape_of(box)) < SPECK * largest
+        if not is_speck and window not in windows:
+            windows.append(window)
+    return windows
+
+
 def _in_tissue(
     array: Voxels,
     candidates: list[tuple[int, Position]],
@@ -137,19 +154,12 @@ def _in_tissue(
             whole[z] = Survey.of(array, z, area)
         return z, position, usual, whole[z]
 
-    surveys = []
-    windows = list[Window]()
-    for batch in (candidates[:count], candidates[count:]):
-        if len(windows) == count or not batch:
-            break
-        surveys += [surveyed(*candidate) for candidate in batch]
-        highest = max(survey.highest for *_, survey in surveys)
-        windows = []
-        placed = [(z, survey.place(usual, position, highest)) for z, position, usual, survey in surveys]
-        sizes = [prod(shape_of(box)) if box else 0 for _, box in placed]
-        for (z, box), size in zip(placed, sizes, strict=True):
-            if box and size >= SPECK * max(sizes) and len(windows) < count and (z, *box) not in windows:
-                windows.append((z, box[0], box[1]))
+    # The spare candidates are only read if some of the first have no tissue.
+    surveys = [surveyed(*candidate) for candidate in candidates[:count]]
+    windows = _placed_windows(surveys)
+    if surveys and len(windows) < count and len(candidates) > count:
+        surveys += [surveyed(*candidate) for candidate in candidates[count:]]
+        windows = _placed_windows(surveys)[:count]
     return sorted(windows, key=lambda window: (window[0], window[1].start, window[2].start))
 
 

@@ -192,30 +192,38 @@ class GapSource(VolumeSource):
             ranges[split_axis] = (low, low + end) if split == TRAINING else (low + begin, high)
         return ranges
 
+    def _gap_axes(self, split: int, left_out: bool) -> list[int]:
+        """Return the axes of the volume along which gaps are made."""
+        if left_out:
+            return [0]
+        if self.stretch > 1:  # only the lateral axes are sampled finely enough
+            return [1, 2]
+        if split == TRAINING:
+            return ["zyx".index(axis) for axis in self.model.patches.axes]
+        return [0]
+
+    def _depth_step(self, factor: int, left_out: bool) -> int:
+        """Return the distance between two patches along their gaps."""
+        if left_out:
+            return 1
+        if self.model.patches.restored_planes:  # which are few, so their slabs begin at every offset
+            return factor - 1
+        return factor
+
     def _grid(self, number: int, factor: int, split: int, left_out: bool = False) -> Iterator[Origin]:
-        settings = self.model.patches
-        lateral = self.stretch > 1
-        chosen = ["zyx".index(axis) for axis in settings.axes]
-        if lateral and not left_out:
-            axes = [1, 2]
-        elif split == TRAINING and not left_out:
-            axes = chosen
-        else:
-            axes = [0]
-        for part, axis in itertools.product(self._parts(split), axes):
+        """Yield the origins of patches on a regular grid; those for validation do not overlap."""
+        lateral = self.stretch > 1 and not left_out
+        stride = 1 - self.model.patches.overlap if split == TRAINING else 1.0
+        for part, axis in itertools.product(self._parts(split), self._gap_axes(split, left_out)):
             extent = self.extent(Origin(number, axis, 0, 0, 0, factor, split))
-            stride = 1 - settings.overlap if split == TRAINING else 1.0
-            depth_step = factor
-            if left_out:
-                depth_step = 1
-            elif settings.restored_planes:  # which are few, so their slabs begin at every offset
-                depth_step = factor - 1
-            steps = [depth_step if i == axis else max(round(e * stride), 1) for i, e in enumerate(extent)]
-            lows, highs = [side.start for side in part], [side.stop for side in part]
-            if lateral and not left_out:
-                highs[0] = max(highs[0], extent[0])
+            steps = [max(round(length * stride), 1) for length in extent]
+            steps[axis] = self._depth_step(factor, left_out)
+            stops = [side.stop for side in part]
+            if lateral:
+                stops[0] = max(stops[0], extent[0])
             starts = [
-                range(lo, hi - e + 1, s) for lo, hi, e, s in zip(lows, highs, extent, steps, strict=True)
+                range(side.start, stop - length + 1, step)
+                for side, stop, length, step in zip(part, stops, extent, steps, strict=True)
             ]
             intact = [z for z in starts[0] if not self._overlaps_missing(z, z + extent[0])]
             seed = [0, number, axis, factor, split]

@@ -91,26 +91,42 @@ def _lateral_regions(sources: Sequence[RestoredSource]) -> Iterator[Writer]:
 
 def _candidates(sources: Sequence[PatchSource], patches: Sequence[Origin]) -> Iterator[Writer]:
     """Divide the validation part of each field or volume into boxes, and yield those that hold a patch."""
+    for (number, field), patch_boxes in _validation_boxes(sources, patches).items():
+        source = sources[number]
+        assert isinstance(source, PairSource | GapSource)
+        for box in _regions_around(patch_boxes, source):
+            if isinstance(source, PairSource):
+                yield partial(_write_pair, source, field, box)
+            else:
+                yield partial(_write_box, source.volume, box)
+
+
+def _validation_boxes(
+    sources: Sequence[PatchSource], patches: Sequence[Origin]
+) -> dict[tuple[int, int], list[Box]]:
+    """Return the boxes of the validation patches by dataset and field; a volume is the field 0."""
     boxes: dict[tuple[int, int], list[Box]] = defaultdict(list)
-    for origin in (patch for patch in patches if patch.split == VALIDATION):
+    for origin in patches:
+        if origin.split != VALIDATION:
+            continue
         source = sources[origin.dataset]
         if isinstance(source, PairSource) and not source.model.patches.context:
             boxes[origin.dataset, origin.axis].append((slice(0, 1), *source.box(origin, source.scale)))
         elif isinstance(source, GapSource):
             whole = tuple(slice(0, length) for length in source.volume.array.shape)
             boxes[origin.dataset, 0].append(intersect(source.box(origin), whole))
-    for (number, field), usable in boxes.items():
-        source = sources[number]
-        assert isinstance(source, PairSource | GapSource)
-        depth = GAPS * (max(source.model.factors) if source.model.task == "vemdiffuse-i" else 2) + 1
-        missing = source.facts.missing if isinstance(source, GapSource) else ()
-        for box in product(*map(_divided, hull(usable), (depth, SIDE, SIDE))):
-            intact = not any(box[0].start <= z < box[0].stop for z in missing)
-            if intact and any(overlaps(box, patch) for patch in usable):
-                if isinstance(source, PairSource):
-                    yield partial(_write_pair, source, field, box)
-                else:
-                    yield partial(_write_box, source.volume, box)
+    return boxes
+
+
+def _regions_around(patch_boxes: list[Box], source: PairSource | GapSource) -> Iterator[Box]:
+    """Yield the regions that overlap some of the patches, and lack no slice."""
+    gap = max(source.model.factors) if source.model.task == "vemdiffuse-i" else 2
+    depth = GAPS * gap + 1
+    missing = source.facts.missing if isinstance(source, GapSource) else ()
+    for box in product(*map(_divided, hull(patch_boxes), (depth, SIDE, SIDE))):
+        intact = not any(box[0].start <= z < box[0].stop for z in missing)
+        if intact and any(overlaps(box, patch) for patch in patch_boxes):
+            yield box
 
 
 def _divided(side: slice, longest: int) -> list[slice]:

@@ -62,16 +62,11 @@ def sort_slices(
     marked = NUMBER in source and not Path(source).exists()
     if not marked:
         refuse_tiles(source, (file.name for file in files))
-    if not marked and step is None and (by_time := _sort_by_time(source, files)):
-        return [*by_time]
+        by_time = _sort_by_time(source, files) if step is None else None
+        if by_time:
+            return [*by_time]
     numbers = _numbers_at_placeholder(source, files) if marked else _infer_numbers(source, files)
-    by_number: dict[int, Path] = {}
-    for file, number in numbers.items():
-        if (other := by_number.setdefault(number, file)) is not file:
-            raise DataError(
-                f"{source}: '{other.name}' and '{file.name}' have the same number {number}; keep one, or "
-                "select one stack with a pattern such as 'ch0_*.tif'"
-            )
+    by_number = _files_by_number(source, numbers)
     present = sorted(by_number)
     increment = step or _step(present)
     outlier = next((n for n in present if (n - present[0]) % increment), None)
@@ -82,17 +77,40 @@ def sort_slices(
         )
     expected = range(present[0], present[-1] + 1, increment)
     absent = (present[-1] - present[0]) // increment + 1 - len(present)
-    if absent and (not repair or absent > len(present)):
-        first = islice((n for n in expected if n not in by_number), 5)  # there may be billions
-        listed = ", ".join(map(str, first)) + (f" and {absent - 5} more" if absent > 5 else "")
-        raise DataError(
-            f"{source}: slices are missing between '{by_number[present[0]].name}' and "
-            f"'{by_number[present[-1]].name}': number {listed}; add them, renumber the files"
-            + (": more are missing than exist" if repair else ", or set `repair: true`")
-        )
+    can_be_repaired = repair and absent <= len(present)
+    if absent and not can_be_repaired:
+        raise _missing_slices(source, by_number, expected, absent, repair)
     if increment > 1:
         logger.info("%s: slice numbers rise in steps of %d", source, increment)
     return [by_number.get(n) for n in expected]
+
+
+def _files_by_number(source: str, numbers: Numbered) -> dict[int, Path]:
+    """Return the file of each slice number, of which there must be only one."""
+    by_number: dict[int, Path] = {}
+    for file, number in numbers.items():
+        if number in by_number:
+            raise DataError(
+                f"{source}: '{by_number[number].name}' and '{file.name}' have the same number {number}; "
+                "keep one, or select one stack with a pattern such as 'ch0_*.tif'"
+            )
+        by_number[number] = file
+    return by_number
+
+
+def _missing_slices(
+    source: str, by_number: dict[int, Path], expected: range, absent: int, repair: bool
+) -> DataError:
+    """Return the error that names the first few of the `absent` slices."""
+    first_few = islice((n for n in expected if n not in by_number), 5)  # there may be billions
+    listed = ", ".join(map(str, first_few))
+    if absent > 5:
+        listed += f" and {absent - 5} more"
+    ending = ": more are missing than exist" if repair else ", or set `repair: true`"
+    return DataError(
+        f"{source}: slices are missing between '{by_number[min(by_number)].name}' and "
+        f"'{by_number[max(by_number)].name}': number {listed}; add them, renumber the files{ending}"
+    )
 
 
 def _sort_by_time(source: str, files: Sequence[Path]) -> list[Path]:
@@ -134,6 +152,7 @@ def _numbers_at_placeholder(source: str, files: Sequence[Path]) -> Numbered:
 
 
 def _infer_numbers(source: str, files: Sequence[Path]) -> Numbered:
+    """Return the slice number of each file, from among all the numbers in its name."""
     names = {file: _parts(file) for file in files}
     _require_same_pattern(source, names)
     parts = list(zip(*names.values(), strict=True))
@@ -144,12 +163,7 @@ def _infer_numbers(source: str, files: Sequence[Path]) -> Numbered:
         columns.append([-int(n) if signed and neg else int(n) for n, neg in zip(numbers, minus, strict=True)])
     if not columns:
         return dict.fromkeys(files, 0)
-    distinct = [column for column in columns if len(set(column)) == len(column)]
-    regular = [column for column in distinct if len(_steps(column)) == 1 or len(column) == 2]
-    nearly_regular = regular or [column for column in distinct if _gaps(column) <= len(column)]
-    varying = [column for column in columns if len(set(column)) > 1]
-    last = (distinct or varying or columns)[-1]
-    candidates = [column for column in nearly_regular if 1 in _steps(column)] or nearly_regular or [last]
+    candidates = _likeliest_columns(columns)
     orders = {tuple(sorted(range(len(column)), key=column.__getitem__)) for column in candidates}
     if len(orders) > 1:
         raise DataError(
@@ -158,6 +172,20 @@ def _infer_numbers(source: str, files: Sequence[Path]) -> Numbered:
             f"'{_DIGITS.sub(NUMBER, files[0].name, count=1)}'"
         )
     return dict(zip(names, candidates[0], strict=True))
+
+
+def _likeliest_columns(columns: list[list[int]]) -> list[list[int]]:
+    """Return which numbers in the names most resemble slice numbers. A column has one number per file."""
+    distinct = [column for column in columns if len(set(column)) == len(column)]
+    regular = [column for column in distinct if len(_steps(column)) == 1 or len(column) == 2]
+    if not regular:  # some slices may be missing
+        regular = [column for column in distinct if _gaps(column) <= len(column)]
+    if regular:
+        consecutive = [column for column in regular if 1 in _steps(column)]
+        return consecutive or regular
+    # Nothing counts evenly, so the last number that tells the files apart best is taken.
+    varying = [column for column in columns if len(set(column)) > 1]
+    return (distinct or varying or columns)[-1:]
 
 
 def _parts(file: Path) -> list[str]:

@@ -81,24 +81,26 @@ def _attributes(group: Path) -> dict[str, Any]:
 
 def _image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[StoredImage]:
     """Yield the image of a group, if it has one."""
-    for image in images_of(attributes)[:1]:
-        if image.labels:
-            return
-        if not image.axes[0]:
-            raise ValueError("the axes have no names")
-        path = group.relative_to(store).as_posix().removeprefix(".")
-        intensity = (attributes.get("emdiffuse") or {}).get("intensity") or {}
-        has_contrast = {"low", "high"} <= intensity.keys() and not path.endswith("uncertainty")
-        lengths = [unit_of(axis.unit) for axis in image.axes[0]]
-        axes = [(axis, length or 1.0) for axis, length in zip(image.axes[0], lengths, strict=True)]
-        yield StoredImage(
-            path,
-            path or store.name.removesuffix(".zarr").removesuffix(".ome"),
-            tuple(image.paths),
-            tuple(axis.step * length for axis, length in axes),
-            tuple(axis.start * length for axis, length in axes),
-            tuple("nanometer" if length else "pixel" for length in lengths),
-            tuple(tuple(max(1, round(axis.factor)) for axis in level) for level in image.axes),
-            (float(intensity["low"]), float(intensity["high"])) if has_contrast else None,
-            attributes,
-        )
+    images = images_of(attributes)
+    if not images or images[0].labels:
+        return
+    image = images[0]
+    if not image.axes[0]:
+        raise ValueError("the axes have no names")
+    path = group.relative_to(store).as_posix().removeprefix(".")
+    intensity = (attributes.get("emdiffuse") or {}).get("intensity") or {}
+    has_contrast = {"low", "high"} <= intensity.keys() and not path.endswith("uncertainty")
+    # The length of each axis's unit in nanometers; an axis without one stays in pixels.
+    lengths = [unit_of(axis.unit) for axis in image.axes[0]]
+    axes = [(axis, length or 1.0) for axis, length in zip(image.axes[0], lengths, strict=True)]
+    yield StoredImage(
+        path,
+        path or store.name.removesuffix(".zarr").removesuffix(".ome"),
+        tuple(image.paths),
+        tuple(axis.step * length for axis, length in axes),
+        tuple(axis.start * length for axis, length in axes),
+        tuple("nanometer" if length else "pixel" for length in lengths),
+        tuple(tuple(max(1, round(axis.factor)) for axis in level) for level in image.axes),
+        (float(intensity["low"]), float(intensity["high"])) if has_contrast else None,
+        attributes,
+    )

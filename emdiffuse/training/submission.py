@@ -224,17 +224,73 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
 
 
+class _Watch:
+    """What is known of a job between two queries; `poll` raises an error once it has no future."""
+
+    def __init__(self, job: str, label: str, log: Log) -> None:
+        self.job = job
+        self.label = label
+        self.log = log
+        self._last: JobState | None = None
+        self._running: JobState | None = None  # the last state in which it had nodes
+        self._failed_at = 0.0
+
+    def poll(self, now: float) -> None:
+        """Ask SLURM for the state of the job, at a time of the monotonic clock."""
+        try:
+            state = query_job(self.job)
+        except LaunchError as error:
+            logger.warning("%s", error)
+            return
+        _log_change(self.label, self._last, state)
+        if state is not None:
+            self._last = state
+            self._follow_nodes(state)
+
+        reason = slurm.failure(state)
+        if not reason:
+            self._failed_at = 0.0
+        elif not self._failed_at:
+            self._failed_at = now
+        if now - self._failed_at <= GRACE_SECONDS:
+            return
+        if _was_preempted(state):
+            raise Preempted(f"{self.label}: it was preempted, and SLURM does not run it again")
+        if reason:
+            # its tasks may have been reported dead before the node was
+            _end_if_lost(self.job, self.label, self._running)
+            slurm.cancel(self.job)
+            where = f"; its log is {self.log.path}" if self.log.path.exists() else ""
+            raise LaunchError(f"{self.label}: {reason}{where}")
+
+    def _follow_nodes(self, state: JobState) -> None:
+        """Remember where the job runs, and end it if it was requeued because one of those nodes was lost."""
+        if self._running is not None:
+            was_requeued = state.state == "PENDING" or state.restarts > self._running.restarts
+            if was_requeued:
+                _end_if_lost(self.job, self.label, self._running)
+                self._running = None
+        if state.nodes:
+            self._running = state
+
+
+def _was_preempted(state: JobState | None) -> bool:
+    if state is None:
+        return False
+    if state.state == "FAILED":  # a task that is preempted while it starts cannot requeue its job
+        return bool(state.preempted)
+    return state.state == "PREEMPTED"
+
+
 def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
     """Wait for the end of a job."""
     from submitit.core.utils import JobPaths, pickle_load
 
     label = f"job {job} ({work.job_name})"
     result = JobPaths(work.run / "slurm", job, 0).result_pickle
+    watch = _Watch(job, label, log)
     begin = time.monotonic()
     last_poll = -POLL_SECONDS
-    failed_at = 0.0
-    last: JobState | None = None
-    running: JobState | None = None  # last state seen running
     while not result.exists():
         if stop.number:
             slurm.cancel(job)
@@ -244,32 +300,10 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
             )
         log.drain()
         now = time.monotonic()
-        if now - last_poll > min(1 + (now - begin) / 20, POLL_SECONDS):
+        interval = min(1 + (now - begin) / 20, POLL_SECONDS)  # short at first, when most jobs start or fail
+        if now - last_poll > interval:
             last_poll = now
-            try:
-                state = query_job(job)
-            except LaunchError as error:
-                logger.warning("%s", error)
-                continue
-            _log_change(label, last, state)
-            if state and running and (state.state == "PENDING" or state.restarts > running.restarts):
-                _end_if_lost(job, label, running)
-                running = None
-            running = state if state and state.nodes else running
-            reason = slurm.failure(state)
-            failed_at = (failed_at or now) if reason else 0.0
-            # a task that is preempted while it starts cannot requeue its job, which then fails
-            preempted = state and (
-                state.state == "PREEMPTED" or (state.state == "FAILED" and state.preempted)
-            )
-            if preempted and now - failed_at > GRACE_SECONDS:
-                raise Preempted(f"{label}: it was preempted, and SLURM does not run it again")
-            if reason and now - failed_at > GRACE_SECONDS:
-                _end_if_lost(job, label, running)  # its tasks may have been reported dead before the node was
-                slurm.cancel(job)
-                where = f"; its log is {log.path}" if log.path.exists() else ""
-                raise LaunchError(f"{label}: {reason}{where}")
-            last = state or last
+            watch.poll(now)
         time.sleep(0.5)
     outcome, value = pickle_load(result)
     if outcome == "error":

@@ -72,7 +72,9 @@ def write_levels(
     on_grid = not any(np.mod(offset, scale).any() for scale in image.scales)
     copy_levels = bool(image.coarser) and on_grid
     spacing, *sides = (side or 1.0 for side in image.voxel_size)
-    size = [spacing if image.volume and not image.display.frames else inf, *sides]  # never average frames
+    if image.display.frames or not image.volume:
+        spacing = inf  # frames and separate images are never averaged with each other
+    size = [spacing, *sides]
     source = image.voxels
     scales = [(1, 1, 1)]
     while True:
@@ -87,12 +89,15 @@ def write_levels(
             source = image.coarser[number]
             scales.append(image.scales[number])
             continue
-        step = halving(source.shape, [s * v for s, v in zip(scales[-1], size, strict=True)])
+        level_size = [scale * side for scale, side in zip(scales[-1], size, strict=True)]
+        step = halving(source.shape, level_size)
         if step is None:
             return scales
+        # Padding in front makes the averaged blocks begin on the global grid.
         widths = [first // scale % s for first, scale, s in zip(offset, scales[-1], step, strict=True)]
         written = LazyVoxels(source.shape, np.dtype(source.dtype.name), partial(_read, target))
-        source = (subsample if image.objects else downsample)(pad_front(written, widths), step)
+        shrink = subsample if image.objects else downsample  # the mean of two object IDs is no object
+        source = shrink(pad_front(written, widths), step)
         z, y, x = (a * b for a, b in zip(scales[-1], step, strict=True))
         scales.append((z, y, x))
 

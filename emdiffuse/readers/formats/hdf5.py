@@ -117,20 +117,9 @@ def images(location: Location) -> list[Image]:
         return [_imaris(file)]
     if not location.inside and "t00000" in file and "s00" in file:
         return _views(location, file)
-    nodes: dict[str, Any] = {}
-    file.visititems(nodes.__setitem__)
-    arrays = {name: node for name, node in nodes.items() if isinstance(node, h5py.Dataset)}
-    inside = file.get(location.inside) if location.inside else None
-    velox_images = {name: node for name, node in arrays.items() if emd.VELOX.fullmatch(node.name)}
-    if isinstance(inside, h5py.Dataset):
-        arrays = {location.inside: inside}
-    elif velox_images or emd.has_velox_spectra(file):  # whose other arrays are spectra and metadata
-        arrays = velox_images
-    kinds = "biufc" if location.inside else "biuf"
-    numeric = {name: node for name, node in arrays.items() if node.ndim >= 2 and node.dtype.kind in kinds}
-    if not numeric or (location.inside and inside is None):
-        raise Reason(_explain_no_image(location, numeric, arrays))
-    names, volumes = emd.names_of(file), any(node.ndim >= 3 for node in numeric.values())
+    numeric = _numeric_arrays(location, file, h5py.Dataset)
+    names = emd.names_of(file)
+    volumes = any(node.ndim >= 3 for node in numeric.values())
     images = []
     is_own = "program" in file.attrs
     for path, node in numeric.items():
@@ -142,6 +131,26 @@ def images(location: Location) -> list[Image]:
         image = Image([level], name or path, describe_array(node), address, channels, auxiliary=auxiliary)
         images.append(replace(image, placement=node.attrs.get(RECORD) if is_own else None))
     return images
+
+
+def _numeric_arrays(location: Location, file: Any, array_type: type) -> dict[str, Any]:
+    """Return the arrays of a file that could be images, by their paths; there is at least one."""
+    nodes: dict[str, Any] = {}
+    file.visititems(nodes.__setitem__)
+    arrays: dict[str, Any] = {name: node for name, node in nodes.items() if isinstance(node, array_type)}
+    inside = file.get(location.inside) if location.inside else None
+    velox_images = {name: node for name, node in arrays.items() if emd.VELOX.fullmatch(node.name)}
+    if isinstance(inside, array_type):
+        arrays = {location.inside: inside}
+    elif velox_images or emd.has_velox_spectra(file):  # whose other arrays are spectra and metadata
+        arrays = velox_images
+    # NumPy's letters for booleans, integers and floats; complex numbers count only if a path is given.
+    kinds = "biufc" if location.inside else "biuf"
+    numeric = {name: node for name, node in arrays.items() if node.ndim >= 2 and node.dtype.kind in kinds}
+    is_wrong_path = bool(location.inside) and inside is None
+    if not numeric or is_wrong_path:
+        raise Reason(_explain_no_image(location, numeric, arrays))
+    return numeric
 
 
 def _explain_no_image(location: Location, images: dict[str, Any], arrays: dict[str, Any]) -> str:
@@ -180,19 +189,33 @@ def _with_sizes(node: Any, axes: list[Axis]) -> list[Axis]:
     for key, default_unit in (("element_size_um", "um"), ("resolution", "nm")):
         steps = _numbers(node.attrs.get(key))
         positions = range(len(letters)) if len(steps) == len(letters) else spatial
-        steps = steps * len(positions) if len(steps) == 1 else steps
+        if len(steps) == 1:  # one number stands for all axes
+            steps = steps * len(positions)
         if not steps or len(steps) != len(positions):
             continue
-        stated_unit = node.attrs.get(f"{key}_unit", node.attrs.get("units") if key == "resolution" else None)
-        unit = default_unit if stated_unit is None else np.atleast_1d(stated_unit)[0]
-        starts = _numbers(node.attrs.get("offset"))
-        if key == "element_size_um":  # the offset is in nanometers nevertheless
-            starts = [start / 1000 for start in starts]
-        starts = starts if len(starts) == len(steps) else [0.0] * len(steps)
+        unit = _stated_unit(node.attrs, key, default_unit)
+        starts = _offsets(node.attrs, key, len(steps))
         for i, step, start in zip(positions, steps, starts, strict=True):
-            axes[i] = axes[i]._replace(step=step, unit=str(unit), start=start)
+            axes[i] = axes[i]._replace(step=step, unit=unit, start=start)
         break
     return axes
+
+
+def _stated_unit(attributes: Any, key: str, default: str) -> str:
+    """Return the unit of the voxel size in the attribute `key`."""
+    general = attributes.get("units") if key == "resolution" else None
+    stated = attributes.get(f"{key}_unit", general)
+    return default if stated is None else str(np.atleast_1d(stated)[0])
+
+
+def _offsets(attributes: Any, key: str, count: int) -> list[float]:
+    """Return the position of the first voxel along `count` axes, in the unit of the attribute `key`."""
+    offsets = _numbers(attributes.get("offset"))
+    if len(offsets) != count:
+        return [0.0] * count
+    if key == "element_size_um":  # the offset is in nanometers nevertheless
+        return [offset / 1000 for offset in offsets]
+    return offsets
 
 
 def _numbers(value: Any) -> list[float]:

@@ -27,6 +27,7 @@ from emdiffuse.readers.flat import MappedArray, decompressed, scratch_file
 from emdiffuse.readers.reasons import Reason
 from emdiffuse.runtime.extras import require
 
+BACKWARDS = slice(None, None, -1)
 KINDS = {"space": "space", "domain": "space", "time": "time", "RGB-color": "s", "RGBA-color": "s"}
 """Kinds of axes; all others are channels."""
 
@@ -70,27 +71,39 @@ def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis]
         return [Axis()] * rank, ()
     directions = [_vector(direction) for direction in header.get("space directions", [None] * rank)]
     dominant = [None if direction is None else int(np.abs(direction).argmax()) for direction in directions]
-    oriented = sorted(n for i in spatial if (n := dominant[i]) is not None) == list(range(len(spatial)))
+    # The directions are used only if each spatial axis runs mainly along another one of x, y and z.
+    oriented = {dominant[i] for i in spatial} == set(range(len(spatial)))
     units = header.get("units") or [None] * rank
     space = list(header.get("space units") or [])
-    spacings, origin = header.get("spacings", [None] * rank), header.get("space origin", [0.0] * rank)
+    spacings = header.get("spacings", [None] * rank)
+    origin = header.get("space origin", [0.0] * rank)
     axes = []
     view = [slice(None)] * rank
     for i, kind in enumerate(kinds):
         if i not in spatial:
-            group = KINDS.get(kind)
-            axes.append(Axis("s") if group == "s" else Axis(kind=group or "channel"))
+            axes.append(_other_axis(kind))
             continue
-        direction, number = directions[i], dominant[i]
+        direction = directions[i]
+        number = dominant[i]
         space_axis = number if oriented and number is not None else spatial.index(i)
         step = float(np.linalg.norm(direction)) if direction is not None else spacings[i]
         start = origin[space_axis]
-        if oriented and direction is not None and direction[space_axis] < 0:
+        if oriented and direction is not None and direction[space_axis] < 0:  # it is stored backwards
             start = start + direction[space_axis] * (lengths[i] - 1)
-            view[i] = slice(None, None, -1)
+            view[i] = BACKWARDS
         unit = space[space_axis] if space_axis < len(space) else units[i]
         axes.append(Axis("xyz"[space_axis], step, unit, start))
-    return axes[::-1], tuple(view[::-1]) if slice(None, None, -1) in view else ()
+    if BACKWARDS not in view:
+        return axes[::-1], ()
+    return axes[::-1], tuple(view[::-1])  # NRRD lists the fastest axis first
+
+
+def _other_axis(kind: str) -> Axis:
+    """Return an axis that is not spatial; one of an unknown kind counts as channels."""
+    group = KINDS.get(kind)
+    if group == "s":
+        return Axis("s")
+    return Axis(kind=group or "channel")
 
 
 def _vector(direction: Any) -> NDArray[Any] | None:

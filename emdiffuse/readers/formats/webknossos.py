@@ -60,7 +60,8 @@ def images(location: Location) -> list[Image]:
 def layers_at(location: Location) -> list[Image]:
     """Return the layers of a dataset, or the one whose folder this is; none if it belongs to no dataset."""
     path = location.path.rstrip("/") if location.remote else location.file.absolute().as_posix()
-    properties = (read_json if location.kind == "webknossos" else read_optional_json)(path, PROPERTIES)
+    read = read_json if location.kind == "webknossos" else read_optional_json
+    properties = read(path, PROPERTIES)
     if properties is not None:
         return [_image(path, properties, layer) for layer in properties.get("dataLayers", [])]
     for dataset in _folders_above(path):
@@ -70,14 +71,23 @@ def layers_at(location: Location) -> list[Image]:
             raise
         except Reason:  # it need not be readable
             continue
-        for layer in (properties or {}).get("dataLayers", []):
-            image = _image(dataset, properties or {}, layer)
-            mags = [_path(dataset, layer, mag) for mag in _magnifications(layer)]
-            if path in mags:
-                return [replace(image, levels=[image.levels[mags.index(path)]])]
-            if path in {f"{dataset}/{layer['name']}", *map(posixpath.dirname, mags)} - {dataset}:
-                return [image]
+        image = _layer_at(path, dataset, properties or {})
+        if image is not None:
+            return [image]
     return []
+
+
+def _layer_at(path: str, dataset: str, properties: Metadata) -> Image | None:
+    """Return the layer of a dataset, or the one magnification of a layer, that is stored at a path."""
+    for layer in properties.get("dataLayers", []):
+        image = _image(dataset, properties, layer)
+        mags = [_path(dataset, layer, mag) for mag in _magnifications(layer)]
+        if path in mags:
+            return replace(image, levels=[image.levels[mags.index(path)]])
+        layer_folders = {f"{dataset}/{layer['name']}", *map(posixpath.dirname, mags)} - {dataset}
+        if path in layer_folders:
+            return image
+    return None
 
 
 def _folders_above(path: str) -> Iterator[str]:
@@ -125,7 +135,8 @@ def _path(dataset: str, layer: Metadata, mag: Metadata) -> str:
 
 
 def _level(dataset: str, properties: Metadata, layer: Metadata, mag: Metadata) -> Level:
-    path, kind = _path(dataset, layer, mag), str(layer.get("dataFormat", "")).lower()
+    path = _path(dataset, layer, mag)
+    kind = str(layer.get("dataFormat", "")).lower()
     factors = _factors(mag)
     bounds = _bounds(layer.get("boundingBox"), factors)
     if kind == "neuroglancerprecomputed":  # which states its own position and size
@@ -151,7 +162,11 @@ def _level(dataset: str, properties: Metadata, layer: Metadata, mag: Metadata) -
             "convert it to Zarr (webknossos convert-to-zarr)"
         )
     shape = dict(zip(letters_of(level.axes), level.array.shape, strict=True))
-    window = {a: (max(0, first), min(last, shape[a])) for a, (first, last) in bounds.items() if a in shape}
+    window = {
+        axis: (max(0, first), min(last, shape[axis]))
+        for axis, (first, last) in bounds.items()
+        if axis in shape
+    }
     if any(first >= last for first, last in window.values()):
         window = {}  # ignore an empty box
     return replace(level, axes=_with_voxel_size(level.axes, properties.get("scale"), factors), window=window)

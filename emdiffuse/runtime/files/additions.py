@@ -97,17 +97,32 @@ def additions(folder: Path, written: Collection[str]) -> Iterator[Path]:
     for directory, folders, names in os.walk(folder):
         parent = Path(directory)
         relative = parent.relative_to(folder)
-        for path in [parent / name for name in folders if "c" not in relative.parts]:
-            name = path.relative_to(folder).as_posix()
-            ours = name in written if written else STANDARD_NODES.fullmatch(path.name)
-            if path.is_symlink() or (_is_node(path) and not ours):
-                folders.remove(path.name)
-                yield path
+        is_chunk_folder = "c" in relative.parts  # Zarr 3 keeps the chunks of an array below "c"
+        if not is_chunk_folder:
+            added = [name for name in folders if _is_added_folder(folder, relative / name, written)]
+            folders[:] = [name for name in folders if name not in added]  # they are not entered
+            yield from (parent / name for name in added)
         holds_chunks = _holds_chunks(relative, written)
-        for name in (name for name in names if relative.parts or name not in written):
-            chunk = holds_chunks and (name[:1].isdigit() if "c" in relative.parts else _CHUNK.fullmatch(name))
-            if not (chunk or _STORE_FILE.fullmatch(name) or _SYSTEM_FILE.fullmatch(name)):
+        for name in names:
+            is_recorded = not relative.parts and name in written
+            is_chunk = holds_chunks and _is_named_like_a_chunk(name, is_chunk_folder)
+            if not (is_recorded or is_chunk or _STORE_FILE.fullmatch(name) or _SYSTEM_FILE.fullmatch(name)):
                 yield parent / name
+
+
+def _is_added_folder(result: Path, relative: Path, written: Collection[str]) -> bool:
+    """Return whether a folder in a result is a link, or a group or array that emdiffuse did not write."""
+    path = result / relative
+    if path.is_symlink():
+        return True
+    is_ours = relative.as_posix() in written if written else STANDARD_NODES.fullmatch(path.name)
+    return _is_node(path) and not is_ours
+
+
+def _is_named_like_a_chunk(name: str, in_chunk_folder: bool) -> bool:
+    if in_chunk_folder:
+        return name[:1].isdigit()
+    return _CHUNK.fullmatch(name) is not None
 
 
 def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
