@@ -277,7 +277,8 @@ def canonical_source(
 
     For parameters and errors see `acquire`.
     """
-    if images and (reading.damage_mask or (reading.without and not reading.frames)):
+    leaves_out_slices = reading.without and not reading.frames
+    if images and (reading.damage_mask or leaves_out_slices):
         raise ConfigError(f"{slices.name}: `without` and `damage_mask` are for volumes; remove them")
     slices = upright(slices)
     if reading.data_bar == "auto":

@@ -23,8 +23,9 @@ MAX_MARKED, MAX_PERSISTENT = 0.5, 0.01
 RUN = 2 * REACH + 1
 """Number of consecutive damaged slices whose middle one has no intact pixel within reach."""
 MAX_READ = 2**28
+"""Number of voxels above which only a sample of a mask is read."""
 SIDE = 256
-"""Number of voxels above which only a sample of a mask is read, and the side of the sample's regions."""
+"""Side of the regions of that sample, in pixels."""
 
 
 def check_damage_mask(source: Source, mask: Source) -> None:

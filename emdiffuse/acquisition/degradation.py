@@ -105,7 +105,8 @@ def _write_images(
     origin: Volume, slices: list[int], settings: Degrade, store: PartialStore, name: str, common: Facts
 ) -> None:
     """Write the degraded slices as separate images, in one stack."""
-    depth, height, width = len(slices), *(side // settings.bin for side in origin.array.shape[1:])
+    depth = len(slices)
+    height, width = (side // settings.bin for side in origin.array.shape[1:])
     array = shared_array(store.path / "0", (depth, height, width), origin.array.dtype, store.journal)
 
     def read(box: Box) -> NDArray[Any]:

@@ -41,6 +41,7 @@ NUMBERED = re.compile(r"[\W_]*\d+$")
 SERIES = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
 PUBLISHED = re.compile(r"\dw_\d+$")
 LONGEST_SERIES = 20
+"""Most scans of a field, on average, that still count as a series of dwell times."""
 MOST_TRIED = 6
 """Number of possible layouts whose images are compared."""
 SAMPLES = 3

@@ -58,7 +58,8 @@ class Repaired(Corrected):
                 continue
             for index, tile in cells_in((y, x), (TILE, TILE), self.shape[1:]):
                 common = intersect(tile, (y, x))
-                if damaged[inside := relative_to(common, (y, x))].any():
+                inside = relative_to(common, (y, x))
+                if damaged[inside].any():
                     repaired = self._tiles.get((z, index), partial(self._repair, z, tile))
                     plane[inside] = repaired[relative_to(common, tile)]
         return values

@@ -38,6 +38,7 @@ SHARPER = 1.15
 SAME_GRAIN = 0.8
 """Fraction of their finest variation that two images share if they stem from one scan."""
 TINY = 1e-20
+"""Guards a division against zero."""
 WINDOW = 4096
 """Largest side of the parts of two images that are read to find out whether they are a pair."""
 

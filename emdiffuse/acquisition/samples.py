@@ -39,6 +39,7 @@ FACTOR = 6
 """Anisotropy factor of the thick slices."""
 ISLET_PACKAGE, ISLET_FILE = "napari-quantem", "napari_quantem/resources/islet_mito_5nm.png"
 ISLET_PIXEL = 5.0
+"""Pixel size of the real sample, in nanometers."""
 ISLET_HELD_OUT = 704
 """The shipped models were trained on the rows above this one."""
 

@@ -189,7 +189,8 @@ def classify(
     """Return the odd slices of a stack or of its part, and the median of each slice that was compared."""
     count = source.shape[0]
     zs = range(max(among.start - MARGIN, 0), min(among.stop + MARGIN, count)) if among else range(count)
-    if len(present := sorted(set(zs) - set(source.missing))) < 2:
+    present = sorted(set(zs) - set(source.missing))
+    if len(present) < 2:
         return OddSlices(), {}
     region = region or Region.of(source)
     label = f"comparing the slices of {source.name}"
@@ -343,7 +344,10 @@ def _previews(source: Source, region: Region, zs: range) -> list[Preview]:
         box = tuple(slice(side.start + a * binning, side.start + (a + n) * binning) for side, a, n in sides)
         images = source.read(zs.start, zs.stop, *box)
         tile[:] = [binned(image, binning) for image in images]
-        if overlaps(box, region.centre) and prod(shape_of(part := intersect(box, region.centre))) > largest:
+        if not overlaps(box, region.centre):
+            continue
+        part = intersect(box, region.centre)
+        if prod(shape_of(part)) > largest:
             largest = prod(shape_of(part))
             centres = [binned(image[relative_to(part, box)], 1) for image in images]
     return list(map(Preview, thumbnails, centres))

@@ -35,7 +35,8 @@ def agreed_voxel_size(
         return _size_from_source(source, stated_size, images, square)
     z, y, x = given
     sides = [side for side in stated_size[1:] if side is not None]
-    if not (square or override) and y == x and len(sides) == 2 and abs(y - min(sides)) <= SIZE_TOLERANCE * y:
+    is_shorter_side = y == x and len(sides) == 2 and abs(y - min(sides)) <= SIZE_TOLERANCE * y
+    if is_shorter_side and not (square or override):
         y, x = sides  # the given size is that after resampling
     if not override:
         _require_agreement(source.name, stated_size, (z, y, x), images)

@@ -38,11 +38,15 @@ NARROW, BANDED = 3.0, 0.3
 """Width of a Gaussian, in lines, and the fraction of the variance of line offsets below which it removes so
 little that they are bands: 0.4 for stripes 5 lines wide, 0.2 for 10 lines."""
 SAMPLED_SLICES = 8
+"""Slices, evenly spread over the stack, in which artefacts are measured."""
 SIDE = 768
 """Maximum side of the part of a slice's tissue that is measured, in pixels."""
 SIGNIFICANCE = 3.0
+"""Standard errors by which an artefact must stand out."""
 MIN_STRIPES = 0.005
+"""Weakest stripes that are reported, as a fraction of the intensity range."""
 MIN_JITTER = 0.1
+"""Smallest jitter of scan lines that is reported, in pixels."""
 SPIKE_MARGIN = 1.0
 """Distance outside the intensity range, in widths of the range, beyond which a value is a spike."""
 SMALLEST = 64

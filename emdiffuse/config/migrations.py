@@ -52,7 +52,8 @@ def migrate(
 
     `kind` is a key of `STEPS`. A newer or invalid version raises `error_type`.
     """
-    content, versioned = dict(content), KEY in content
+    versioned = KEY in content
+    content = dict(content)
     version = content.pop(KEY, None)
     if version is None:
         legacy = content.get("version") if kind in ("plan", "model") else None

@@ -310,6 +310,11 @@ class Model(Section):
         """The range of thicknesses, lowest first."""
         return ends(self.thickness)
 
+    @property
+    def simulates_examples(self) -> bool:
+        """Whether scans or gaps are simulated during training, as for a model of general use."""
+        return self.examples is not None and bool(self.examples.simulated)
+
     @model_validator(mode="after")
     def _check_task(self) -> Model:
         if self.weights is not None:

@@ -31,7 +31,9 @@ from emdiffuse.version import __version__
 OLDEST, NEWEST = (3, 11), (3, 13)
 """Python versions that the tests run with."""
 TRIAL_BYTES = 64 * 2**20
+"""Bytes that are written to measure the speed of a disk."""
 TRIAL_FILES = 200
+"""Small files that are created for the same purpose."""
 SLOW_BYTES, SLOW_FILES = 50e6, 200
 """Bytes and small files per second below which a disk slows workers down."""
 LONGEST_POLL = 240

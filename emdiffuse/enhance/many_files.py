@@ -33,8 +33,10 @@ def assign_paths(
 ) -> tuple[str | tuple[str, ...], Path] | None:
     """Return the source, or frames, and the output of `enhance`; None for a batch into the folder `out`."""
     first = paths[0]
-    if out is None and len(paths) > 1 and (not reading.frames or _ends_with_output(paths)):
-        paths, output = paths[:-1], local_path(paths[-1])
+    may_name_output = out is None and len(paths) > 1
+    if may_name_output and (not reading.frames or _ends_with_output(paths)):
+        output = local_path(paths[-1])
+        paths = paths[:-1]
     elif out is None:
         output = beside(first)
     elif has_output_suffix(out) and (is_marked(out) or not out.is_dir()):

@@ -47,7 +47,8 @@ def _numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:
 
 
 def _thickness(value: Any) -> Any:
-    if not 0 <= (thickness := _numbers("thickness", value)[0]) <= 1:
+    (thickness,) = _numbers("thickness", value)
+    if not 0 <= thickness <= 1:
         raise ConfigError(f"`thickness` is {value!r}, but must be a fraction of the slice spacing, 0 to 1")
     return value if isinstance(value, int) else thickness  # resumed work has recorded it as it was given
 
@@ -68,7 +69,8 @@ def defaults_of(instrument: Instrument | None) -> Enhancement:
 def _mask(value: Any) -> str:
     if isinstance(value, str | os.PathLike) and not isinstance(value, ArrayName):
         return source_text(os.fspath(value))
-    if not isinstance(mask := as_setting(value), ArrayName):
+    mask = as_setting(value)
+    if not isinstance(mask, ArrayName):
         raise ConfigError(f"`tissue_mask` is a {type(value).__name__}, but needs a path or an array")
     return mask
 

@@ -40,7 +40,9 @@ DENOISERS = ("gaussian", "nlm", "bm3d")
 REACH = 6
 """Real slices on each side of a gap that the spline uses; farther ones weigh less than 1/1000."""
 SIGMA = 1.0
+"""Width of the Gaussian baseline, in pixels."""
 MARGIN = 32
+"""Pixels around a part from which its flow or noise is estimated."""
 _EVERYTHING = (slice(None), slice(None))
 
 

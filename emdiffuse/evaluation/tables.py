@@ -17,6 +17,7 @@ from emdiffuse.evaluation.metrics import RELATIVE, Scores, Vector
 COMPARED = ("psnr", "ssim")
 """Metrics by which a restoration is compared, in xy."""
 RESAMPLES = 2000
+"""Number of bootstrap samples behind an interval."""
 Summary = dict[str, float | int | None]
 
 

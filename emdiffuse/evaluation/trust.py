@@ -32,10 +32,13 @@ from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.facts import CalibrationFacts
 
 VOXELS, UNITS = 2_000_000, 2048
+"""Most voxels and calibration units that are measured; of more, a sample is taken."""
 GROUPS = 400
+"""Most groups of units that the bootstrap draws from."""
 BLOCK = 64
 """Side of a unit in pixels, if intervals are not calibrated."""
 BINS = 5
+"""Number of equally large bins into which voxels are sorted."""
 SHARES = np.linspace(0, 0.95, 20)
 """Fractions of voxels removed."""
 EDGE_SIGMA = 1.5

@@ -45,7 +45,9 @@ SAME_FIELD = 0.3
 SIGMA = 1.5
 """Width of the Gaussian that suppresses noise before images are compared, in pixels."""
 Z_OFFSETS = (0, -1, 1, -2, 2, -3, 3)
+"""Offsets of the truth along z that are tried, in slices; of equally good ones, the first wins."""
 KERNEL_RADIUS = 4
+"""Pixels beyond a shifted region that its interpolation reads."""
 
 Window = tuple[slice, slice]
 

@@ -19,6 +19,7 @@ OPEN = 48
 BLOCK = RUN // 2
 """Length of the aligned blocks that are tested first: every run includes a whole one."""
 ALL_TRUE = np.ones(BLOCK, np.bool_).view(np.uint64)[0]
+"""A block of true values, read as one integer, so that a block takes one comparison."""
 FEW = 0.1
 """Fraction of the lines up to which it pays to pick out those that may have runs."""
 

@@ -24,9 +24,10 @@ MIN_CLIPPED = 0.1
 TOLERANCE = 0.5
 """Largest distance of the ground from that value, in standard deviations of the noise of the tissue."""
 BLOCK = 4
+"""Side of the blocks in which the tissue is measured, in pixels."""
 MIN_BLOCKS = 64
 MAX_BLOCKS = 2**14
-"""Side of the blocks in which the tissue is measured, and the limits of their number."""
+"""Limits of the number of blocks."""
 
 
 def with_noisy_ground(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple[NDArray[Any], Mask] | None:

@@ -17,6 +17,7 @@ SIDE = 256
 MIDDLE, SMALLEST = 0.7, 16
 """Side of the part that is searched for, relative to the field, and at least in pixels."""
 RATIOS = np.geomspace(1, 8, 71)
+"""Ratios of pixel sizes that are tried first, 3 % apart; the best is then refined."""
 SPECKLE = 14
 """Number of band-passed pixels that count as one independent value."""
 LEAST_SCORE, LEAST_CORRELATION, CERTAIN = 6.5, 0.35, 0.95

@@ -36,6 +36,7 @@ weight. Clean tissue has a ratio of 1 to 2.3, and the coarse grain of a real blo
 FEWEST_BLOCKS = 4
 """Number of blocks of tissue below which featureless regions are measured too."""
 TINY = 1e-30
+"""Guards a division against zero."""
 
 
 def haar_noise(images: NDArray[Any]) -> NDArray[np.float64]:

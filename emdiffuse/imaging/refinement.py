@@ -32,6 +32,7 @@ DAMPING = 0.03
 MAX_STEP = 1.0
 """Largest step of an iteration, in pixels."""
 GRID = 4
+"""Pixels between the points at which the flow is corrected."""
 
 
 def refined(fixed: Image, moving: Image, flow: Map, windows: Sequence[float] = WINDOWS) -> Map:

@@ -44,8 +44,9 @@ SPECK = 0.1
 SMALL_SLICE, BAND = 2**20, 2**25
 """Number of pixels up to which a slice is always surveyed, and the most that are read at once."""
 FIELD_SLICES = 5
+"""Number of slices that locate the tissue of a volume."""
 SURVEYED = 2**28
-"""Number of slices that locate the tissue of a volume, and of voxels up to which all slices outline it."""
+"""Number of voxels up to which all slices outline it."""
 SMALL_REGION = 0.4
 """Fraction of a slice up to which the box around the tissue is used instead of the slice."""
 PLASTIC = 1.32471795724474602596

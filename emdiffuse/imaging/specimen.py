@@ -24,6 +24,7 @@ VOXEL_SIZE = 10.0
 CELL_SPACING = 44.0
 """Mean distance between the centres of cells."""
 VESICLE_RADIUS = 2.6
+"""Mean radius of a vesicle, in voxels."""
 RESOLUTION = 0.9
 """Standard deviation of the blur of the whole image."""
 WHITE, BLACK = 200.0, 50.0

@@ -49,6 +49,7 @@ from emdiffuse.stores.provenance import SourceFile, reuse, sources_as_json
 from emdiffuse.stores.volume import read_facts, write_group
 
 PATCHES_PER_SHARD = 64
+"""Patches in one file of the store."""
 CORRELATION_IMAGES = 16
 """Images per dataset in which the noise correlation is measured."""
 Noisy = Literal["hidden pixels", "second scan"]

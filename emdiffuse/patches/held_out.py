@@ -35,6 +35,7 @@ from emdiffuse.stores.volume import Volume, open_volume, write_group, write_imag
 
 FOLDER = "held_out"
 MOST_IMAGES, MOST_VOLUMES = 16, 6
+"""Most regions that are kept for a model of images, and for one of volumes."""
 SIDE = 192
 """Largest height and width of a region, in input pixels."""
 GAPS = 8

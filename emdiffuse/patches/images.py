@@ -56,6 +56,7 @@ from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import Volume
 
 MARGIN = 16
+"""Pixels between the training part and the validation part of one image."""
 SAMPLE = 1024
 """Maximum side in pixels of the image part in which the noise correlation is measured."""
 OPEN_IMAGES = 4096

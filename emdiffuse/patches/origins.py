@@ -28,6 +28,7 @@ from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import Volume, open_volume
 
 TRAINING, VALIDATION = 0, 1
+"""The values of a patch's `split`."""
 BLANK = 0.02
 """Minimum standard deviation of a patch (range [-1, 1]); blank patches are discarded."""
 PADDED = 0.01

@@ -17,6 +17,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 MIN_ROWS = 12
+"""Minimum height of a bar detected by appearance, in pixels."""
 MAX_HEIGHT = 0.25
 """Maximum height of a bar detected by appearance, as a fraction of the image height."""
 MIN_BACKGROUND = 0.55

@@ -21,6 +21,7 @@ from emdiffuse.runtime.wording import natural_key
 MAX_DEPTH = 5
 """Depth of the search; a plate has its images at depth three."""
 MAX_FOLDERS = 2000
+"""Most folders that are searched for images."""
 Images = Callable[[Location], Sequence[Image]]
 """Returns the images at a location, without searching its subfolders."""
 

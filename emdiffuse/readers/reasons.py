@@ -23,6 +23,7 @@ from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.system import WINDOWS
 
 MAX_MESSAGE_LENGTH = 240
+"""Characters of a library's message that are quoted in ours."""
 TRUNCATED = (
     "unexpected end", "end of file", "end-of-stream", "truncated", "requires a buffer", "eof ", "eof:",
     "file signature not found at", "corrupted ifd structure", "corrupted tag list",

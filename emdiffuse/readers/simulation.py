@@ -10,6 +10,7 @@ import tifffile
 
 SPECIMEN, DEGRADATION = "specimen", "degradation"
 DOCUMENT_NAME, COPYRIGHT = 269, 33432
+"""The TIFF tags that record what was simulated in a sample, and whose data it shows."""
 ISLET_CREDIT = "Mouse pancreatic islet SEM, Arrojo e Drigo Lab, Vanderbilt University, CC BY 4.0; a part"
 PREFIX = "A sample of emdiffuse; simulated: "
 FILES_READ = 8

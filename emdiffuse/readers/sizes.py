@@ -24,6 +24,7 @@ SECONDS = {
 }  # fmt: skip
 """Units of time in seconds, without the final s."""
 MIN_SIZE, MAX_SIZE = 0.005, 10_000.0
+"""Range of the plausible voxel sizes, in nanometers."""
 Size = tuple[float | None, float | None, float | None]
 """Sizes along (z, y, x)."""
 

@@ -29,6 +29,7 @@ from emdiffuse.runtime.threads import require_threads
 from emdiffuse.stores.array import local_store
 
 RETRIES = 2
+"""Retries of tensorstore itself; `while_busy` adds those that a busy server asks for."""
 _RETRIES = {"max_retries": RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
 # unanswered connections and stalled transfers are aborted and retried; all tries together take less than
 # web.TIMEOUT seconds

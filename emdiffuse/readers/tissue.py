@@ -28,7 +28,9 @@ from emdiffuse.stores.tissue import Mask, TissueMask
 from emdiffuse.stores.volume import Volume
 
 SMALLEST_CELL = 4
+"""Side of the finest cells in which a mask is kept, in pixels."""
 MAX_CELLS = 2**26
+"""Number of cells beyond which they are made larger, to bound the memory."""
 PART = (8, 2048, 2048)
 """Shape in which a mask is read, unless its format has larger chunks."""
 EPSILON, INSET = 1e-6, 1e-3

@@ -17,12 +17,14 @@ from urllib3.util import parse_url
 TIMEOUT = 30.0
 """Seconds within which a server must respond."""
 RETRIES = 4
+"""Retries of a request, for each kind of transient failure."""
 BACKOFF = 0.4
 """Half the seconds before the second retry. Later waits double, and ``Retry-After`` takes precedence."""
 LONGEST_WAIT = 300
 """Seconds of ``Retry-After`` beyond which we give up at once."""
 MAX_REDIRECTS = 10
 TRANSIENT = (408, 429, 500, 502, 503, 504)
+"""Responses of a server that is busy, or briefly out of order."""
 NOT_FOUND = (404, 410)
 HEAD_REJECTED = (400, 403, 405, 501)
 """Responses to HEAD from servers that lack it, and for URLs that are signed for GET only."""

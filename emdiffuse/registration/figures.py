@@ -77,7 +77,8 @@ def draw_gallery(pictures: list[tuple[str, Colors]], path: Path) -> None:
     rows = -(-len(pictures) // 2)
     height, width = _crop(pictures[0][1]).shape[:2]
     figure = Figure(figsize=(8.8, rows * (0.4 + 4.4 * height / width)), dpi=110, layout="constrained")
-    for axis in (panels := figure.subplots(rows, 2, squeeze=False)).flat:
+    panels = figure.subplots(rows, 2, squeeze=False)
+    for axis in panels.flat:
         axis.set_axis_off()
     for axis, (name, picture) in zip(panels.flat, pictures, strict=False):
         draw_panel(axis, _crop(picture), name)

@@ -106,7 +106,10 @@ def _up_to_date(provenance: Link, out: Path, quality: Path, figure: Path) -> boo
     if not all(copy.is_file() for copy in copies):
         return False
     report = restore_from_copy(quality, provenance)
-    if report is None or (store_provenance := read_link(copies[0])).hash != report.get("registered"):
+    if report is None:
+        return False
+    store_provenance = read_link(copies[0])
+    if store_provenance.hash != report.get("registered"):
         return False
     restore_from_copy(out / "zarr.json", store_provenance)
     if not figure.exists():

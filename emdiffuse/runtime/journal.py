@@ -39,9 +39,10 @@ from emdiffuse.runtime.threads import in_order
 MAX_TASKS = 1024
 """Number of tasks into which a step is cut by default."""
 TASK_VOXELS = 2**32
+"""Voxels of a task that works on whole slices."""
 MIN_SLICES = 64
 MAX_SLICES = 512
-"""Voxels of a task that works on whole slices, and the limits of its depth: whole shards."""
+"""Limits of the depth of such a task; it is a multiple of the smaller, to cover whole shards."""
 Result = TypeVar("Result")
 Share = tuple[int, int]
 """The number of a worker, counted from 1, and the number of workers."""
@@ -149,7 +150,9 @@ class _Records:
 
     @property
     def folder(self) -> Path | None:
-        return self.journal.folder and self.journal.folder / self.step
+        if self.journal.folder is None:
+            return None
+        return self.journal.folder / self.step
 
     def read(self, task: range) -> list[Any] | None:
         """Return the recorded results of a task, if any."""

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 PATIENCE = 10.0
+"""Seconds after which a command that may hang is given up."""
 
 
 def command_output(*command: str) -> str | None:

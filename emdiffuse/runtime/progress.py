@@ -27,6 +27,7 @@ from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
 BAR_SECONDS, LINE_SECONDS = 1.0, 10.0
+"""Time before a bar appears, and between two lines of progress in a log."""
 logger = logging.getLogger("emdiffuse")
 Item = TypeVar("Item")
 

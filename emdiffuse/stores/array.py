@@ -44,7 +44,9 @@ from emdiffuse.stores.damage import MISSING, damage_of, first_line, is_usage_err
 from emdiffuse.stores.metadata import read_metadata
 
 CHUNK = (32, 64, 64)
+"""The part (z, y, x) that is compressed and read as one."""
 SHARD = (64, 512, 512)
+"""The part (z, y, x) that is one file, and so the unit of writing and of resuming."""
 
 EVERY_CHUNK = {"store_data_equal_to_fill_value": True, "fill_missing_data_reads": False}
 """tensorstore options: write chunks of zeros, and do not read missing chunks as zeros."""

@@ -17,6 +17,7 @@ from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array
 
 CACHE_BYTES = 2**28
+"""Memory for the decoded cells of one array."""
 
 
 class UnchangedArray:

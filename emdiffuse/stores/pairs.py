@@ -19,6 +19,7 @@ from emdiffuse.stores.facts import PairField, PairsFacts, parse_facts
 from emdiffuse.stores.volume import Volume, kind_of, open_volume, read_facts, write_group
 
 SCALES: tuple[Scale, ...] = (1, 2, 3, 4)
+"""The possible ratios of the pixel sizes of a pair."""
 
 
 @dataclass(frozen=True)

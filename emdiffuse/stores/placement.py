@@ -35,6 +35,7 @@ RECORD = "placement"
 TIFF_TAG, MRC_MARK = 65420, b"emdiffuse placement: "
 """The private tag that holds it in a TIFF, and its beginning in the extended header of an MRC file."""
 _FAR = 1e9
+"""Distance in slices of two added knots, by which an interpolation extends beyond the ends."""
 
 
 def known_size(pixel: float) -> float | None:

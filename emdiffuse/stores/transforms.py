@@ -38,7 +38,9 @@ NEGLIGIBLE = 0.02
 BEND_STEP = 1 / 16
 """Precision of the bends in a placement, in pixels."""
 INVERSION_ROUNDS = 6
+"""Fixed-point iterations that invert the bend of a slice."""
 MAX_PACKED = 2**30
+"""Most bytes that packed transforms may expand to, so that a damaged record cannot fill the memory."""
 Lines = slice | NDArray[Any]
 """Rows or columns: a range, or their positions in pixels."""
 

@@ -63,6 +63,7 @@ Errors = NDArray[np.float64]
 BLOCK = 32
 """Side of the blocks whose errors count as independent, in pixels."""
 CONFIDENCE = 0.95
+"""Level of the two-sided interval around a gain."""
 SMALLEST_GAIN = 0.05
 """Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
 SAMPLED_REGIONS = 1

@@ -22,6 +22,7 @@ from emdiffuse.models.networks.precision import arithmetic
 LARGEST_GRADIENT = 1.0
 """Norm to which gradients are clipped."""
 MOMENTUM = 0.95
+"""Decay per step of Muon's average of the gradients."""
 UPDATE_RMS = 0.2
 """Root mean square of an update, in units of the learning rate: that of AdamW."""
 NEWTON_SCHULZ = ((3.4445, -4.7750, 2.0315),) * 5

@@ -40,9 +40,11 @@ from emdiffuse.training import checkpoints
 from emdiffuse.training.optimizers import update, update_average
 
 VALIDATION_SAMPLES = 24
+"""Least number of held-out pairs on which the error is reported."""
 THICK = 64
 """Minimum number of slices of a volume, in which planes are taken along all three axes."""
 REPORT_SECONDS = 120.0
+"""Time between two reports, each of which also saves a checkpoint."""
 Image = NDArray[np.float32]
 
 

@@ -165,8 +165,11 @@ class _Comparison:
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
             return trained.description, self._choose_along_z(trained, gain)
-        general = self.model.examples and self.model.examples.simulated
-        wanted = not Improvement(-gain.decibels, gain.error).clear if general else gain.clear
+        if self.model.simulates_examples:  # it is meant for other data too, so it need only be no worse here
+            loss = Improvement(-gain.decibels, gain.error)
+            wanted = not loss.clear
+        else:
+            wanted = gain.clear
         objection = self._objection(trained) if wanted else ""
         return trained.description, Choice(wanted and not objection, *gain, self._data, objection)
 

@@ -58,7 +58,8 @@ def gpu_count(resources: Mapping[str, Any]) -> int:
             total = sum(int(count) if count.isdecimal() else 1 for count in counts)
             nodes = str(resources.get("nodes", 1))
             return total // max(int(nodes), 1) if name == "gpus" and nodes.isdecimal() else total
-    return int(count) if (count := str(resources.get("gpu", 0))).isdecimal() else 1
+    count = str(resources.get("gpu", 0))
+    return int(count) if count.isdecimal() else 1
 
 
 def gpu_model(resources: Mapping[str, Any]) -> str:
@@ -91,10 +92,12 @@ def training_request(
         "gpu_model": get("gpu_model"),
         "extra": get("slurm_extra"),
     }
+    cpus_per_gpu = get("cpus_per_gpu") if gpus else None
+    cpus = get("cpus_per_task") or cpus_per_gpu or threads
     numbers = {
         "nodes": get("nodes", 1),
         "gpus": gpus,
-        "cpus": max(get("cpus_per_task") or (gpus and get("cpus_per_gpu")) or threads, 0),
+        "cpus": max(cpus, 0),
         "memory_mb": get("mem_mb"),
         "memory_mb_per_cpu": get("mem_mb_per_cpu"),
         "minutes": get("runtime"),
@@ -168,7 +171,8 @@ def failure(state: JobState | None) -> str | None:
     if state.state in FAILED:
         code, number = map(int, re.findall(r"\d+", state.exit_code)[:2] or ("0", "0"))  # "CODE:SIGNAL"
         if code > 128:  # by which srun reports a signal
-            code, number = 0, code - 128
+            number = code - 128
+            code = 0
         if state.state == "FAILED" and number:
             return f"it was killed by signal {number}" + (", perhaps out of memory" if number == 9 else "")
         return FAILED[state.state].format(code=code)

@@ -132,8 +132,8 @@ class UncertaintyRound(Run):
         remove(folder)
         errors = np.concatenate(ratios)
         scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH if len(errors) else 1.0
-        general = self.model.examples and self.model.examples.simulated
-        scaling = min(max(scaling, 1 if general else 1 / LARGEST_SCALING), LARGEST_SCALING)
+        smallest_scaling = 1 if self.model.simulates_examples else 1 / LARGEST_SCALING
+        scaling = min(max(scaling, smallest_scaling), LARGEST_SCALING)
         message = "%s: the uncertainty was trained for %s, and scaled by %.2f to fit the held-out data"
         logger.info(message, model.description.name, plural(self.state.step, "step"), scaling)
         return scaling

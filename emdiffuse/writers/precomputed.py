@@ -30,6 +30,7 @@ from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
 
 CHUNK = 64
+"""Side of a chunk, in voxels."""
 DTYPES = ("uint8", "int8", "uint16", "int16", "uint32", "int32", "uint64", "float32")
 SEGMENTATIONS = ("uint16", "uint32", "int32", "uint64")
 """Types of labels that are declared as a segmentation; 8-bit masks are commonly shown as images."""

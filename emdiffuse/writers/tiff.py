@@ -33,6 +33,7 @@ from emdiffuse.writers.output_image import OutputImage, slices_of
 from emdiffuse.writers.tiff_facts import IMAGE_HISTORY, TiffFacts
 
 ORIENTATION, X_POSITION, Y_POSITION = 274, 286, 287
+"""Numbers of standard TIFF tags."""
 IMAGEJ_TYPES = ("uint8", "uint16", "float32")
 OME_TYPES = (*IMAGEJ_TYPES, "int8", "int16", "int32", "uint32", "float64")
 ROUND_TRIP_TYPES = ("int8", "float16", "float64", "uint32", "int32", "uint64", "int64")
@@ -103,7 +104,8 @@ def _kind(path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[A
     """Return the metadata convention to use: "imagej", "ome" or "plain"."""
     spacing = image.voxel_size[0]
     stack = image.voxels.shape[0] > 1
-    has_third_axis = stack and bool(image.volume or image.display.frames or spacing)
+    slices_belong_together = bool(image.volume or image.display.frames or spacing)
+    has_third_axis = stack and slices_belong_together
     structured = original.kind != "plain" or has_third_axis
     if dtype.name in OME_TYPES and (_is_named_ome(path) or original.kind == "ome"):
         return "ome"

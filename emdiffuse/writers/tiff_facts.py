@@ -33,6 +33,7 @@ from emdiffuse.stores.placement import TIFF_TAG
 KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
 """Tags that are kept: names, times and persons; and private tags (from 32768 on) not in `FORMAT_TAGS`."""
 IMAGE_HISTORY = 37395
+"""The TIFF tag ImageHistory, which lists what has been done to an image."""
 FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY, TIFF_TAG}
 """Private tags of the file's layout (Exif and GPS directories, ImageJ), the history and the placement."""
 KEPT_IMAGEJ = ("Info", "Properties", "cf", "c0", "c1", "vunit")

@@ -27,6 +27,7 @@ from emdiffuse.stores.intensity import cast_to
 
 SWITCH = "; `auto_correct: false` switches this off"
 SMALLEST_SIDE = 32
+"""Pixels below which images are too small to be compared."""
 FEWEST_LEVELS = 4.0
 """An average with a smaller standard deviation, as of electron counts, is not rounded but kept as float32."""
 PATCH, PATCHES_PER_SIDE, SAMPLED_SLICES = 64, 6, 4
@@ -81,7 +82,8 @@ class AveragedFrames(_Combination):
         self._image = cast_to(image, self.dtype)[None]
         self.shape = self.block = (1, *self.shape[1:])
         self.placement = self.placement.of_one_slice()
-        self.voxel_size = self.voxel_size and (None, *self.voxel_size[1:])
+        if self.voxel_size is not None:
+            self.voxel_size = (None, *self.voxel_size[1:])
         self.flat = True
         self.frames = False
         self.interval = None
@@ -173,9 +175,10 @@ class FusedDetectors(_Combination):
             if any(match.offset):
                 message = "%s: channel %s is moved by %.1f pixels to match channel %s"
                 announce(message + SWITCH, self.name, name, np.hypot(*match.offset), names[primary])
+            inverted = ", inverted," if match.gain < 0 else ""
             logger.info(
                 "%s: channel %s%s is added to channel %s where they agree, with a relative weight of %.2f",
-                self.name, name, ", inverted," * (match.gain < 0), names[primary], match.weights[0],
+                self.name, name, inverted, names[primary], match.weights[0],
             )  # fmt: skip
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:

@@ -27,6 +27,7 @@ SCALES = (1.0, 2.0, 4.0)
 WINDOW = 5.0
 """Sigma, in pixels, of the window in which detectors are compared."""
 TRUNCATE = 3.0
+"""Radius of the Gaussian filters in sigmas; `HALO` must cover it."""
 FEATURE_WINDOWS = (2.0, 2.0, 3.0)
 AGREES = 2.5
 DISAGREES = 4.0

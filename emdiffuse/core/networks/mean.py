@@ -41,6 +41,7 @@ THRESHOLD = 0.08
 BANDS, RIDGE = 4, 1e-3
 """Number of octaves in the fit, and the fraction of their power that is added to make it stable."""
 TINY = 1e-12
+"""Keeps divisions and solutions finite on flat images."""
 
 
 class PlainBlock(nn.Module):

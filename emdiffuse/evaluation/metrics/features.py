@@ -18,9 +18,13 @@ from emdiffuse.imaging.resampling import block_means
 Map = NDArray[np.float64]
 
 _SCALES, _ORIENTATIONS = 4, 4
+"""The bank of log-Gabor filters that measures phase congruency."""
 _SHORTEST_WAVE, _OCTAVE, _BANDWIDTH = 6, 2, 0.55
+"""Shortest wavelength in pixels, ratio of successive ones, and width over centre frequency."""
 _ANGULAR_SPREAD = pi / (_ORIENTATIONS * 1.2)
+"""Sigma of a filter around its orientation, in radians."""
 _NOISE_SIGMAS, _NOISE_RESCALING = 2.0, 1.7
+"""Sigmas above its mean up to which energy counts as noise, and the divisor of that threshold."""
 _EPSILON = 1e-7
 
 

@@ -28,10 +28,13 @@ Spectrum = NDArray[Any]
 HIGH_FREQUENCY = 0.25
 """Lower limit of high frequencies, in cycles per pixel: half the Nyquist frequency."""
 RINGS = 64
+"""Number of rings between zero and the Nyquist frequency."""
 THRESHOLD = 1 / 7
 """Correlation threshold of the resolution (Rosenthal and Henderson 2003, for two half data sets)."""
 _CENTRES = (np.arange(RINGS) + 0.5) / (2 * RINGS)
+"""Frequency of each ring, in cycles per voxel."""
 _FALL = 1e-3
+"""Least fall of the correlation after a maximum that makes it a peak."""
 
 
 @lru_cache(maxsize=16)

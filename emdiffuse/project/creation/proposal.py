@@ -37,8 +37,9 @@ from emdiffuse.training.recipes import Device, disturbances_of, recipe
 PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
 HELD_OUT_FRACTION = 1 / 8
+"""Fraction of the specimens or fields of pairs that are held out."""
 MAX_HELD_OUT = 5
-"""Fraction and largest number of the specimens or fields of pairs that are held out."""
+"""Largest number of them."""
 THINNING = 6
 """Factor by which an isotropic volume is thinned for an evaluation."""
 

@@ -46,9 +46,11 @@ from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.volume import open_volume
 
 FEWEST_ROWS = 6
+"""Rows of tiles that are read if none holds a blank tile."""
 MOST_ROWS = 48
+"""Most rows that are read otherwise."""
 MOST_PIXELS = 2**28
-"""Rows of tiles that are read: the fewest if none holds a blank tile, and otherwise up to these limits."""
+"""Most pixels that these rows may hold."""
 GOLDEN, SILVER = (5**0.5 - 1) / 2, 2**0.5 - 1
 """Steps that spread any number of samples evenly over two axes."""
 

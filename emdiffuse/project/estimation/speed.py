@@ -111,10 +111,12 @@ class _Stopwatch:
     def count(self, units: int) -> None:
         """Count finished units of work, and raise `Stopped` when the time per unit is known."""
         if units and self._warm_up:
-            self._warm_up, self._start = self._warm_up - 1, self._clock()
+            self._warm_up -= 1
+            self._start = self._clock()
         elif units:
             self._units += units
-            if (elapsed := self._clock() - self._start) >= SECONDS:
+            elapsed = self._clock() - self._start
+            if elapsed >= SECONDS:
                 self.seconds_per_unit = elapsed / self._units
                 raise Stopped
 

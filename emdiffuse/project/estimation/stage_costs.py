@@ -27,11 +27,13 @@ from emdiffuse.stores.array import SHARD
 RATES = {name: rule.rate for name, rule in RULES.items()} | {"snakemake": Rate(3.0, 0.15)}
 """For Snakemake itself, a slice stands for a job."""
 CHECKED_PAIRS = 64
+"""Most pairs of slices whose alignment is checked."""
 CHECKED_PIXELS = 24 * 256**2
-"""Most pairs of slices whose alignment is checked, and the pixels that the check of a model restores."""
+"""Pixels that the check of a model restores."""
 PAIR_SECONDS = 3.0
 """Time to register a pair of images."""
 REPORT_BYTES = 12e6
+"""Assumed size of the report."""
 GPU_HOST_SECONDS = 15e-9
 """Work on the host per restored voxel in a GPU job."""
 COMPARISON_SECONDS, SAMPLE_SECONDS = 60, 25

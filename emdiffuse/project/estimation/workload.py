@@ -41,14 +41,17 @@ MAX_HELPERS = 100
 MARGIN, MIN_MINUTES, MAX_MINUTES = 3, 10, 1440
 """A job requests `MARGIN` times its estimate plus `MIN_MINUTES`, but at most `MAX_MINUTES`."""
 UNKNOWN_VOXELS = 10**11
+"""Assumed size of a remote volume."""
 UNKNOWN_FACTOR = 6
-"""Assumed size of a remote volume, and assumed anisotropy if only the raw files state the voxel size."""
+"""Assumed anisotropy if only the raw files state the voxel size."""
 NO_MOVES = ("auto", "check")
 """The methods of alignment that only check a volume."""
 FEW_DATASETS = 50
+"""Most datasets whose files are opened to find their shapes."""
 SMALL_BYTES = 10**8
+"""Size from which a compressed file is not opened for that, as it would be unpacked."""
 PACKED = (".gz", ".bz2", ".nrrd", ".nhdr")
-"""A file is opened to find its shape, unless there are many, or it is large and would be unpacked."""
+"""Suffixes of files that may be compressed as a whole."""
 
 
 @dataclass(frozen=True)

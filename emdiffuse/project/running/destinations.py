@@ -223,7 +223,8 @@ class Destinations:
 
         settings = self.invocation.slurm_settings
         gpus = slurm.gpu_count(resources)
-        cores = number("cpus_per_task") or (gpus and number("cpus_per_gpu") * gpus) or number("_cores")
+        cores_of_gpus = number("cpus_per_gpu") * gpus
+        cores = number("cpus_per_task") or cores_of_gpus or number("_cores")
         if resources.get("launcher") == "submitit" and not number("cpus_per_gpu"):
             cores *= max(gpus, 1)  # it has a task for each GPU
         accounts = str(resources.get("slurm_account", "")).replace(",", " ").split()

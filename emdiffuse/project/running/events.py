@@ -44,6 +44,7 @@ from emdiffuse.runtime.wording import plural
 from emdiffuse.training.slurm import require_plain_folder
 
 LISTED_REASONS = 20
+"""Most reasons that one message lists."""
 TOUCH = (
     "--touch changes only modification times, which emdiffuse ignores: its results are still made again if "
     "their settings or data have changed."
@@ -57,6 +58,7 @@ FIRST_QUERY_SECONDS = 20
 MARGIN_SECONDS, MARGIN_SHARE = 60, 0.1
 """A job is requeued so long before its limit, or at this share of a short limit."""
 MAX_REQUEUES = 200
+"""Restarts after which a job no longer requeues itself at its time limit."""
 WATCHED_VARIABLE = "EMDIFFUSE_WATCHED_JOB"
 TEMPORARY = re.compile(r"\.partial-|[._]lock")
 """Parts of the names of files that hold no finished work."""
@@ -226,9 +228,12 @@ class MainProcess(Listener):
         for number in self._jobs.keys() - self.invocation.unfinished():
             if self._jobs[number].state == "submitted":  # --quiet drops the event
                 self._finish(self._jobs[number])
-        self._jobs, jobs = {}, list(self._jobs.values())
+        jobs = list(self._jobs.values())
+        self._jobs = {}
         print_results(jobs, self._submitted)
-        if failed := list({(job.name, job.reason): job for job in jobs if job.state == "failed"}.values()):
+        # A job that failed in the same way in several attempts is listed once.
+        failures = {(job.name, job.reason): job for job in jobs if job.state == "failed"}
+        if failed := list(failures.values()):
             with suppress(OSError, subprocess.CalledProcessError):
                 self._report_finished(jobs, failed)
             _list_failures(failed)

@@ -75,7 +75,8 @@ class Invocation:
     def has_loaded(self, values: dict[str, Any]) -> bool:
         """Return whether some values are those of Snakemake's files; a parent workflow may change them."""
         loaded: dict[str, Any] = {}
-        for file in (files := self._workflow.configfiles):
+        files = self._workflow.configfiles
+        for file in files:
             with suppress(OSError, yaml.YAMLError):
                 loaded = merged(loaded, yaml.safe_load(Path(file).read_bytes()) or {})
         return bool(files) and values == merged(loaded, self._workflow.config_settings.overwrite_config)
@@ -216,14 +217,16 @@ class Invocation:
         jobs = {}
         pending = list(running)
         while pending:
-            if (job := pending.pop()).jobid not in jobs:
+            job = pending.pop()
+            if job.jobid not in jobs:
                 (target,) = job.get_target_spec()
                 earlier = list(dag.job_dependencies(job))
-                files = list(map(str, job.output)), list(map(str, job.log))
+                outputs = list(map(str, job.output))
+                logs = list(map(str, job.log))
                 needs = [other.jobid for other in earlier]
                 resources = partial(getattr, job, "resources")
                 jobs[job.jobid] = PlannedJob(
-                    job.name, {**target.wildcards_dict}, *files, needs, job in running, resources
+                    job.name, {**target.wildcards_dict}, outputs, logs, needs, job in running, resources
                 )
                 pending += earlier
         return dict(sorted(jobs.items()))

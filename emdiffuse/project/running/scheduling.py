@@ -125,7 +125,8 @@ class Scheduling:
             minutes = workload.training_minutes(self.run.config.models[wildcards["model"]].training)
         else:
             seconds = self.workload.seconds(rule, wildcards, skipped)
-            if dataset := self.run.config.datasets.get(name := wildcards.get("dataset", "")):
+            name = wildcards.get("dataset", "")
+            if dataset := self.run.config.datasets.get(name):
                 seconds = self.workload.finishing_seconds(rule, name, dataset) or seconds
             minutes = RULES[rule].minutes or workload.requested_minutes(seconds)
         return min(minutes * attempt, self.time_limit(rule) or minutes * attempt)

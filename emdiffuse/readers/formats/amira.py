@@ -25,6 +25,7 @@ TYPES = {
     "byte": "u1", "ushort": "u2", "short": "i2", "uint": "u4", "int": "i4", "float": "f4", "double": "f8",
 }  # fmt: skip
 LONGEST_HEADER = 2**20
+"""Bytes in which the header must end."""
 _LATTICE = re.compile(r"define\s+Lattice\s+(\d+)\s+(\d+)\s+(\d+)")
 _DATA = re.compile(
     r"Lattice\s*\{\s*(\w+)(\[\d+\])?\s+\w+\s*\}\s*(?:=\s*)?@(\d+)(?:\((Hx\w+),(\d+)\))?", re.IGNORECASE

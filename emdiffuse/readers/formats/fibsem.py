@@ -18,7 +18,9 @@ from emdiffuse.readers.flat import MappedArray, bytes_of, head
 from emdiffuse.readers.reasons import Reason
 
 HEADER = 1024
+"""Bytes before the first pixel."""
 MAGIC = struct.pack(">I", 3555587570)
+"""The first four bytes of every file."""
 RECORDED = slice(151, 155)
 """A byte for each detector, which is 1 if it is recorded."""
 

@@ -25,7 +25,9 @@ from emdiffuse.runtime.extras import require
 from emdiffuse.stores.placement import MRC_MARK
 
 HEADER = 1024
+"""Bytes of the fixed header; the extended one follows it."""
 IMOD_STAMP = 1146047817
+"""The letters IMOD as an integer, which mark a header that has IMOD's flags."""
 SIGNED_BYTES, POSITION_OF_VOXEL = 1, 4
 """IMOD's flags: bytes are signed; the origin is the position of the first voxel, and not its opposite."""
 COMPLEX = (3, 4)

@@ -40,7 +40,9 @@ PARAMETERS = ("type", "level", "useZlib", "blockSize", "preset", "cname", "cleve
 
 PART = struct.Struct("<8sB3I")
 SEED = 0x9747B28C
+"""The seed with which lz4-java computes the checksums of its blocks."""
 PRIMES = (0x9E3779B1, 0x85EBCA77, 0xC2B2AE3D, 0x27D4EB2F, 0x165667B1)
+"""The constants of that checksum, xxHash32."""
 
 
 def images(location: Location) -> list[Image]:
@@ -160,7 +162,7 @@ def _parse_axes(attributes: Metadata, rank: int) -> list[Axis]:
         column = column[::-1] if slowest_first else column
         columns.append((column + [None] * rank)[:rank][::-1])  # of four axes, the first three are x, y and z
     return [
-        Axis(name and str(name), step, unit, offset or 0)
+        Axis(str(name) if name else name, step, unit, offset or 0)
         for name, step, unit, offset in zip(*columns, strict=True)
     ]
 

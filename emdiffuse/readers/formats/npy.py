@@ -15,6 +15,7 @@ from emdiffuse.readers.reasons import Reason
 
 HEADERS = {(1, 0): npy.read_array_header_1_0, (2, 0): npy.read_array_header_2_0}
 LONGEST_HEADER = 2**16
+"""Bytes in which the header must end."""
 
 
 def images(location: Location) -> list[Image]:

@@ -38,7 +38,9 @@ JPEG_2000 = b"\xff\x4f\xff\x51"
 LOSSY = ("JPEG", "WEBP", "JPEG2000")
 MODES = {"1": "uint8", "L": "uint8", "I;16": "uint16", "I;16B": "uint16", "I": "int32", "F": "float32"}
 SAMPLES = {"P": 3, "RGB": 3, "RGBA": 4, "LA": 2}
+"""Samples per pixel of Pillow's modes that have several; a palette counts as colour."""
 ORIENTATION = 0x0112
+"""The Exif tag that says how a picture is to be rotated or mirrored."""
 MAX_PIXELS_PER_BYTE = 40_000
 """More pixels per byte than a blank image in Zstandard has."""
 ALWAYS_DECODED = 2**26

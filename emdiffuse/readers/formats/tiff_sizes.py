@@ -25,7 +25,9 @@ from emdiffuse.readers.sizes import Size, plausible_size, seconds_of, size_of, u
 GATAN = ((65011, 65005), (65010, 65004), (65009, 65003))
 """Tags of scale and unit, for z, y and x."""
 MAX_DETECTORS = 8
+"""Most detectors between which the pages of a file may alternate."""
 LONGEST_TITLE = 100
+"""Characters beyond which the text of a page is not taken for a name."""
 
 
 def axes_of(

@@ -21,6 +21,7 @@ from xml.etree import ElementTree
 from emdiffuse.config.units import UNITS
 from emdiffuse.readers.sizes import plausible_size, unit_of
 
+# The TIFF tags in which each maker stores its metadata.
 FEI = (34682, 34680)
 THERMO = 34683
 ZEISS = 34118
@@ -29,12 +30,14 @@ ATLAS = 51023
 TVIPS = 37706
 OLYMPUS = (33560, 33471)
 DESCRIPTION = 270
+"""The standard tag ImageDescription, which some makers use instead."""
 PROPERTY = re.compile(r"(?:^\$+(\w+)[ \t]+|(\w+)=)([^\r\n\0]+)", re.MULTILINE)
 """As JEOL writes it (``$$SM_MICRON_BAR 120``), or TESCAN and Hitachi (``PixelSize=9.9``)."""
 SIDECAR_SUFFIXES = (".hdr", ".txt")
 ZEISS_PIXEL = 3
 """Index of the display's pixel size, in meters, in the unnamed numbers of Zeiss files."""
 DISPLAY = 1024
+"""Width in pixels to which Zeiss refers its pixel size, whatever the width of the image."""
 ZEISS_KEYS = ("ap_image_pixel_size", "ap_width", "ap_pixel_size")
 ZEISS_ROUNDED = 0.01
 """Relative tolerance between that number and the rounded size in the text."""

@@ -47,6 +47,7 @@ PROPERTIES = "datasource-properties.json"
 HEADER = struct.Struct("<3sBBBBBQ")
 TYPES = ("u1", "u2", "u4", "u8", "f4", "f8", "i1", "i2", "i4", "i8")
 RAW, LZ4, LZ4HC = 1, 2, 3
+"""The kinds of compression, as a header numbers them."""
 
 
 def images(location: Location) -> list[Image]:

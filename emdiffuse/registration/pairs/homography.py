@@ -19,6 +19,7 @@ from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation,
 from emdiffuse.imaging.warping import Image, Map, Matrix, mapped, normalised, smoothed
 
 FEATURES = 4000
+"""Most ORB features that are taken from an image."""
 MIN_INLIERS = 16
 """Minimum number of matches for a homography; below it only the shift is used."""
 TOLERANCE = 3.0

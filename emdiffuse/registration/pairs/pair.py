@@ -50,9 +50,11 @@ SIGMA = 1.5
 BROAD = 8.0
 """The same before comparing brightness and contrast."""
 TILE, OVERLAP = 384, 96
+"""Side of the tiles in which the flow is found, and their overlap, in pixels."""
 REACH = 60.0
 """Largest distance of matched features from their position after the shift, in pixels."""
 TILE_REACH = 15.0
+"""The same as `REACH` within a tile, after the homography of the whole image."""
 MAGNIFICATION = 1.2
 """Largest factor between magnifications that is attributed to the microscope's inaccuracy."""
 MIN_OVERLAP = 0.25

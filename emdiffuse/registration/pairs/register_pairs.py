@@ -42,6 +42,7 @@ from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import write_image
 
 PREVIEWS = 4
+"""Pairs that the figure of a dataset shows."""
 Register = Callable[[NDArray[Any], NDArray[Any]], Registered]
 
 

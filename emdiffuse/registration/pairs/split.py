@@ -126,7 +126,8 @@ def _write_stack(out: Path, files: list[Path], like: Volume, facts: VolumeFacts)
     """Write saved images as one stack, with the voxel size and contrast of one of them."""
     statistics = Statistics(like.array.dtype)
     for file in files:
-        statistics.add_image(image := np.load(file))
+        image = np.load(file)
+        statistics.add_image(image)
     array = create_image_array(out / "0", (len(files), *image.shape), image.dtype)
     for box in array.boxes():
         array[box] = np.stack([np.array(np.load(file, mmap_mode="r")[box[1:]]) for file in files[box[0]]])

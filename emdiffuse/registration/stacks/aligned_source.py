@@ -109,8 +109,10 @@ class Aligned(SourceView):
 
 def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
     """Sample an image at positions (2, ...) by Lanczos interpolation, in its type; whole shifts are exact."""
-    if values.dtype.kind != "f" or not (masked := np.isnan(values)).any():
+    has_mask = values.dtype.kind == "f" and np.isnan(values).any()
+    if not has_mask:
         return cast_to(resample(values, positions), values.dtype)
+    masked = np.isnan(values)
     touches_mask = warp(masked.astype(np.float32), positions, cubic=False) > 0
     known_weight = np.where(touches_mask, np.float32(np.nan), 1 - resample(masked, positions))
     return (resample(np.where(masked, 0, values), positions) / known_weight).astype(np.float32)

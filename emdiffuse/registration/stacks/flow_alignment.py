@@ -155,7 +155,8 @@ def _smooth_motion(before: Image, after: Image, grid: tuple[int, ...], flow: Flo
     positions = identity(before.shape)
     shifted = warp(after, positions + shift[:, None, None].astype(np.float32))
     dense_flow = refined(before, shifted, flow(before, shifted), WINDOWS)
-    residual = dense_flow - (rigid := _rigid(dense_flow))
+    rigid = _rigid(dense_flow)
+    residual = dense_flow - rigid
     smooth = np.stack([smoothed(np.clip(part, *np.percentile(part, (5, 95))), SMOOTH) for part in residual])
     total = (rigid + smooth + shift[:, None, None]).astype(np.float32)
     rows, columns = (np.linspace(0, n - 1, k) for n, k in zip(before.shape, grid, strict=True))

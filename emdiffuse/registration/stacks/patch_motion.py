@@ -250,7 +250,8 @@ class _Patches:
     def __init__(self, areas: NDArray[np.float32]) -> None:
         sides = np.concatenate([areas[:, [0, -1]], areas.swapaxes(1, 2)[:, [0, -1]]], axis=1)
         self.in_padding = (np.ptp(sides, axis=2) == 0).any(1)
-        areas, side = _standardised(areas), areas.shape[1] - 2 * SEARCH_RADIUS
+        side = areas.shape[1] - 2 * SEARCH_RADIUS
+        areas = _standardised(areas)
         self.shape = (scipy.fft.next_fast_len(areas.shape[1], real=True),) * 2
         patches = _standardised(areas[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS])
         self.areas, self.patches = (scipy.fft.rfft2(each, self.shape) for each in (areas, patches))

@@ -73,7 +73,8 @@ def _window_means(blocks: Blocks) -> Blocks:
         sums = flat = plane.ravel()  # one long row is added fastest; what wraps around is cut off below
         # three sums of three along each axis; a running sum would be rounded differently in each part
         for step in (width, 1, 3 * width, 3):
-            sums, last = sums[: -2 * step] + sums[step:-step], sums[2 * step :]
+            last = sums[2 * step :]
+            sums = sums[: -2 * step] + sums[step:-step]
             sums += last
         np.divide(sums, (2 * RADIUS + 1) ** 2, out=flat[: len(sums)])
     return padded[:, : -2 * RADIUS, : -2 * RADIUS]

@@ -47,6 +47,9 @@ class Fades(NamedTuple):
 
 def pixel_weights(fade: Fade | None, slices: Sequence[int], device: torch.device) -> Tensor | None:
     """Return the weights (y, x) of the result between some input slices, or None if they are all 1."""
-    if fade is None or (cells := fade.weights(slices)).min() >= 1:
+    if fade is None:
+        return None
+    cells = fade.weights(slices)
+    if cells.min() >= 1:
         return None
     return upsample(cells, fade.size, fade.sides, device)

@@ -102,7 +102,8 @@ def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Bo
         result[start - zs.start :][:SLAB] = assembly.output(name, slice(start, min(start + SLAB, zs.stop)))
     for slices, group in groupby(_indices(zs), plan.grid.z.beside):
         nearby = range(max(slices[0] - 1, 0), min(slices[-1] + 2, plan.slices))
-        if (unimaged := in_margins(plan, volume, nearby, box[1:])).any():
+        unimaged = in_margins(plan, volume, nearby, box[1:])
+        if unimaged.any():
             for z in group:
                 result[z - zs.start][unimaged] = 0
     return result
@@ -172,7 +173,8 @@ class _Assembly:
                 values[gap].mul_(weight)
         values *= _like(values, plan.intensity.at(_indices(zs)).span / 2)
         for slices, gap in self._gaps(zs):
-            if (mask := self.passthrough.at(slices)[1]).any():
+            mask = self.passthrough.at(slices)[1]
+            if mask.any():
                 values[gap].masked_fill_(upload(mask, values.device), 0)
         if plan.facts.real_slices is not None and (plan.input / "uncertainty").exists():
             self._copy_real_slices(values, zs, open_volume(plan.input / "uncertainty"))
@@ -218,7 +220,8 @@ class _Assembly:
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
             measured = without_flicker(self.plan, self.volume, z, self._slice(self.volume, z))
             residual = _like(values, measured) - average
-            if (hidden := lacking(self.plan, self.volume, z, self.sides)).any():  # nothing was measured there
+            hidden = lacking(self.plan, self.volume, z, self.sides)
+            if hidden.any():  # nothing was measured there
                 residual.masked_fill_(upload(hidden, values.device), 0)
             shares = consistency * weights / np.sum(weights**2)
             correction[window].add_(_like(values, shares)[:, None, None] * residual)

@@ -93,7 +93,8 @@ def _placed(tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, s
     fits = tissue.cells[tissue.in_cells((slice(z, z + 1), *valid))][0]
     for axis, length in enumerate(shape):
         fits = sliding_window_view(fits, -(-length // size), axis).all(-1)
-    if not len(corners := np.argwhere(fits)):
+    corners = np.argwhere(fits)
+    if not len(corners):
         return None
     stops = np.minimum(corners[int(share * len(corners))] * size + shape, [each.stop for each in valid])
     return Window(

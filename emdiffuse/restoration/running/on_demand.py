@@ -220,7 +220,7 @@ def _around(
         volume = source.measured_around(first, last)
         needed = _slices_for(with_facts(trust.plan, volume), volume, begin, end)
         if first <= min(needed) and max(needed) <= last:
-            hidden = annotations and annotations.reading(volume.array)
+            hidden = annotations.reading(volume.array) if annotations else None
             plan = with_facts(trust.plan_for(range(first, last + 1)), volume)
             return plan, replace(plan.scaled(volume), annotations=hidden, tissue_mask=tissue)
         first, last = min(first, *needed), max(last, *needed)

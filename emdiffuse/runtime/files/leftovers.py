@@ -21,6 +21,7 @@ from pathlib import Path
 from emdiffuse.runtime.files.moving import remove
 
 ABANDONED_SECONDS = 7 * 24 * 3600
+"""Age at which a temporary file of another machine is removed; its process cannot be asked."""
 TEMPORARY = ".*.partial-*"
 """Pattern that matches the names of all temporary files and folders."""
 _in_use: set[str] = set()
