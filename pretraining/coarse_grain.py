@@ -16,7 +16,7 @@ import numpy as np
 import tifffile
 import torch
 import yaml
-from fine_tissue import save_like, train
+from loops import add_folders, save_like, tune
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 from torch import Tensor, nn
@@ -61,7 +61,8 @@ class Examples:
             volume = in_network_units(tifffile.imread(raw / Path(dataset["source"]).name)[:256])
             self.volumes[name, 0.0] = volume
             self.volumes |= {(name, blur): in_network_units(gaussian_filter(volume, blur)) for blur in BLURS}
-        self.process, self.random = NativeProcess(scale, 1 - 1 / (SMOOTH + USUAL)), np.random.default_rng(0)
+        self.process = NativeProcess(scale, 1 - 1 / (SMOOTH + USUAL))
+        self.random = np.random.default_rng(0)
 
     def draw(self) -> tuple[tuple[Tensor, ...], Tensor]:
         """Return the examples of a step, the smooth ones first."""
@@ -105,14 +106,13 @@ def main() -> None:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("model", type=model_folder, help="The last stage of the long run.")
-    parser.add_argument("raw", type=Path, nargs="?", default=Path("raw"), help="The folder of prepare.py.")
-    parser.add_argument("--out", type=Path, default=Path("stages/coarse-grain"), help="Where to write.")
+    add_folders(parser, out=Path("stages/coarse-grain"))
     options = parser.parse_args()
     setup()
     network = load_network(options.model).float()
     assert isinstance(network, NativeNetwork)
     examples = Examples(options.raw, network.residual_scale)
-    train(network, lambda teacher: loss(network, teacher, *examples.draw()), STEPS, KEPT)
+    tune(network, lambda teacher: loss(network, teacher, *examples.draw()), STEPS, KEPT)
     save_like(options.model, network, options.out)
 
 

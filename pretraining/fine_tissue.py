@@ -15,27 +15,22 @@ Ordinary fine-tuning gains as much on fine tissue, but loses up to 0.3 dB on gra
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable
-from copy import deepcopy
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 import tifffile
 import torch
+from loops import add_folders, save_like, tune
 from numpy.typing import NDArray
 from prepare import PATCH, binned, tissues_of
 from scipy.ndimage import gaussian_filter
-from torch import Tensor, nn
+from torch import Tensor
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.mean import MeanNetwork
-from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.networks.build import load_network
-from emdiffuse.models.networks.weights import save_model
-from emdiffuse.runtime.progress import progress, setup
+from emdiffuse.runtime.progress import setup
 from emdiffuse.training.examples.images import GREY_LEVELS, Pair, Scans, choose
-from emdiffuse.training.optimizers import Muon
 
 TEACHER = "emdiffuse-n@6"
 FINE = {("cortex", 5): 30, ("cortex", 4): 20, ("medulla", 3): 10, ("neuropil", 1): 15, ("hemibrain", 1): 10}
@@ -50,11 +45,10 @@ RECORDED = {"brain": 5, "spheres": 12, "scans": 8, "transplanted": 5}
 COUNTS = (5, 6, 5)
 TRUTH, CLOSENESS = (1, 0.7, 0), (0, 7, 4)
 """For each kind of example: their number in a step, and the weights of the two parts of their loss."""
-STEPS, WARMUP, LEARNING_RATE = 1200, 30, 1.2e-4
+STEPS = 1200
 KEPT = 0.8
 """Share of the change of the weights that is kept; the rest gains little, and costs more on grainy cells."""
 Image = NDArray[np.uint8]
-Network = TypeVar("Network", bound=nn.Module)
 
 
 class Examples:
@@ -108,7 +102,9 @@ def read_pairs(folder: Path) -> list[Image]:
 
 def loss(network: MeanNetwork, teacher: MeanNetwork, scans: Tensor, truths: Tensor) -> Tensor:
     """Return the loss of a batch; the filters of the mean take no part in it."""
-    noise, removed, taught = scans - truths, network.residual(scans), teacher.residual(scans)
+    noise = scans - truths
+    removed = network.residual(scans)
+    taught = teacher.residual(scans)
     error, distance, unit = (
         each.square().mean((1, 2, 3)) for each in (removed - noise, removed - taught, taught - noise)
     )
@@ -119,38 +115,18 @@ def loss(network: MeanNetwork, teacher: MeanNetwork, scans: Tensor, truths: Tens
     return ((truth * error + closeness * distance) / (unit + GREY_LEVELS**-2)).sum()
 
 
-def train(network: Network, next_loss: Callable[[Network], Tensor], steps: int, kept: float) -> None:
-    """Train a network in place; `next_loss` is given the teacher, a copy of its starting state."""
-    teacher = deepcopy(network).requires_grad_(False)
-    optimizer = Muon(network.requires_grad_().parameters(), LEARNING_RATE)
-    schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda n: min((n + 1) / WARMUP, 1 - n / steps))
-    for _ in progress(range(steps), steps, "training", "step"):
-        optimizer.zero_grad()
-        torch.autograd.backward(next_loss(teacher))
-        optimizer.step()
-        schedule.step()
-    for weights, start in zip(network.requires_grad_(False).parameters(), teacher.parameters(), strict=True):
-        weights.lerp_(start, 1 - kept)
-
-
-def save_like(teacher: Path, network: nn.Module, out: Path) -> None:
-    """Write a network with the description and the sources of its teacher."""
-    description = read_description(teacher).but(sources=training_sources(teacher))
-    save_model(out, network.half(), description)
-
-
 def main() -> None:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("data", type=Path, help="The folder of public files.")
-    parser.add_argument("raw", type=Path, nargs="?", default=Path("raw"), help="The folder of prepare.py.")
-    parser.add_argument("--out", type=Path, default=Path("stages/fine-tissue"), help="Where to write.")
+    add_folders(parser, out=Path("stages/fine-tissue"))
     options = parser.parse_args()
     setup()
-    network, examples = load_network(model_folder(TEACHER)).float(), Examples(options.data, options.raw)
+    network = load_network(model_folder(TEACHER)).float()
+    examples = Examples(options.data, options.raw)
     mean = network.mean
     assert isinstance(mean, MeanNetwork)
-    train(mean, lambda teacher: loss(mean, teacher, *examples.batch()), STEPS, KEPT)
+    tune(mean, lambda teacher: loss(mean, teacher, *examples.batch()), STEPS, KEPT)
     save_like(model_folder(TEACHER), network, options.out)
 
 

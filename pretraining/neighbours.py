@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
+from loops import Schedule, take_steps
 from noisy_stacks import DEPTH, CellSimulator, Simulator, VariedSimulator
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
@@ -36,7 +37,7 @@ from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.restoration.corrections.denoising import denoise, posterior_mean
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import progress
-from emdiffuse.training.optimizers import Muon, update
+from emdiffuse.training.optimizers import Muon
 
 SHARD, CHECKPOINT, WARMUP = 500, 1000, 100
 """Examples per file, steps between checkpoints, and steps in which the learning rate rises."""
@@ -210,25 +211,25 @@ def train(
     network: nn.Module, recipe: Recipe, examples: list[Tensor], checkpoint: Path, precision: str
 ) -> None:
     """Train a network with a learning rate that falls linearly, from its checkpoint if there is one."""
-    optimizer, done = Muon(network.parameters(), recipe.learning_rate, weight_decay=0.1), 0
+    optimizer = Muon(network.parameters(), recipe.learning_rate, weight_decay=0.1)
+    schedule = Schedule(recipe.learning_rate, WARMUP, recipe.steps)
     autocast, _ = autocast_for("cpu", precision)
+
+    def next_loss() -> Tensor:
+        with autocast:
+            return recipe.loss(network, examples)
+
+    done = 0
     if checkpoint.exists():
         done, weights, moments = torch.load(checkpoint, weights_only=True)
         network.load_state_dict(weights)
         optimizer.load_state_dict(moments)
     for first in range(done, recipe.steps, CHECKPOINT):
         torch.manual_seed(first)
-        total = 0.0
-        for step in range(first, first + CHECKPOINT):
-            optimizer.zero_grad()
-            with autocast:
-                loss = recipe.loss(network, examples)
-            torch.autograd.backward(loss)
-            rate = recipe.learning_rate * min((step + 1) / WARMUP, 1 - step / recipe.steps)
-            update(network, optimizer, rate)
-            total += loss.item()
-        save((first + CHECKPOINT, network.state_dict(), optimizer.state_dict()), checkpoint)
-        print(f"step {first + CHECKPOINT} of {recipe.steps}: loss {total / CHECKPOINT:.4f}", flush=True)
+        done = first + CHECKPOINT
+        loss = take_steps(network, optimizer, next_loss, schedule, range(first, done), clip=True)
+        save((done, network.state_dict(), optimizer.state_dict()), checkpoint)
+        print(f"step {done} of {recipe.steps}: loss {loss:.4f}", flush=True)
 
 
 def save(content: object, path: Path) -> None:
@@ -249,7 +250,9 @@ def main() -> None:
     keep_freed_memory()
     torch.manual_seed(0)
     name, _, _ = options.network.partition(".")
-    network, recipe, work = NETWORKS[name](), RECIPES[options.network], options.work / options.network
+    network = NETWORKS[name]()
+    recipe = RECIPES[options.network]
+    work = options.work / options.network
     if recipe.start:
         network.load_state_dict(recipe.start())
     examples = simulate(recipe, options.data, work, options.precision)

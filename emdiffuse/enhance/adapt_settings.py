@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from fractions import Fraction
 from math import ceil
-from typing import Any
+from typing import Any, TypedDict
 
 from emdiffuse.config import Augmentation, Model, Network, Patches, Training
 from emdiffuse.config.datasets import training_factors
@@ -26,18 +26,27 @@ SIDES = (64, 48, 32, 16)
 PATCHES = 4000
 """Maximum number of patches: more than one core uses in ten minutes."""
 MAX_STEPS = 100_000
+"""So many steps that the time ends a training first."""
 FEWEST_PAIRS = 8
 """Number of pairs that are taken however short the time is, so that two fields can be held out."""
 SECONDS_PER_PAIR = 4
 """Training time for each pair that is taken; registering a small one takes about a second."""
 CPU_PIXELS_PER_SECOND = 100_000
 """A generous bound on the pixels that a CPU trains on in a second."""
-Limits = dict[str, Any]
+
+
+class Limits(TypedDict):
+    """The keys of `Training` that say when it ends, and its seed."""
+
+    steps: int
+    minutes: float
+    patience: int | None
+    seed: int
 
 
 def limits_of(minutes: float, seed: int) -> Limits:
     """Return the keys of a training that only the user's time ends."""
-    return {"steps": MAX_STEPS, "minutes": minutes, "patience": None, "seed": seed}
+    return Limits(steps=MAX_STEPS, minutes=minutes, patience=None, seed=seed)
 
 
 def usable_pairs(minutes: float, pixels: int, device: str) -> int:

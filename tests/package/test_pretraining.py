@@ -7,6 +7,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pytest
 import tifffile
 import torch
@@ -68,6 +69,23 @@ def test_coarse_grain_changes_the_volume_model(load, specimen, monkeypatch):
 
     run(coarse_grain, "vemdiffuse@4", "--out", "model")
     assert_trained(weights_of("model"), weights_of(model_folder("vemdiffuse@4")))
+
+
+def test_fine_tissue_changes_the_denoiser(load, specimen, monkeypatch):
+    fine_tissue = load("fine_tissue")
+    monkeypatch.setattr(fine_tissue, "STEPS", 1)
+    images = np.tile(specimen[:4, :128, :128], (1, 5, 5))  # large enough for a patch after binning by 8
+    names = {name for name, _ in fine_tissue.FINE | fine_tissue.GRAINY}
+    monkeypatch.setattr(fine_tissue, "tissues_of", lambda data, raw: dict.fromkeys(names, images))
+    files = dict.fromkeys(["data/more/hela_sbfsem_a_5x2000", "raw/islet", "raw/fibroblast"], images)
+    for folder in fine_tissue.SIMULATED | fine_tissue.RECORDED:
+        files |= {f"raw/{folder}/noisy_0": specimen[0], f"raw/{folder}/clean_0": specimen[1]}
+    for name, values in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        tifffile.imwrite(f"{name}.tif", values, photometric="minisblack")
+
+    run(fine_tissue, "data", "--out", "model")
+    assert_trained(weights_of("model"), weights_of(model_folder(fine_tissue.TEACHER)))
 
 
 @pytest.mark.exhaustive
