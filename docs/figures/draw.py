@@ -167,7 +167,7 @@ def draw_napari() -> None:
     import napari
     from qtpy.QtWidgets import QApplication
 
-    from emdiffuse.napari.widget import INSTRUMENTS
+    from emdiffuse.napari.options import INSTRUMENTS
 
     viewer = napari.Viewer()
     viewer.window.resize(1400, 760)
@@ -175,7 +175,7 @@ def draw_napari() -> None:
     _, widget = viewer.window.add_plugin_dock_widget("emdiffuse", "Restore")
     widget.options.instruments.setCurrentIndex(list(INSTRUMENTS.values()).index("sbf-sem"))
     widget.restore()
-    viewer.dims.order = (1, 0, 2)
+    widget.side_view.click()
     viewer.dims.set_point(1, 920)
     for layer in viewer.layers:
         layer.visible = True

@@ -27,21 +27,22 @@ PROBE = (1, 256, 256)
 """Shape of the part of a lazy layer that is compared with its file."""
 
 
-def restore_layer(layer: Image, spacing: float, **settings: Any) -> Restored:
-    """Restore a layer whose slices are `spacing` pixels apart; `settings` are keywords of `restore`."""
+def restore_layer(layer: Image, **settings: Any) -> Restored:
+    """Restore a layer with its voxel size; `settings` are keywords of `restore`."""
     size, origin = in_nanometers(layer) or (None, None)
     sizes: dict[str, Any]
     if size is not None:
-        sizes = {"voxel_size": (spacing * size[-2], *size[-2:])[-layer.ndim :], "override": True}
+        sizes = {"voxel_size": tuple(size[-3:]), "override": True}
     else:
+        spacing = spacing_of(layer)
         sizes = {"factor": spacing if spacing > 1 else None}
     scan = _file_of(layer)
     if scan is None or not _equals(layer, scan):
         return Restored.of(_voxels(layer), place=origin[-3:] if origin else None, **sizes, **settings)
-    stated = geometry_of(scan)
-    if np.allclose(size or layer.scale, stated["scale"]) and np.isclose(spacing, spacing_of(layer)):
+    if np.allclose(size or layer.scale, geometry_of(scan)["scale"]):
         return Restored.of(scan, **settings)
-    return Restored.of(scan, **sizes | {"override": any(scan.source.voxel_size or ())}, **settings)
+    sizes["override"] = any(scan.source.voxel_size or ())
+    return Restored.of(scan, **sizes, **settings)
 
 
 def spacing_of(layer: Image) -> float:
@@ -59,6 +60,23 @@ def calibrate(viewer: napari.Viewer, layer: Image) -> None:
         stated = geometry_of(scan)
         if stated["units"][0] in NANOMETERS:
             regrid(viewer, layer, **stated)
+
+
+def resize(viewer: napari.Viewer, layer: Image, pixel_size: float | None, spacing: float | None) -> None:
+    """Give a layer the pixel size and slice spacing that the user has entered, in nanometers."""
+    if pixel_size is None:
+        return
+    stated = in_nanometers(layer)
+    old_size, old_origin = stated or (layer.scale, layer.translate)
+    size = np.array(old_size, float)
+    size[-2:] *= pixel_size / size[-2]  # which keeps the shape of pixels that are not square
+    if spacing is not None:
+        size[-3] = spacing
+    if stated and np.allclose(size, old_size):
+        return
+    # a position without a unit counts pixels
+    origin = old_origin if stated else old_origin * size / old_size
+    regrid(viewer, layer, scale=size.tolist(), translate=origin, units=("nanometer",) * layer.ndim)
 
 
 def regrid(viewer: napari.Viewer, layer: Image, **geometry: Sequence[Any]) -> None:

@@ -13,22 +13,22 @@ from pathlib import Path
 from typing import Any
 
 import napari
+import numpy as np
 from napari.layers import Image
 from napari.qt.threading import FunctionWorker, create_worker
 from qtpy import QtWidgets as qt
 from qtpy.QtCore import Qt, Signal
 from superqt.utils import ensure_main_thread
 
-from emdiffuse.config import LARGEST_FACTOR
-from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import DENOISER, default_model
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.enhance.settings import Enhancement, defaults_of
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.napari.inputs import calibrate, in_nanometers, restore_layer, spacing_of
+from emdiffuse.napari.inputs import calibrate, in_nanometers, resize, restore_layer, spacing_of
 from emdiffuse.napari.layers import add_restored, live_of
+from emdiffuse.napari.options import Options
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.mentions import forwarded, python_wording
 from emdiffuse.runtime.progress import Stopped, clock, followed
@@ -45,15 +45,8 @@ PURPOSES = {
     "vemdiffuse": "isotropic volumes",
     "linear": "plain interpolation, for comparison",
 }
-INSTRUMENTS = {
-    "Not stated": None,
-    "FIB-SEM": Instrument.fib_sem,
-    "Block-face SEM (SBF-SEM)": Instrument.sbf_sem,
-    "Serial sections": Instrument.serial_sections,
-}
-
-CLOSEST, SHARPER, UNCERTAIN = "Closest to the truth", "Sharper", "With uncertainty"
-SAMPLES = 8
+SIDE_VIEW = "Side view"
+TOP_VIEW = "Top view"
 
 
 class RestoreWidget(qt.QWidget):
@@ -63,39 +56,28 @@ class RestoreWidget(qt.QWidget):
 
     def __init__(self, napari_viewer: napari.Viewer) -> None:
         super().__init__()
-        self.viewer = viewer = napari_viewer
+        self.viewer = napari_viewer
         self.description: Description | None = None
         self._pair: tuple[Image, Image] | None = None  # before and after
         self._worker: FunctionWorker[Any] | None = None
         self._cancelled = False
         self._preselected: str | None = str(DENOISER)  # None once the user has chosen a model
-        self.layers, self.models, self.options = qt.QComboBox(), qt.QComboBox(), Options()
-        self.state, self.bar, self.command = qt.QLabel(), qt.QProgressBar(), qt.QPlainTextEdit()
+
+        self.layers = qt.QComboBox()
+        self.models = qt.QComboBox()
+        self.options = Options()
+        self.start = qt.QPushButton("Restore")
+        self.save = qt.QPushButton("Save …")
+        self.compare = qt.QPushButton(f"Before / after ({KEY})")
+        self.side_view = qt.QPushButton(SIDE_VIEW)
+        self.bar = qt.QProgressBar()
+        self.cancel = qt.QPushButton("Cancel")
+        self.state = qt.QLabel()
         self.messages = qt.QLabel()
-        self.start, self.compare = qt.QPushButton("Restore"), qt.QPushButton(f"Before / after ({KEY})")
-        self.save, self.cancel = qt.QPushButton("Save …"), qt.QPushButton("Cancel")
+        self.command = qt.QPlainTextEdit()
         self._build_layout()
-        for signal, slot in (
-            (viewer.layers.events.inserted, self._list_layers),
-            (viewer.layers.events.removed, self._list_layers),
-            (viewer.layers.selection.events.active, self._follow_selection),
-            (self.layers.currentIndexChanged, self._on_layer_changed),
-            (self.models.activated, self._on_model_activated),
-            (self.models.currentIndexChanged, self._on_model_changed),
-            (self.options.factor.valueChanged, self._preselect_model),
-            (self.options.factor.valueChanged, self.update_controls),
-            (self.options.instruments.currentIndexChanged, self.update_controls),
-            (self.start.clicked, self.restore),
-            (self.compare.clicked, self.switch),
-            (self.save.clicked, self._choose_file),
-            (self.cancel.clicked, self.stop),
-            (self.logged, self.show_message),
-        ):
-            signal.connect(slot)
-        listening = ExitStack()  # the warnings of the terminal, from any thread, while the widget exists
-        listening.enter_context(forwarded(self.logged.emit))
-        self.destroyed.connect(lambda: listening.close())
-        viewer.bind_key(KEY, self.switch, overwrite=True)
+        self._connect_signals()
+
         for name in SHIPPED:
             self.models.addItem(f"{name}: {PURPOSES[name]}", str(model_folder(name)))
         self.models.addItem(OTHER, "")
@@ -107,18 +89,60 @@ class RestoreWidget(qt.QWidget):
             label.setWordWrap(True)
             label.setTextFormat(Qt.TextFormat.PlainText)
         self.command.setReadOnly(True)
-        self.command.setMaximumHeight(5 * self.fontMetrics().lineSpacing())
+        self.command.setFixedHeight(4 * self.fontMetrics().lineSpacing())
         self.command.setToolTip("This command writes what you see.")
         self.command.setPlaceholderText("No command writes this result, as its input is no file. Use Save.")
-        self.models.setSizeAdjustPolicy(qt.QComboBox.SizeAdjustPolicy.AdjustToMinimumContentsLengthWithIcon)
+        for menu in (self.layers, self.models):  # whose entries may be long
+            menu.setSizeAdjustPolicy(qt.QComboBox.SizeAdjustPolicy.AdjustToMinimumContentsLengthWithIcon)
         self.options.insertRow(0, "Layer", self.layers)
         self.options.insertRow(2, "Model", self.models)
+
+        buttons = qt.QGridLayout()
+        rows = [(self.start, self.save), (self.compare, self.side_view), (self.bar, self.cancel)]
+        for row, (left, right) in enumerate(rows):
+            buttons.addWidget(left, row, 0)
+            buttons.addWidget(right, row, 1)
+
+        # The messages scroll, so that they never take the room of the controls.
+        self.messages.setAlignment(Qt.AlignmentFlag.AlignTop)
+        self.messages.setTextInteractionFlags(Qt.TextInteractionFlag.TextSelectableByMouse)
+        scrolling = qt.QScrollArea(widgetResizable=True)
+        scrolling.setFrameShape(qt.QFrame.Shape.NoFrame)
+        scrolling.setWidget(self.messages)
+
         layout = qt.QVBoxLayout(self)
         layout.addLayout(self.options)
-        buttons = (self.start, self.compare, self.save, self.cancel)
-        for control in (*buttons, self.bar, self.state, self.messages, self.command):
-            layout.addWidget(control)
-        layout.addStretch()
+        layout.addLayout(buttons)
+        layout.addWidget(self.state)
+        layout.addWidget(scrolling, stretch=1)
+        layout.addWidget(self.command)
+
+    def _connect_signals(self) -> None:
+        viewer = self.viewer
+        for signal, slot in (
+            (viewer.layers.events.inserted, self._list_layers),
+            (viewer.layers.events.removed, self._list_layers),
+            (viewer.layers.selection.events.active, self._follow_selection),
+            (viewer.dims.events.order, self.update_controls),
+            (self.layers.currentIndexChanged, self._on_layer_changed),
+            (self.models.activated, self._on_model_activated),
+            (self.models.currentIndexChanged, self._on_model_changed),
+            (self.options.pixel_size.valueChanged, self._on_size_changed),
+            (self.options.spacing.valueChanged, self._on_size_changed),
+            (self.options.instruments.currentIndexChanged, self.update_controls),
+            (self.start.clicked, self.restore),
+            (self.compare.clicked, self.switch),
+            (self.side_view.clicked, self.turn),
+            (self.save.clicked, self._choose_file),
+            (self.cancel.clicked, self.stop),
+            (self.logged, self.show_message),
+        ):
+            signal.connect(slot)
+        viewer.bind_key(KEY, self.switch, overwrite=True)
+
+        listening = ExitStack()  # the warnings of the terminal, from any thread, while the widget exists
+        listening.enter_context(forwarded(self.logged.emit))
+        self.destroyed.connect(lambda: listening.close())
 
     def add_model(self, folder: Path) -> None:
         """Add a model folder to the list and choose it, or show why it is not a model."""
@@ -180,26 +204,33 @@ class RestoreWidget(qt.QWidget):
             self.layers.setCurrentText(active.name)
 
     def _on_layer_changed(self, index: int = 0) -> None:
-        """Set the slice spacing from the layer's scale, or from its file."""
-        if (layer := self.layer) is not None:
+        """Take the voxel size from the layer's scale, or from its file."""
+        layer = self.layer
+        if layer is not None:
             calibrate(self.viewer, layer)
-            layer.events.scale.connect(self._on_scale_changed)
-        self._on_scale_changed()
+            layer.events.scale.connect(self._show_size)
+            layer.events.units.connect(self._show_size)
+        self._show_size()
 
-    def _on_scale_changed(self, event: Any = None) -> None:
-        if self.layer is not None:
-            self.options.factor.setValue(spacing_of(self.layer))
+    def _show_size(self, event: Any = None) -> None:
+        layer = self.layer
+        if layer is not None:
+            size, _ = in_nanometers(layer) or (None, None)
+            self.options.show_size(size, is_stack=layer.ndim > 2)
+        self._on_size_changed()
+
+    def _on_size_changed(self, length: float = 0) -> None:
         self._preselect_model()
         self.update_controls()
 
-    def _preselect_model(self, event: Any = None) -> None:
+    def _preselect_model(self) -> None:
         """Select the shipped model that suits the layer, unless the user has chosen a model."""
         layer = self.layer
         if layer is None or self.models.currentData() != self._preselected:
             return
-        stack = layer.ndim > 2 and layer.data.shape[-3] > 1
-        spacing = self.options.spacing(spacing_of(layer)) if stack else 1
-        self._preselected = str(default_model(Survey(stack, spacing)))
+        is_stack = layer.ndim > 2 and layer.data.shape[-3] > 1
+        factor = self.options.factor or spacing_of(layer)
+        self._preselected = str(default_model(Survey(is_stack, factor)))
         self.models.setCurrentIndex(self.models.findData(self._preselected))
 
     @property
@@ -213,30 +244,48 @@ class RestoreWidget(qt.QWidget):
         """Whether a restoration is being aligned or saved."""
         return self._worker is not None
 
-    def _lacks_spacing(self, layer: Image) -> bool:
-        """Return whether the instrument is to choose the model for a stack of unknown voxel size."""
-        chooses = self.options.instrument and self._preselected
-        return bool(chooses) and layer.ndim > 2 and not in_nanometers(layer)
+    def _obstacle(self) -> str:
+        """Return what the user must do before the layer can be restored; empty if nothing."""
+        layer = self.layer
+        if layer is None:
+            return "Open an image or a volume; there are examples in File → Open Sample → emdiffuse."
+        fills_gaps = self.description is not None and self.description.fills_gaps
+        if layer.ndim < 3:
+            return (
+                "This model fills gaps between slices: choose a volume, or another model."
+                if fills_gaps
+                else ""
+            )
+
+        options = self.options
+        if options.factor is not None:
+            is_cubic = np.isclose(options.factor, 1)
+            return "The voxels are cubic, so there are no gaps to fill." if is_cubic and fills_gaps else ""
+        is_half_entered = bool(options.pixel_size.length or options.spacing.length)
+        instrument_chooses_model = bool(options.instrument and self._preselected)
+        # a scale without a unit still tells the ratio
+        lacks_ratio = spacing_of(layer) == 1
+        if is_half_entered or (lacks_ratio and (fills_gaps or instrument_chooses_model)):
+            return "Enter the pixel size and the slice spacing."
+        return ""
 
     def update_controls(self, event: Any = None) -> None:
         """Enable the applicable controls, and show a hint or the progress."""
-        layer, model = self.layer, self.description
-        gaps = model is not None and model.fills_gaps
-        hint = ""
-        if layer is None:
-            hint = "Open an image or a volume; there are some in File → Open Sample → emdiffuse."
-        elif gaps and layer.ndim < 3:
-            hint = "This model fills the gaps between slices: choose a volume, or another model."
-        elif self.options.factor.value() == 1 and (gaps or self._lacks_spacing(layer)):
-            hint = "How far apart are the slices? Set it in pixels."
-        self.start.setEnabled(not hint and model is not None and not self.running)
+        obstacle = self._obstacle()
+        self.start.setEnabled(not obstacle and self.description is not None and not self.running)
         self.compare.setEnabled(self._pair is not None)
+        self.side_view.setEnabled(self.viewer.dims.ndim > 2)
+        self.side_view.setText(SIDE_VIEW if self._is_top_view else TOP_VIEW)
         self.save.setEnabled(self._pair is not None and not self.running)
         self.cancel.setVisible(self.running)
         self.bar.setVisible(self.running)
         self.command.setVisible(self._pair is not None)
-        if not self.running:
-            self.state.setText(hint if self._pair is None else live_of(self._pair[1]).live.status())
+        if self.running:
+            return
+        if obstacle or self._pair is None:
+            self.state.setText(obstacle)
+        else:
+            self.state.setText(live_of(self._pair[1]).live.status())
 
     def restore(self) -> None:
         """Add a live restoration of the selected layer."""
@@ -244,13 +293,14 @@ class RestoreWidget(qt.QWidget):
         model = self.models.currentData()
         if layer is None or not model:
             return
-        settings, spacing = self.options.settings(), self.options.spacing(spacing_of(layer))
+        settings = self.options.settings()
         default = self._preselected if self.options.instrument else str(DENOISER)
         if model != default:  # an unnamed denoiser may also use neighbouring slices
             settings["model"] = model
+        resize(self.viewer, layer, self.options.pixel_size.length, self.options.spacing.length)
 
         def prepare() -> Restored:
-            restored = restore_layer(layer, spacing, **settings)
+            restored = restore_layer(layer, **settings)
             with python_wording():
                 restored.log_hint()
             return restored
@@ -282,6 +332,18 @@ class RestoreWidget(qt.QWidget):
             before, after = self._pair
             after.visible = not after.visible
             before.visible = not after.visible
+
+    @property
+    def _is_top_view(self) -> bool:
+        order = self.viewer.dims.order
+        return set(order[-2:]) == {len(order) - 2, len(order) - 1}
+
+    def turn(self, event: Any = None) -> None:
+        """Toggle between the xy plane and the xz plane."""
+        dims = self.viewer.dims
+        *others, z, y, x = range(dims.ndim)
+        dims.order = (*others, y, z, x) if self._is_top_view else (*others, z, y, x)
+        self.viewer.reset_view()
 
     def _choose_file(self) -> None:
         if self._pair is not None:
@@ -331,7 +393,8 @@ class RestoreWidget(qt.QWidget):
     def _show_progress(self, stage: str, fraction: float, seconds_left: float) -> None:
         if self.running and not self._cancelled:
             self.bar.setValue(round(100 * fraction))
-            self.state.setText(f"{stage.capitalize()}{f': {clock(seconds_left)} left' if fraction else ' …'}")
+            remaining = f": {clock(seconds_left)} left" if fraction else " …"
+            self.state.setText(f"{stage.capitalize()}{remaining}")
 
     def stop(self) -> None:
         """Cancel aligning or saving."""
@@ -343,103 +406,3 @@ class RestoreWidget(qt.QWidget):
         self.bar.reset()
         self.update_controls()
         report()
-
-
-def choices_of(model: Description) -> dict[str, dict[str, float]]:
-    """Return the sampler settings of each result that a model offers, the default first."""
-    if model.mean_only:
-        return {CLOSEST: {}}
-    if model.native:
-        uncertain: dict[str, float] = {"uncertainty": True} if model.has_variance else {"samples": SAMPLES}
-        return {CLOSEST: {}, SHARPER: {"sharpen": 0.3}, UNCERTAIN: uncertain}
-    return {CLOSEST: {"samples": SAMPLES}, SHARPER: {"samples": 1}, UNCERTAIN: {"samples": SAMPLES}}
-
-
-class Options(qt.QFormLayout):
-    """A form that shows only the settings which apply to a model."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._fills_gaps = False
-        self.instruments, self.align = qt.QComboBox(), qt.QCheckBox("Align the slices if they need it")
-        self.instruments.addItems(list(INSTRUMENTS))
-        self.instruments.currentIndexChanged.connect(self._on_instrument_changed)
-        self.choices = qt.QComboBox()
-        self.strength = qt.QDoubleSpinBox(maximum=1, singleStep=0.1, value=1)
-        self.factor = qt.QDoubleSpinBox(minimum=1, maximum=LARGEST_FACTOR, specialValueText="?")
-        self.thickness = qt.QDoubleSpinBox(maximum=1, singleStep=0.5)
-        self.even = qt.QCheckBox("Give all slices the same texture")
-        self.repair = qt.QCheckBox("Fill in folds and debris")
-        self.strength.setToolTip("0 leaves the image unchanged, and 1 gives the full restoration.")
-        self.thickness.setToolTip("The fraction of the distance between slices that one slice fills.")
-        self.even.setToolTip(
-            "Restored slices have almost no noise. Give the real ones the same texture, instead of leaving "
-            "them as they were measured."
-        )
-        self.repair.setToolTip("Replace damaged regions by an estimate from the neighbouring slices.")
-        self.setRowWrapPolicy(qt.QFormLayout.RowWrapPolicy.WrapAllRows)
-        self.addRow("Instrument", self.instruments)
-        self.addRow("Result", self.choices)
-        self.addRow("Strength", self.strength)
-        self.addRow("Distance between slices, in pixels", self.factor)
-        self.addRow("Thickness, as a fraction of that distance", self.thickness)
-        self.addRow(self.align)
-        self.addRow(self.even)
-        self.addRow(self.repair)
-
-    def offer(self, model: Description) -> None:
-        """Show the results and settings of a model."""
-        self._fills_gaps = model.fills_gaps
-        self.choices.clear()
-        for name, settings in choices_of(model).items():
-            self.choices.addItem(name, settings)
-        self._show_rows()
-
-    @property
-    def instrument(self) -> Instrument | None:
-        """The chosen kind of acquisition."""
-        return INSTRUMENTS[self.instruments.currentText()]
-
-    @property
-    def _is_volume(self) -> bool:
-        return self._fills_gaps or self.instrument is not None
-
-    def _on_instrument_changed(self, index: int = 0) -> None:
-        defaults = defaults_of(self.instrument)
-        self.thickness.setValue(defaults.thickness)
-        self.align.setChecked(bool(defaults.align))
-        self._show_rows()
-
-    def _show_rows(self) -> None:
-        for row in (self.thickness, self.even):
-            self.setRowVisible(row, self._fills_gaps)
-        for row in (self.factor, self.align, self.repair):
-            self.setRowVisible(row, self._is_volume)
-
-    def choose(self, settings: Enhancement) -> None:
-        """Set the controls to the settings of a restoration."""
-        self.instruments.setCurrentIndex(list(INSTRUMENTS.values()).index(settings.instrument))
-        self.align.setChecked(bool(settings.align))
-        self.strength.setValue(settings.sampler.strength)
-        self.thickness.setValue(settings.thickness)
-        self.even.setChecked(settings.sampler.even)
-        self.repair.setChecked(settings.repair)
-
-    def spacing(self, stated: float) -> float:
-        """Return the distance between slices: the `stated` one, unless the user has typed another."""
-        shown = min(max(stated, self.factor.minimum()), self.factor.maximum())
-        typed = self._is_volume and abs(self.factor.value() - shown) >= 0.01  # the box has two decimals
-        return self.factor.value() if typed else stated
-
-    def settings(self) -> dict[str, Any]:
-        """Return the other settings as keywords of `emdiffuse.restore`."""
-        gaps = self._fills_gaps
-        defaults = defaults_of(self.instrument)
-        return self.choices.currentData() | {
-            "strength": self.strength.value(),
-            "instrument": self.instrument,
-            "thickness": self.thickness.value() if gaps else defaults.thickness,
-            "align": self._is_volume and self.align.isChecked() and (defaults.align or True),
-            "even": gaps and self.even.isChecked(),
-            "repair": self._is_volume and self.repair.isChecked(),
-        }

@@ -33,7 +33,7 @@ assert said("Open an image") and not widget.start.isEnabled()
 assert brain.data.shape == (256, 384) and widget.start.isEnabled()
 viewer.layers.clear()
 (medulla,) = viewer.open_sample("emdiffuse", "medulla")
-assert medulla.data.shape == (11, 184, 184) and widget.options.factor.value() == 6
+assert medulla.data.shape == (11, 184, 184) and widget.options.factor == 6
 assert widget.models.currentText().startswith("vemdiffuse"), "preselected, as the slices are far apart"
 stack = medulla.data[:3, :64, :64]
 viewer.layers.clear()
@@ -99,7 +99,9 @@ assert placed.scale == (10, 10, 10) and placed.translation == (500, 30, 20)
 viewer.add_image(np.zeros((4, 64, 64), np.uint8), name="plain")
 widget.layers.setCurrentText("plain")
 assert not widget.start.isEnabled()
-widget.options.factor.setValue(3)
+widget.options.spacing.setValue(30)
+assert not widget.start.isEnabled() and said("Enter the pixel size")
+widget.options.pixel_size.setValue(10)
 assert widget.start.isEnabled()
 widget.restore()
 wait(lambda: said("slices without an image"))

@@ -50,10 +50,12 @@ assert tuple(layer.scale) == (60, 10, 10) and widget.models.currentText().starts
 options.thickness.setValue(1)
 restored = restore(layer)
 assert widget.command.toPlainText().endswith("stack.mrc --model vemdiffuse --thickness 1")
-viewer.dims.order = (1, 0, 2)
+widget.side_view.click()
+assert viewer.dims.displayed == (0, 2) and widget.side_view.text() == "Top view"
 wait(widget, lambda: widget.state.text() == "What you see is restored.")
 assert save(restored, "saved.mrc").voxel_size == (10, 10, 10)
-viewer.dims.order = (0, 1, 2)
+widget.side_view.click()
+assert viewer.dims.displayed == (1, 2)
 viewer.layers.clear()
 options.thickness.setValue(0)
 
@@ -64,7 +66,13 @@ assert options.thickness.value() == 1 and options.align.isChecked()
 widget.restore()
 wait(widget, lambda: not widget.running)
 assert widget.command.toPlainText().endswith("stack.mrc --instrument serial-sections"), widget.state.text()
-assert "The slices" in widget.messages.text()
+assert "align the slices" in widget.messages.text()
+
+# however long the messages are, the controls keep their size on a laptop's screen
+widget.show_message("A long warning. " * 200)
+wait(widget, lambda: widget.messages.height() > widget.height())
+assert widget.window().height() <= 850
+assert widget.models.height() >= widget.models.minimumSizeHint().height()
 save(viewer.layers[-1], "sections.mrc")
 viewer.layers.clear()
 options.instruments.setCurrentIndex(0)
@@ -83,23 +91,24 @@ layer.data[0, :9, :9] = 77
 assert (np.asarray(restore(layer).data)[0, :9, :9] == 77).all() and not widget.command.toPlainText()
 viewer.layers.clear()
 
-# a spacing that is typed in stretches the input and its labels too
+# a voxel size that is typed in stretches the input and its labels too
 (layer,) = viewer.open(str(FOLDER / "plain.tif"), plugin="napari")
 labels = viewer.add_labels(np.zeros(layer.data.shape, np.uint8))
 widget.models.setCurrentText("linear: plain interpolation, for comparison")
-options.factor.setValue(10)
+options.pixel_size.setValue(5)
+options.spacing.setValue(50)
 options.even.setChecked(True)
 options.repair.setChecked(True)
 restored = restore(layer)
-assert tuple(layer.scale) == tuple(labels.scale) == (10, 1, 1)
-assert widget.command.toPlainText().endswith("--model linear --factor 10 --repair --even")
-assert save(restored, "typed.tif").voxel_size is None
+assert tuple(layer.scale) == tuple(labels.scale) == (50, 5, 5)
+assert widget.command.toPlainText().endswith("--model linear --voxel-size 50,5,5nm --repair --even")
+assert save(restored, "typed.tif").voxel_size == (5, 5, 5)
 viewer.layers.remove(restored)
 
 # a denoiser has a strength, and ignores the options for gaps
 widget.models.setCurrentIndex(0)
 options.strength.setValue(0.5)
 widget.restore()
-assert widget.command.toPlainText().endswith("plain.tif --factor 10 --strength 0.5")
+assert widget.command.toPlainText().endswith("plain.tif --voxel-size 50,5,5nm --strength 0.5")
 save(viewer.layers["plain restored"], "denoised.tif")
 viewer.close()

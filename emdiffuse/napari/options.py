@@ -1,0 +1,165 @@
+"""The form of the dock widget: the voxel size, and the settings that apply to the chosen model."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from qtpy import QtWidgets as qt
+from qtpy.QtCore import QTimer
+
+from emdiffuse.config.instruments import Instrument
+from emdiffuse.enhance.settings import Enhancement, defaults_of
+from emdiffuse.models.description import Description
+
+INSTRUMENTS = {
+    "Not stated": None,
+    "FIB-SEM": Instrument.fib_sem,
+    "Block-face SEM (SBF-SEM)": Instrument.sbf_sem,
+    "Serial sections": Instrument.serial_sections,
+}
+CLOSEST = "Closest to the truth"
+SHARPER = "Sharper"
+UNCERTAIN = "With uncertainty"
+SAMPLES = 8
+LONGEST = 100_000
+"""Largest side of a voxel that can be typed, in nanometers."""
+
+
+def choices_of(model: Description) -> dict[str, dict[str, float]]:
+    """Return the sampler settings of each result that a model offers, the default first."""
+    if model.mean_only:
+        return {CLOSEST: {}}
+    if model.native:
+        uncertain: dict[str, float] = {"uncertainty": True} if model.has_variance else {"samples": SAMPLES}
+        return {CLOSEST: {}, SHARPER: {"sharpen": 0.3}, UNCERTAIN: uncertain}
+    return {CLOSEST: {"samples": SAMPLES}, SHARPER: {"samples": 1}, UNCERTAIN: {"samples": SAMPLES}}
+
+
+class LengthBox(qt.QDoubleSpinBox):
+    """A length in nanometers, which may be unknown."""
+
+    def __init__(self) -> None:
+        super().__init__(maximum=LONGEST, suffix=" nm", specialValueText="unknown")
+        self._stated: float | None = None
+        self._rounded = 0.0
+
+    def show_length(self, length: float | None) -> None:
+        """Show the length that a layer states."""
+        self._stated = length
+        self.setValue(length or 0)
+        self._rounded = self.value()
+
+    @property
+    def length(self) -> float | None:
+        """The length that the user has typed, or else the stated one with all its digits."""
+        if self.value() == self._rounded:
+            return self._stated
+        return self.value() or None
+
+    def focusInEvent(self, event: Any) -> None:
+        """Select the text, so that typing replaces the word "unknown"."""
+        super().focusInEvent(event)
+        QTimer.singleShot(0, self.selectAll)  # after the click, which would clear the selection
+
+
+class Options(qt.QFormLayout):
+    """A form that shows only the settings which apply to a layer and a model."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._fills_gaps = False
+        self.instruments = qt.QComboBox()
+        self.instruments.addItems(list(INSTRUMENTS))
+        self.instruments.currentIndexChanged.connect(self._on_instrument_changed)
+        self.pixel_size = LengthBox()
+        self.spacing = LengthBox()
+        self.spacing.setToolTip("The distance from one slice to the next.")
+        self.thickness = qt.QDoubleSpinBox(maximum=1, singleStep=0.5, suffix=" of the spacing")
+        self.thickness.setToolTip("0 for thin slices, as in FIB-SEM, and 1 if they fill the whole spacing.")
+        self.choices = qt.QComboBox()
+        self.strength = qt.QDoubleSpinBox(maximum=1, singleStep=0.1, value=1)
+        self.strength.setToolTip("0 leaves the noise in the image, and 1 gives the full denoising.")
+        self.align = qt.QCheckBox("Align the slices if they need it")
+        self.even = qt.QCheckBox("Give all slices the same texture")
+        self.even.setToolTip(
+            "New slices have almost no noise. Give the measured ones the same texture, instead of leaving "
+            "them as they are."
+        )
+        self.repair = qt.QCheckBox("Fill in folds and debris")
+        self.repair.setToolTip("Replace damaged regions by an estimate from the adjacent slices.")
+
+        self.setFieldGrowthPolicy(qt.QFormLayout.FieldGrowthPolicy.AllNonFixedFieldsGrow)
+        self.addRow("Instrument", self.instruments)
+        self.addRow("Pixel size", self.pixel_size)
+        self.addRow("Slice spacing", self.spacing)
+        self.addRow("Slice thickness", self.thickness)
+        self.addRow("Result", self.choices)
+        self.addRow("Strength", self.strength)
+        self.addRow(self.align)
+        self.addRow(self.even)
+        self.addRow(self.repair)
+
+    def offer(self, model: Description) -> None:
+        """Show the results and settings of a model."""
+        self._fills_gaps = model.fills_gaps
+        self.choices.clear()
+        for name, settings in choices_of(model).items():
+            self.choices.addItem(name, settings)
+        self._show_rows()
+
+    def show_size(self, size: list[float] | None, is_stack: bool) -> None:
+        """Show the voxel size of a layer in nanometers, or that it is unknown."""
+        self.pixel_size.show_length(size[-2] if size else None)
+        self.spacing.show_length(size[-3] if size and is_stack else None)
+        self.setRowVisible(self.spacing, is_stack)
+
+    @property
+    def instrument(self) -> Instrument | None:
+        """The chosen kind of acquisition."""
+        return INSTRUMENTS[self.instruments.currentText()]
+
+    @property
+    def factor(self) -> float | None:
+        """The slice spacing over the pixel size, if both are known."""
+        spacing = self.spacing.length
+        pixel_size = self.pixel_size.length
+        return spacing / pixel_size if spacing and pixel_size else None
+
+    @property
+    def _is_volume(self) -> bool:
+        return self._fills_gaps or self.instrument is not None
+
+    def _on_instrument_changed(self, index: int = 0) -> None:
+        defaults = defaults_of(self.instrument)
+        self.thickness.setValue(defaults.thickness)
+        self.align.setChecked(bool(defaults.align))
+        self._show_rows()
+
+    def _show_rows(self) -> None:
+        for row in (self.thickness, self.even):
+            self.setRowVisible(row, self._fills_gaps)
+        for row in (self.align, self.repair):
+            self.setRowVisible(row, self._is_volume)
+
+    def choose(self, settings: Enhancement) -> None:
+        """Set the controls to the settings of a restoration."""
+        self.instruments.setCurrentIndex(list(INSTRUMENTS.values()).index(settings.instrument))
+        self.align.setChecked(bool(settings.align))
+        self.strength.setValue(settings.sampler.strength)
+        self.thickness.setValue(settings.thickness)
+        self.even.setChecked(settings.sampler.even)
+        self.repair.setChecked(settings.repair)
+
+    def settings(self) -> dict[str, Any]:
+        """Return the settings other than the voxel size, as keywords of `emdiffuse.restore`."""
+        defaults = defaults_of(self.instrument)
+        aligns = self._is_volume and self.align.isChecked()
+        method = defaults.align or True  # that of the instrument, if there is one
+        return self.choices.currentData() | {
+            "strength": self.strength.value(),
+            "instrument": self.instrument,
+            "thickness": self.thickness.value() if self._fills_gaps else defaults.thickness,
+            "align": method if aligns else False,
+            "even": self._fills_gaps and self.even.isChecked(),
+            "repair": self._is_volume and self.repair.isChecked(),
+        }
