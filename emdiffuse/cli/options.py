@@ -33,7 +33,7 @@ SAMPLER_KEYS = (
     Key("samples", "N", "Number of diffusion samples. With 2 or more, their spread is the uncertainty."),
     Key("smooth_uncertainty", help="Smooth the spread of the samples. On for shipped models."),
     Key("steps", "N", "Network evaluations per sample; by default the model's own number."),
-    Key("texture", "0..1", "How much of a sample's texture to keep: 0 gives the mean, 1 a sample."),
+    Key("texture", "0..1", "How much generated texture to keep: 0 gives the mean, 1 a diffusion sample."),
     Key("sharpen", "0..1", "How much to sharpen the mean. This stays closer to the truth than --texture."),
     Key("ensemble", help="With 8, average over all flips and rotations, which takes 8 times as long."),
     Key("seed", "N"),

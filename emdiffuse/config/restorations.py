@@ -139,7 +139,7 @@ class Sampler(Section):
     @model_validator(mode="after")
     def _drawn(self) -> Sampler:
         if self.steps == 1 and self.name is None and self.texture:
-            raise ValueError("`texture` needs a sample: omit `steps`, or set it to 2 or more")
+            raise ValueError("`texture` needs a diffusion sample: omit `steps`, or set it to 2 or more")
         if self.sharpen and self.steps == 1:
             raise ValueError("`sharpen` needs sampling steps: omit `steps`, or set it to 2 or more")
         if self.sharpen and self.texture:

@@ -37,6 +37,8 @@ from emdiffuse.stores.survey import Survey
 OTHER = "Another model …"
 WIDTH = 420
 """Maximum width of the widget in screen pixels, since model names are long."""
+MODEL_LETTERS = 24
+"""Width of the menu of models, in characters."""
 KEY = "B"
 """Key that switches between before and after."""
 PURPOSES = {
@@ -94,6 +96,7 @@ class RestoreWidget(qt.QWidget):
         self.command.setPlaceholderText("No command writes this result, as its input is no file. Use Save.")
         for menu in (self.layers, self.models):  # whose entries may be long
             menu.setSizeAdjustPolicy(qt.QComboBox.SizeAdjustPolicy.AdjustToMinimumContentsLengthWithIcon)
+        self.models.setMinimumContentsLength(MODEL_LETTERS)
         self.options.insertRow(0, "Layer", self.layers)
         self.options.insertRow(2, "Model", self.models)
 

@@ -138,7 +138,7 @@ def _trust(item: Restoration, result: dict[str, Any]) -> str:
     """Describe the uncertainty of a restoration, with the observed coverage of its intervals if known."""
     if item.calibration is None:
         if item.sampler.samples > 1:
-            return f"Spread of {item.sampler.samples} samples"
+            return f"Spread of {item.sampler.samples} diffusion samples"
         return "Predicted error" if item.sampler.uncertainty else ""
     promised = 1 - item.calibration.alpha
     intervals = f"Calibrated {percent(promised)} intervals"
