@@ -1,5 +1,6 @@
 """Commands that tell what emdiffuse offers and has done: models, samples, provenance and schema."""
 
+import re
 from pathlib import Path
 from typing import Annotated
 
@@ -93,7 +94,8 @@ def provenance(
     is_file = path.suffix.lower() in SUFFIXES or (path.suffix.lower() in ENDINGS and is_own_file(path))
     history = file_history(path) if is_file else folder_history(path)
     if is_file or history:
-        steps = split_methods(history)[0].replace("; ", "\n")
+        # one line for each entry; the description of the estimator may have semicolons of its own
+        steps = re.sub(r"; (?!uncertainty from |learned from )", "\n", split_methods(history)[0])
     else:
         steps = chain_of(path, everything)
         methods = methods or paragraph_of(path)

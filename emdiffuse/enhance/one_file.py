@@ -109,7 +109,7 @@ def enhance(
     elapsed = duration(time.monotonic() - start)
     logger.info("%s, %s, restored in %s", outcomes["restored"], describe_shape(plan), elapsed)
     if "uncertainty" in outcomes:
-        logger.info("%s, the uncertainty", outcomes["uncertainty"])
+        logger.info("%s, with the map of the uncertainty", outcomes["uncertainty"])
     return None
 
 

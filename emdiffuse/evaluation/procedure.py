@@ -257,8 +257,10 @@ class Procedure:
             yield f"The result is the mean of {averaged[1]} diffusion samples{self._sampling()}."
         elif "posterior mean" in estimator:
             yield "The network predicted the expected intensity (the posterior mean) in a single pass."
+        if "texture put back" in estimator:
+            yield "Where fine texture clearly exceeded the noise, it was put back from the original image."
         if sampler.ensemble > 1:
-            yield f"Its predictions were averaged over {sampler.ensemble} flips and rotations."
+            yield f"The predictions were averaged over {sampler.ensemble} flips and rotations."
         if sampler.texture:
             yield f"The texture of a diffusion sample was added with a weight of {sampler.texture:g}."
         if sampler.sharpen:

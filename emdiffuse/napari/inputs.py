@@ -75,7 +75,7 @@ def resize(viewer: napari.Viewer, layer: Image, pixel_size: float | None, spacin
     if stated and np.allclose(size, old_size):
         return
     # a position without a unit counts pixels
-    origin = old_origin if stated else old_origin * size / old_size
+    origin = old_origin if stated else np.multiply(old_origin, size) / old_size
     regrid(viewer, layer, scale=size.tolist(), translate=origin, units=("nanometer",) * layer.ndim)
 
 

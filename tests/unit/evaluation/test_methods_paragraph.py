@@ -1,5 +1,6 @@
 """The paragraph for a methods section names the data, the steps in their order, and the models' versions."""
 
+import re
 from dataclasses import replace
 from fractions import Fraction
 
@@ -63,7 +64,8 @@ def test_paragraph_describes_only_what_the_network_computed(model, options, phra
     facts = RestoredFacts(task=description.task, estimator=description.estimator(sampler), sampler=sampler)
     grid = BLOCK_FACE.grid if description.fills_gaps else ImageStack(3)
     details = replace(BLOCK_FACE, facts=facts, source=VolumeFacts(), grid=grid).details()
-    on_the_network = [sentence for sentence in details if "measured slice" not in sentence]
+    on_the_network = [sentence for sentence in details if not re.search("measured slice|put back", sentence)]
+    assert ("put back" in " ".join(details)) == ("put back" in facts.estimator)
     assert len(on_the_network) == len(phrases) and ";" not in " ".join(details)
     assert all(phrase in sentence for phrase, sentence in zip(phrases, on_the_network, strict=True))
 
