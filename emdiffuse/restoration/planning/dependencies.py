@@ -20,7 +20,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.models.description import model_link
 from emdiffuse.restoration.corrections import flicker
-from emdiffuse.restoration.corrections.reach import required_box
+from emdiffuse.restoration.corrections.reach import required_box, with_thick_slices
 from emdiffuse.restoration.corrections.tissue_border import fading_gaps
 from emdiffuse.restoration.planning.plan import PerSlice, Plan, restored_voxel_size
 from emdiffuse.restoration.running.conditions import NEIGHBOURS, trusted_around
@@ -68,6 +68,9 @@ def context_of(plan: Plan, volume: Volume, slab: range) -> range:
     grid = plan.grid.z
     plane = [slice(0, side) for side in plan.shape[1:]]
     blended = required_box(plan, (slice(slab.start, slab.stop), *plane))[0]
+    if grid.thick and not plan.has_consistency:
+        # Otherwise the context of every slab would grow as soon as any slice of the stack is trusted.
+        blended = with_thick_slices(grid, blended)
     first_gap = grid.gap_of(blended.start)
     last_gap = grid.gap_of(blended.stop - 1)
     if isinstance(grid, SliceGrid):

@@ -79,7 +79,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
         create_output(plan, name, volume.array.dtype)
     create_output(plan, "restored", volume.array.dtype, digests)
     if earlier is not None or earlier_hash is not None:
-        logger.info("%s: %s", plan.restored, _what_is_kept(earlier, digests, len(finished)))
+        logger.info("%s: %s", plan.restored, _what_is_kept(earlier, digests, len(finished), volume))
 
 
 def _unchanged_slabs(earlier: Digests | None, digests: Digests) -> set[int]:
@@ -185,7 +185,7 @@ def _finished_slabs(plan: Plan, slabs: Collection[int]) -> list[int]:
     return [slab for slab in sorted(slabs) if all(array.has_slab(slab) for array in arrays)]
 
 
-def _what_is_kept(earlier: Digests | None, digests: Digests, count: int) -> str:
+def _what_is_kept(earlier: Digests | None, digests: Digests, count: int, volume: Volume) -> str:
     """Return a sentence that says how much of an earlier result is kept, or why nothing is."""
     total = len(digests.values)
     if count:
@@ -198,4 +198,9 @@ def _what_is_kept(earlier: Digests | None, digests: Digests, count: int) -> str:
     changed = [name for name, value in digests.settings.items() if earlier.settings.get(name) != value]
     if changed:
         return f"all is restored again, because {' and '.join(changed)} changed"
-    return "all is restored again, because the input of every finished slab changed"
+    sentence = "all is restored again, because the input of every finished slab changed"
+    if volume.facts.evened:
+        return f"{sentence}; `repair: [brightness]` brings each slice to the median of the whole stack"
+    if volume.facts.slices_moved:
+        return f"{sentence}; a new jump, or another outline of the specimen, changes the alignment throughout"
+    return sentence

@@ -81,6 +81,7 @@ class Project:
     without: tuple[int, ...] = ()
     folds: tuple[int, ...] = ()
     resin: tuple[int, ...] | None = None
+    brightness: bool = False
     results: str = "results"
 
     @property
@@ -122,9 +123,8 @@ class Project:
             damage_mask=self.mask("damage.tif", self.folds) if self.folds else None,
         )
         size = (self.spacing, 10, 10)
-        acquire(
-            self.folder / "stack", size, volume, "a", reading=reading, thickness=self.thickness, workers=1
-        )
+        options = {"reading": reading, "thickness": self.thickness, "brightness": self.brightness}
+        acquire(self.folder / "stack", size, volume, "a", workers=1, **options)
 
     def plan(self):
         self.acquire()
@@ -445,6 +445,30 @@ def test_planning_measures_only_the_slices_around_a_change(tmp_path):
         recalled = [recalling.noise(z) for z in range(100)]
     measuring = SliceTrust(plan, lambda z: volume)
     assert recalled == [measuring.noise(z) for z in range(100)]
+
+
+def test_one_slice_with_other_verdicts_changes_no_distant_digest(tmp_path):
+    # Slices that are 5 pixels thick straddle the borders of the slabs.
+    project = Project(tmp_path, model_folder("vemdiffuse"), thickness=1.0, spacing=50.0).append(70)
+    plan = project.plan()
+    volume = open_volume(project.acquired)
+
+    def digests(**verdicts) -> tuple[str, ...]:
+        return dependencies.slab_digests(plan.but(**verdicts), volume, 64).values
+
+    only_first = (1.0, *[0.0] * 69)
+    before = digests(trust=0.0, denoiser=None)
+    after = digests(trust=only_first, denoiser="emdiffuse-n", denoised=only_first)
+    assert before[0] != after[0]
+    assert before[1:] == after[1:]
+
+
+def test_the_log_names_a_correction_that_depends_on_the_whole_stack(tmp_path, caplog):
+    project = Project(tmp_path, model_folder("linear"), brightness=True).append(20)
+    project.plan()
+    with caplog.at_level(logging.INFO, "emdiffuse"):
+        project.append(10).plan()
+    assert "median of the whole stack" in caplog.text
 
 
 @pytest.mark.parametrize("written", [0, 100, 1000])
