@@ -178,10 +178,13 @@ class _Matches(NamedTuple):
         """Return the coefficients of the modes and their errors, which are infinite with too few patches."""
         coefficients = np.zeros((*self.weights.shape[:-1], stages[-1]))
         errors = np.full_like(coefficients, np.inf)
-        enough = np.count_nonzero(self.weights, axis=-1) >= min(MIN_MATCHES, len(basis) / 2)
+        matches = np.count_nonzero(self.weights, axis=-1)
+        enough = matches >= min(MIN_MATCHES, len(basis) / 2)
         coefficients[enough], errors[enough] = fit_modes(
             self.motions[enough], self.weights[enough], basis, stages
         )
+        # With fewer patches than modes, bends fit anything, and their errors would look small.
+        errors[matches < stages[-1], AFFINE:] = np.inf
         return coefficients, errors
 
 

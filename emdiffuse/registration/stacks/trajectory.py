@@ -146,7 +146,9 @@ def solve_trajectory(motion: Motion, tissue: TissueLimits, rigid: slice = RIGID)
     jitter = np.zeros((depth, count))
     for window, weights in _overlapping_windows(depth):
         remaining = motion.within(window).plus(-jumps[window].cumsum(0))
-        jitter[window] += weights[:, None] * (_jitter(remaining, tissue) + _chance_trend(remaining, tissue))
+        fitted = _jitter(remaining, tissue)
+        fitted[:, rigid] += _chance_trend(remaining.of_modes(rigid), tissue)
+        jitter[window] += weights[:, None] * fitted
     return Trajectory(jumps, jitter)
 
 
@@ -257,7 +259,8 @@ def _chance_trend(motion: Motion, tissue: TissueLimits) -> Values:
     """
     path = _integrate(motion)
     depth = len(path)
-    if depth < 3:
+    has_doubtful_steps = (motion.step_errors[0, :-1] > tissue.slope).any()
+    if depth < 3 or has_doubtful_steps:
         return np.zeros_like(path)
     zs = np.arange(depth) - (depth - 1) / 2
     without_outliers = median_filter(path, (3, 1), mode="nearest")

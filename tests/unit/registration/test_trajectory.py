@@ -70,10 +70,18 @@ def test_oblique_tissue_keeps_its_slope(depth, slope):
 
 def test_chance_trend_of_a_few_widely_scattered_slices_is_not_kept_as_a_slope():
     jitter = np.random.default_rng(0).normal(0, 20, (8, 200))
-    solution = solve_trajectory(measured(jitter), TISSUE, rigid=slice(0, 1)).displacements
+    solution = solve_trajectory(measured(jitter), TISSUE, rigid=slice(None)).displacements
     before = np.polyfit(np.arange(8), jitter, 1)[0]
     after = np.polyfit(np.arange(8), jitter - solution, 1)[0]
     assert after.std() < 0.7 * before.std()
+
+
+def test_doubtful_step_tilts_no_short_stack():
+    motion = measured(np.zeros(12))
+    motion.steps[:, 2] = 200
+    motion.step_errors[:, :3] = 100
+    motion.step_errors[1:, :3] = np.inf
+    assert np.abs(solve_trajectory(motion, TISSUE).displacements).max() < 0.5
 
 
 def test_drift_beyond_the_limit_of_tissue_is_removed():
