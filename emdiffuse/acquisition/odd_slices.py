@@ -140,7 +140,10 @@ def _judge_part(
     zs = [z for z in zs if z not in unusable["magnified"]]
     faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
     tissue = {z for z, cells in contrasts.items() if np.median(cells) > faint}
-    unmatched = tuple(z for z in _unmatched(zs, heights) if z in tissue or {z - 1, z + 1} <= tissue)
+    # Noisy resin is not faint, but it lies before the first slice that matches another, or after the last.
+    specimen = range(min(matching, default=0), max(matching, default=0))
+    inner = [z for z in _unmatched(zs, heights) if z in specimen]
+    unmatched = tuple(z for z in inner if z in tissue or {z - 1, z + 1} <= tissue)
     return OddSlices(unusable=unusable, unmatched=unmatched), heights
 
 

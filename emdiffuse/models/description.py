@@ -203,6 +203,11 @@ class Description(Record):
         """Whether the map is higher where damage was filled in; see `corrections.filled_in`."""
         return self.corrections.marks_filled_in and self.fills_gaps
 
+    @property
+    def marks_missing_slices(self) -> bool:
+        """Whether a denoiser's map is higher in a missing slice; it is since denoisers keep texture."""
+        return self.keeps_texture
+
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
         """Return whether the result follows thick slices less, the noisier they are."""
         return self.corrects_slices or (denoising_step and self.corrections.denoises_gradually)

@@ -31,8 +31,13 @@ def filling_error(before: Tensor, image: Tensor, after: Tensor) -> Tensor:
     ratio = (grain[1] + TINY) / (torch.minimum(grain[0], grain[2]) + TINY)
     filled, measured = SMOOTH
     share = ((measured - ratio) / (measured - filled)).clamp(0, 1)
+    return share * interpolation_error(before, after)
+
+
+def interpolation_error(before: Tensor, after: Tensor) -> Tensor:
+    """Return the standard deviation (y, x) of the error of a slice that is interpolated between two."""
     difference = blur((after - before)[None], NOISE_SIGMA)
-    return share * ERROR * _local_amplitude(difference)[0]
+    return ERROR * _local_amplitude(difference)[0]
 
 
 def _grain(images: Tensor) -> Tensor:

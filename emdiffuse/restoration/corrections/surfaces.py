@@ -24,7 +24,7 @@ BIN = 8
 """Side of the bins in which brightness is measured, in pixels."""
 WIDE, COARSE = 4.0, 1.5
 """Gaussians, in bins, that average out organelles, and that define the brightness which is corrected."""
-SURFACE = (0.25, 0.45)
+SURFACE = (0.15, 0.3)
 """Difference in brightness over which the correction sets in; tissue has a contrast of about 0.4."""
 
 

@@ -49,7 +49,7 @@ from emdiffuse.restoration.corrections.denoising import (
     means_with_texture,
     restore_with_neighbours,
 )
-from emdiffuse.restoration.corrections.filled_in import filling_error
+from emdiffuse.restoration.corrections.filled_in import filling_error, interpolation_error
 from emdiffuse.restoration.corrections.flicker import (
     cell_means,
     flicker,
@@ -230,10 +230,12 @@ class Inference:
     def _between_neighbours(self, tile: Tile) -> Quantities:
         """Return a missing slice of a stack, interpolated between the nearest restored ones."""
         before, after = trusted_around(self.volume, tile.gap)
-        ends = (self._generate(self.read([tile._replace(gap=z)]))[0] for z in (before, after))
-        return [
-            torch.lerp(a, b, (tile.gap - before) / max(after - before, 1)) for a, b in zip(*ends, strict=True)
-        ]
+        first, second = (self._generate(self.read([tile._replace(gap=z)]))[0] for z in (before, after))
+        position = (tile.gap - before) / max(after - before, 1)
+        values = [torch.lerp(a, b, position) for a, b in zip(first, second, strict=True)]
+        if self.plan.sampler.has_map and self.model.description.marks_missing_slices:
+            values[1] = values[1].hypot(interpolation_error(first[0][0], second[0][0]))
+        return values
 
     def _with_real_slices(self, inputs: Inputs, generated: Quantities) -> Quantities:
         """Put the real slices of a tile, as the denoising step leaves them, around the generated ones."""

@@ -53,6 +53,13 @@ def test_flicker_of_brightness_and_contrast_is_removed(tissue):
         assert after.std() < 0.4 * before.std()
 
 
+def test_first_slice_does_not_set_the_brightness_of_its_neighbours(tissue):
+    offsets = np.array([-15, *[6, -6, 0] * 6, 0])
+    matched, steady = ranges_of(noisy(tissue + offsets[:, None, None]))
+    remaining = offsets - (matched - steady).mean(0)
+    assert np.abs(remaining[1:4]).max() < 8
+
+
 @pytest.mark.parametrize("change", ["none", "drift", "charging", "noisier slice", "resin first"])
 def test_other_changes_are_no_flicker(tissue, change):
     stack = noisy(tissue)
@@ -164,6 +171,13 @@ def test_jittering_platinum_cap_is_no_damage(tissue, jitter):
         for plane, shift in zip(block, shifts, strict=True)
     ]
     assert not classify(ArraySource(noisy(np.stack(stack), 8)))[0].damaged
+
+
+def test_noisy_resin_around_the_specimen_is_not_reported(tissue):
+    stack = tissue.copy()
+    stack[:3] = RESIN
+    stack[-3:] = RESIN
+    assert not classify(ArraySource(noisy(stack, 25)))[0].unmatched
 
 
 @pytest.mark.parametrize("height", [20, 33])

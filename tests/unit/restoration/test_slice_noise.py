@@ -127,6 +127,14 @@ def test_slices_of_one_scan_are_treated_alike():
     assert 0 < np.mean(shares) < 1 and np.ptp(shares) <= 0.125
 
 
+def test_a_slice_with_less_contrast_is_treated_like_the_rest_of_its_scan():
+    clean = sections()[:7, :128, :128].astype(np.float32)
+    sigma = 0.21 * clean.std()
+    clean[3] = (clean[3] + clean[3].mean()) / 2
+    plan = judged(np.random.default_rng(0).normal(clean, sigma).astype(np.float32))
+    assert np.ptp([plan.replaced_share(z) for z in (2, 3, 4)]) <= 0.125
+
+
 def test_one_clean_slice_among_noisy_ones_is_kept():
     sigma = np.array([20, 20, 20, 2, 20, 20, 20])[:, None, None]
     plan = judged(np.random.default_rng(0).normal(sections()[:7], sigma).astype(np.float32))

@@ -30,7 +30,7 @@ def test_a_surface_gets_the_brightness_of_the_slices_beside_it():
 
 def test_flicker_and_organelles_are_left_to_the_network():
     slices = torch.zeros(4, 128, 128)
-    slices[1] = 0.2
+    slices[1] = 0.05
     slices[2:, 50:80, 50:80] = -0.3
     assert not corrected(slices).any()
 
@@ -58,6 +58,13 @@ def test_map_is_higher_where_damage_was_filled_in(tmp_path):
     )
     spread = np.asarray(restored.uncertainty)[:, 20:40]
     assert spread[4].mean() > 1.3 * spread[[2, 6]].mean()
+
+
+def test_map_of_a_denoised_stack_is_higher_in_a_missing_slice():
+    slices = noisy(sections()[:5, :64, :64], 12)
+    restored = emdiffuse.restore(slices, instrument="fib-sem", factor=1, without="2", uncertainty=True)
+    spread = np.asarray(restored.uncertainty)
+    assert spread[2].mean() > 1.3 * spread[[1, 3]].mean()
 
 
 def test_measured_slices_are_not_taken_for_filled_in():
