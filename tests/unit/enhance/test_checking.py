@@ -21,6 +21,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.check import check_volume
 from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.checks.second_scan import compare_scans, fine_structure
@@ -117,6 +118,8 @@ def test_check_writes_a_figure_and_json(thin, tmp_path):
     assert result.exit_code == 0, result.output
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert figures["sentence"] in result.stdout and "of sbf.tif" in figures["sentence"]
+    assert figures["advice"] == RESTORE_AS_CHECKED
+    assert "To restore it, run: emdiffuse enhance " in result.stdout and "--model vemdiffuse" in result.stdout
     assert len(figures["places"]) == 9
     assert (tmp_path / "sbf.check.png").stat().st_size > 10_000
 

@@ -100,7 +100,7 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     edited = by_hand(tmp_path / "by hand", source=str(path), instrument=instrument)
     np.testing.assert_array_equal(edited, written)
     paragraph = run("provenance", tmp_path / "out.tif").splitlines()[1]
-    assert "inverted" in paragraph and "left out" in paragraph and ("aligned" in paragraph) == (step > 1)
+    assert "inverted" in paragraph and "unusable" in paragraph and ("aligned" in paragraph) == (step > 1)
 
 
 @pytest.mark.parametrize(("instrument", "shift"), [("fib-sem", 0), ("serial-sections", 7)])
