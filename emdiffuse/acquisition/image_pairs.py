@@ -97,8 +97,10 @@ def acquire_pairs(
     DataError
         If no pairs are found, or one cannot be used; names it.
     """
-    folder, out = source_text(folder), local_path(out)
-    scale = 1 if scans else scale
+    folder = source_text(folder)
+    out = local_path(out)
+    if scans:
+        scale = 1
     listing = find_pairs(Path(folder), pattern, scale, scans, roles, reading).select(selection or {}, folder)
     logger.info("%s: %s", folder, listing.summary())
     settings = pairs_settings(pattern, voxel_size, scale, keep_going, invert, scans, roles, reading)
@@ -109,6 +111,7 @@ def acquire_pairs(
     if reuse(out, lambda: made_by("acquire", name, settings, raw(sources())), lambda: {"dataset": name}):
         require_state(files, state, folder)
         return
+
     skipped = _unpaired(folder, listing.alone, keep_going)
     log_partners(folder, listing.pairs)
     check_sides(folder, listing, reading)
@@ -122,6 +125,7 @@ def acquire_pairs(
             typical.ratio,
             whole,
         )
+
     fields: list[PairField] = []
     pages: dict[Path, list[int]] = defaultdict(list)
     first_groups: dict[str | bytes, str] = {}
@@ -146,25 +150,30 @@ def acquire_pairs(
         if not fields:
             raise DataError(f"{folder}: none of the {len(listing.pairs)} pairs can be used; see the warnings")
         logger.info("%s: %d of %d pairs can be used", name, len(fields), len(listing.pairs))
-        z, y, x = voxel_size
-        if x != UNKNOWN_PIXEL:
-            y, x = (side * (typical.ratio / whole) for side in (y, x))
-        sizes = {"moving": (z, y * whole, x * whole), "fixed": (z, y, x)}
+
+        sizes = _voxel_sizes(voxel_size, typical.ratio, whole)
         write_fields(partial, fields, sizes, name, statistics, invert)
+        used = [file for file in sources() if Path(file.path) in pages]
         facts = PairsFacts(
             stage="acquire",
             dataset=name,
             made=made_by("acquire", name, settings, raw(sources())),
             scale=whole,
-            sources=tuple(
-                file.but(pages=tuple(pages[path])) for file in sources() if (path := Path(file.path)) in pages
-            ),
+            sources=tuple(file.but(pages=tuple(pages[Path(file.path)])) for file in used),
             skipped=skipped,
             scans=tuple(scans) if scans else None,
             fields=tuple(fields),
         )
         finish_pairs(partial, facts)
         require_state(files, state, folder)
+
+
+def _voxel_sizes(stated: Sequence[float], ratio: float, scale: int) -> dict[str, tuple[float, float, float]]:
+    """Return the voxel size of each role, once the fixed images are resampled from a `ratio` to a `scale`."""
+    z, y, x = stated
+    if x != UNKNOWN_PIXEL:
+        y, x = (side * (ratio / scale) for side in (y, x))
+    return {"moving": (z, y * scale, x * scale), "fixed": (z, y, x)}
 
 
 def _unpaired(folder: str, names: Sequence[str], keep_going: bool) -> dict[str, str]:

@@ -100,6 +100,26 @@ def require_restoration_fits(config: Entries, index: int) -> None:
         _check_calibration(config, f"{key}.calibration.dataset", item)
 
 
+def _check_sampler(config: Entries, key: str, item: Restoration) -> None:
+    """Refuse samples or an uncertainty that the models, as they are to be trained, cannot give."""
+    plugin = config.models[item.model].network.kind is PLUGIN
+    gives_only_mean = plugin or config.learns_from_noisy(item.model)
+    if gives_only_mean and item.sampler.draws:
+        reason = "has a plug-in network" if plugin else "learns from noisy images alone"
+        raise ValueError(
+            f"{key}.sampler: '{item.model}' {reason}, so it gives the mean and "
+            "draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
+        )
+    needs_variance_head = item.sampler.uncertainty and item.sampler.samples == 1
+    if not needs_variance_head:
+        return
+    for name in filter(None, (item.model, item.denoiser)):
+        model = config.models[name]
+        may_have_one = model.weights or model.training.uncertainty_share or model.training.init_from
+        if not may_have_one:
+            raise ValueError(f"{key}.sampler.uncertainty: '{name}' needs `training.uncertainty_share` for it")
+
+
 def _check_restorable(config: Entries, key: str, item: Restoration) -> None:
     """Refuse a dataset of the wrong kind, and samples of a model that draws none."""
     dataset = config.datasets[item.dataset]
@@ -114,18 +134,7 @@ def _check_restorable(config: Entries, key: str, item: Restoration) -> None:
             f"{key}.dataset: pairs are scored against their own clean images, so they can have neither "
             f"`scans`, nor a `truth` or `second_scan`; give the images of '{item.dataset}' as `source`"
         )
-    plugin = config.models[item.model].network.kind is PLUGIN
-    if (plugin or config.learns_from_noisy(item.model)) and item.sampler.draws:
-        reason = "has a plug-in network" if plugin else "learns from noisy images alone"
-        raise ValueError(
-            f"{key}.sampler: '{item.model}' {reason}, so it gives the mean and "
-            "draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
-        )
-    for name in filter(None, (item.model, item.denoiser)):
-        model = config.models[name]
-        trained_without = not (model.weights or model.training.uncertainty_share or model.training.init_from)
-        if item.sampler.uncertainty and item.sampler.samples == 1 and trained_without:
-            raise ValueError(f"{key}.sampler.uncertainty: '{name}' needs `training.uncertainty_share` for it")
+    _check_sampler(config, key, item)
     if not TASKS[task].volumetric:
         return
     if dataset.pairs or config.holds_images(item.dataset):
@@ -194,29 +203,29 @@ def _check_held_out(config: Entries, key: str, item: Restoration, truth: str) ->
     keep = config.datasets[item.dataset].keep_every
     allowed = item.dataset if keep and keep.dataset == truth else None
     models = [model for used in item.models for model in config.lineage(used)]
-    training_data = [
-        (name, config.learns_from_noisy(model)) for model in models for name in config.models[model].datasets
-    ]
-    trained = {
-        config.origin(name) for name, noisy in training_data if name != (item.dataset if noisy else allowed)
-    }
+    seen: set[str] = set()
+    trained: set[str] = set()  # the origins of what was seen, but for the two exceptions
+    for used in models:
+        exception = item.dataset if config.learns_from_noisy(used) else allowed
+        datasets = config.models[used].datasets
+        seen.update(datasets)
+        trained.update(config.origin(name) for name in datasets if name != exception)
     sources = {_location(config, name) for name in trained} - {None}
     # raw data: noisy images that were learned from cannot serve as ground truth
-    seen_sources = {_location(config, name) for name, _ in training_data} - {None}
-    seen_pairs = [pairs for name in trained if (pairs := config.datasets[name].pairs)]
-    if config.datasets[item.dataset].pairs in seen_pairs:
+    seen_sources = {_location(config, name) for name in seen} - {None}
+    pairs = config.datasets[item.dataset].pairs
+    if pairs is not None and any(config.datasets[name].pairs == pairs for name in trained):
         raise ValueError(
             f"{key}: model '{item.model}' was trained on the pairs of '{item.dataset}' and cannot be "
             "evaluated on them; hold some out with `pairs.without`, and name them in `pairs.only` of a "
             "second dataset"
         )
     for name in (item.dataset, truth):
-        source = _location(config, config.origin(name))
-        if config.origin(name) in trained or source in (seen_sources if name == truth else sources):
+        origin = config.origin(name)
+        forbidden_sources = seen_sources if name == truth else sources
+        if origin in trained or _location(config, origin) in forbidden_sources:
             model = " or ".join(f"'{used}'" for used in item.models)
-            raise ValueError(
-                f"{key}: model {model} was trained on '{config.origin(name)}' and cannot be evaluated on it"
-            )
+            raise ValueError(f"{key}: model {model} was trained on '{origin}' and cannot be evaluated on it")
 
 
 def _location(config: Entries, dataset: str) -> str | None:

@@ -184,12 +184,14 @@ def import_plugins(files: Iterable[str]) -> None:
             exec(compile(path.read_bytes(), path, "exec", dont_inherit=True), vars(module))
         except Exception as error:
             del sys.modules[name]
-            lines = [
-                frame.lineno
-                for frame in traceback.extract_tb(error.__traceback__)
-                if frame.filename == str(path)
-            ]
-            where = f"{path}, line {lines[-1]}" if lines else path
-            if isinstance(error, EmdiffuseError):
-                raise ConfigError(f"{where}: {error}") from None
-            raise ConfigError(f"{where}: {type(error).__name__}: {error}; correct the plug-in") from None
+            raise _plugin_error(path, error) from None
+
+
+def _plugin_error(path: Path, error: Exception) -> ConfigError:
+    """Return an error that names the last line of a plug-in that ran, in place of a traceback."""
+    frames = traceback.extract_tb(error.__traceback__)
+    lines = [frame.lineno for frame in frames if frame.filename == str(path)]
+    where = f"{path}, line {lines[-1]}" if lines else path
+    if isinstance(error, EmdiffuseError):
+        return ConfigError(f"{where}: {error}")
+    return ConfigError(f"{where}: {type(error).__name__}: {error}; correct the plug-in")

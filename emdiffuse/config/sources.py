@@ -103,7 +103,8 @@ def parse_source(source: str) -> SourceName:
     source = _strip_file_scheme(source)
     if match := _HDF5.fullmatch(source):
         return SourceName("hdf5", match[1], _inner_path(match[2] or ""))
-    if (match := _IN_HDF5.match(source)) and Path(match[1]).is_file():  # as ilastik writes it: file.h5/data
+    match = _IN_HDF5.match(source)  # as ilastik writes it: file.h5/data
+    if match and Path(match[1]).is_file():
         return SourceName("hdf5", match[1], _inner_path(match[2]))
     location = _without_final_separator(source)
     if match := _ZIP.match(location):
@@ -114,15 +115,21 @@ def parse_source(source: str) -> SourceName:
             return SourceName(kind, location)
     if _URL.match(source):
         return SourceName("precomputed", location)
+    return SourceName(_kind_on_disk(location), location)
+
+
+def _kind_on_disk(location: str) -> Kind:
+    """Return the kind of a file, a folder or a pattern whose name does not mark it as a store."""
+    path = Path(location)
     for kind, marks in MARKS.items():
-        if any((Path(location) / mark).is_file() for mark in marks):
-            return SourceName(kind, location)
-    if Path(location).is_dir():
-        layer = next(Path(location).glob("*/header.wkw"), None)  # each magnification is a subfolder
-        return SourceName("image" if layer is None else "webknossos", location)
-    if not Path(location).exists() and is_pattern(location):
-        return SourceName("image", location)
-    return SourceName(kind_of(location), location)
+        if any((path / mark).is_file() for mark in marks):
+            return kind
+    if path.is_dir():
+        layer = next(path.glob("*/header.wkw"), None)  # each magnification is a subfolder
+        return "image" if layer is None else "webknossos"
+    if not path.exists() and is_pattern(location):
+        return "image"
+    return kind_of(location)
 
 
 def source_text(source: PathLike) -> str:

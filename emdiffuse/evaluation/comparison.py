@@ -143,7 +143,8 @@ def read(volume: Volume, box: Box) -> NDArray[Any]:
 
 def _check(restored: Volume, data: EvaluationData, truth_shape: tuple[int, ...]) -> None:
     """Refuse a restored volume that does not match, or whose model was trained on the evaluation data."""
-    truth, source = data.truth, data.input
+    truth = data.truth
+    source = data.input
     shape = (data.grid.length, *truth_shape[1:])
     if restored.array.shape != shape:
         raise DataError(
@@ -160,15 +161,20 @@ def _check(restored: Volume, data: EvaluationData, truth_shape: tuple[int, ...])
             f"{truth.path}: its voxel is {_dimensions(truth.voxel_size)} nm, but the restored one is "
             f"{_dimensions(restored.voxel_size)} nm; the truth must have the same voxel size"
         )
+    _refuse_training_data(restored, source, truth)
+
+
+def _refuse_training_data(restored: Volume, source: Volume, truth: Volume) -> None:
+    """Refuse an input or a truth whose files the model was trained on."""
     # a model may learn from the kept slices of a thinned volume, as only the left-out ones are measured
     kept = {file.sha256: file.kept_every for file in source.facts.sources if file.kept_every}
     training_sources = restored.restoration.training_sources
     trained = [file for file in training_sources if kept.get(file.sha256, 0) != file.kept_every]
     # or from other pages of two paired stacks
     pages = {file.sha256: set(file.pages) for file in truth.facts.sources if file.pages}
-    trained = [
-        f for f in trained if not (f.pages and f.sha256 in pages and pages[f.sha256].isdisjoint(f.pages))
-    ]
+    paired = [file for file in trained if file.pages and file.sha256 in pages]
+    other_pages = [file for file in paired if pages[file.sha256].isdisjoint(file.pages)]
+    trained = [file for file in trained if file not in other_pages]
     # a model may learn from the noisy images if it never saw the clean ones
     seen_clean = {file.sha256 for file in trained if file.seen_as != "degraded"}
     seen_as_target = {file.sha256 for file in trained if file.seen_as is None}

@@ -150,6 +150,13 @@ def find_layout(
     if any(letter in "?o" and length > 1 for letter, length in zip(letters, lengths, strict=True)):
         example = "tczyx"[-len(lengths) :]
         raise Reason(f"{expected} its shape is {times(lengths)}; state the axes, such as `axes: {example}`")
+    return Layout("".join(letters), lengths, _fixed_indices(letters, lengths, reading, channels), frames)
+
+
+def _fixed_indices(
+    letters: Sequence[str], lengths: Sequence[int], reading: Reading, channels: Sequence[str]
+) -> dict[int, int]:
+    """Return the index that is read along each axis other than z, y and x, by the position of the axis."""
     fixed = {i: 0 for i, letter in enumerate(letters) if letter in "?o"}
     for option, letter, names in (("channel", "c", channels), ("timepoint", "t", ())):
         choice = getattr(reading, option)
@@ -158,7 +165,7 @@ def find_layout(
             fixed[position] = _select_index(option, lengths[position], choice, names)
         elif choice not in (None, 0, *channels[:1]):
             raise Reason(f"`{option}` is {choice!r}, but there is only one; remove it")
-    return Layout("".join(letters), lengths, fixed, frames)
+    return fixed
 
 
 def _refuse_row(lengths: Sequence[int]) -> None:

@@ -184,8 +184,10 @@ def _cells(
                 for axis in (0, 1)
             ]
         (top, bottom), (left, right) = boxes
+        # A summed-area table counts the blocks of tissue in all boxes at once.
         sums = np.pad(plane.cumsum(0, np.int32).cumsum(1, np.int32), (1, 0))
-        cells[z // cell[0]] |= sums[bottom, right] - sums[top, right] > sums[bottom, left] - sums[top, left]
+        counts = sums[bottom, right] - sums[top, right] - sums[bottom, left] + sums[top, left]
+        cells[z // cell[0]] |= counts > 0
     return cells
 
 

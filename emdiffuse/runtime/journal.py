@@ -88,6 +88,7 @@ class Journal:
         records = _Records(self, step, None if self.share else is_intact)
         results = {task: records.read(task) for task in tasks}
         worker, workers = self.share or (1, 1)
+        # Each worker begins with its own share, and then helps with what the others have left.
         first = len(tasks) * (worker - 1) // workers
         pending = [task for task in tasks[first:] + tasks[:first] if results[task] is None]
         tracker = Progress(count, label, unit, count - sum(map(len, pending)))
@@ -117,7 +118,11 @@ class Journal:
                 finally:
                     cancelled.set()
             cancelled.clear()
-            return [result for task in tasks for result in results[task] or run(task, wait=True) or ()]
+            in_sequence: list[Result] = []
+            for task in tasks:
+                # A task without results was being computed by another process.
+                in_sequence += results[task] or run(task, wait=True) or ()
+            return in_sequence
 
     def once(self, step: str, compute: Callable[[], Result]) -> Result:
         """Return a result that is the same in all processes, and that usually only one of them computes."""

@@ -54,10 +54,15 @@ def gpu_count(resources: Mapping[str, Any]) -> int:
     """Return the GPUs per node in the resources of a rule: by `slurm_extra`, by `gres`, or by `gpu`."""
     for name, value in re.findall(r"--(gres|gpus|gpus-per-node)[= ]+(\S+)", _as_options(resources)):
         entries = [entry.split(":") for entry in value.split(",")]  # each is [gpu:][TYPE:][NUMBER]
-        if counts := [entry[-1] for entry in entries if name != "gres" or entry[0] == "gpu"]:
-            total = sum(int(count) if count.isdecimal() else 1 for count in counts)
-            nodes = str(resources.get("nodes", 1))
-            return total // max(int(nodes), 1) if name == "gpus" and nodes.isdecimal() else total
+        if name == "gres":  # which also lists other resources
+            entries = [entry for entry in entries if entry[0] == "gpu"]
+        if not entries:
+            continue
+        total = sum(int(entry[-1]) if entry[-1].isdecimal() else 1 for entry in entries)
+        nodes = str(resources.get("nodes", 1))
+        if name == "gpus" and nodes.isdecimal():  # which counts those of all nodes
+            return total // max(int(nodes), 1)
+        return total
     count = str(resources.get("gpu", 0))
     return int(count) if count.isdecimal() else 1
 

@@ -18,7 +18,7 @@ import torch
 from torch import nn
 
 from emdiffuse.compat.trainings import current_state
-from emdiffuse.config import Model
+from emdiffuse.config import Model, Network
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.registry import PLUGIN, import_plugins
 from emdiffuse.config.shipped import model_folder
@@ -170,47 +170,86 @@ def network_spec(
     keeps periodic structure, which would put back an interference that it learns to remove (see `result`).
     The networks of the uncertainty are kept too, unless the training asks only for a sampler of its own.
     """
-    settings, training, volumetric = model.network, model.training, TASKS[model.task].volumetric
+    settings = model.network
     if settings.kind is PLUGIN:
-        return plugin_spec(settings.architecture, volumetric, dict(settings.options))
-    sizes: dict[str, Any] = {} if settings.multipliers is None else {"multipliers": settings.multipliers}
+        return plugin_spec(settings.architecture, TASKS[model.task].volumetric, dict(settings.options))
     if settings.architecture == "native":
-        factors: list[float] = [*model.factors]
-        if volumetric and model.examples and model.examples.simulated:
-            factors.append(min(factors) - NARROWING)
-        thickness: list[float] = [*model.thicknesses]
-        if settings.mean is not None and blind_spot is not None:
-            raise ConfigError("network.mean: a model that learns from noisy images alone has none; remove it")
-        mean = None if settings.mean is None else MeanSpec(**dict(settings.mean))
-        # for an estimate, a starting model is named but not known
-        inherited = getattr(initial, "uncertainty", bool(training.init_from)) and not training.trains_sampler
-        if isinstance(initial, NativeSpec):
-            sees_whole_image = blind_spot is None and not model.patches.context
-            mean = mean or (initial.mean if sees_whole_image else None)
-            if mean and initial.mean:
-                mean = mean.but(drop_faint=initial.mean.drop_faint, keep_periodic=False)
-            residual_scale = initial.residual_scale
-            factors, thickness = [*factors, *initial.factors], [*thickness, *initial.thickness]
-        spec = NativeSpec(
-            **({} if volumetric else {"conditions": 1 + 2 * model.patches.context}),
-            blind_spot=blind_spot,
-            factors=(min(factors), max(factors)),
-            thickness=(min(thickness), max(thickness)),
-            channels=settings.channels,
-            blocks=settings.blocks,
-            residual_scale=residual_scale,
-            mean=mean,
-            uncertainty=blind_spot is None and (training.uncertainty_share > 0 or inherited),
-            sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
-            **sizes,
-        )
-        return _match_depth(spec, initial) if isinstance(initial, NativeSpec) else spec
+        return _native_spec(model, residual_scale, initial, blind_spot)
+    return _published_spec(model)
+
+
+def _native_spec(
+    model: Model, residual_scale: float, initial: NetworkSpec | None, blind_spot: Reach | None
+) -> NativeSpec:
+    settings = model.network
+    training = model.training
+    volumetric = TASKS[model.task].volumetric
+    start = initial if isinstance(initial, NativeSpec) else None
+
+    factors: list[float] = [*model.factors]
+    if volumetric and model.simulates_examples:
+        factors.append(min(factors) - NARROWING)
+    thicknesses: list[float] = [*model.thicknesses]
+    if start is not None:
+        residual_scale = start.residual_scale
+        factors += start.factors
+        thicknesses += start.thickness
+
+    # for an estimate, a starting model is named but not known
+    starts_with_uncertainty = getattr(initial, "uncertainty", bool(training.init_from))
+    keeps_uncertainty = starts_with_uncertainty and not training.trains_sampler
+    has_uncertainty = training.uncertainty_share > 0 or keeps_uncertainty
+    optional = _multipliers(settings)
+    if not volumetric:
+        optional["conditions"] = 1 + 2 * model.patches.context
+    mean = _mean_spec(model, start, blind_spot)
+    spec = NativeSpec(
+        blind_spot=blind_spot,
+        factors=(min(factors), max(factors)),
+        thickness=(min(thicknesses), max(thicknesses)),
+        channels=settings.channels,
+        blocks=settings.blocks,
+        residual_scale=residual_scale,
+        mean=mean,
+        uncertainty=blind_spot is None and has_uncertainty,
+        sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
+        **optional,
+    )
+    return spec if start is None else _match_depth(spec, start)
+
+
+def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: Reach | None) -> MeanSpec | None:
+    """Return the separate network for the mean: that of the settings, or that of the starting model."""
+    asked = model.network.mean
+    if asked is not None and blind_spot is not None:
+        raise ConfigError("network.mean: a model that learns from noisy images alone has none; remove it")
+    mean = None if asked is None else MeanSpec(**dict(asked))
+    if start is None or start.mean is None:
+        return mean
+    if mean is None:
+        sees_whole_image = blind_spot is None and not model.patches.context
+        if not sees_whole_image:
+            return None
+        mean = start.mean
+    return mean.but(drop_faint=start.mean.drop_faint, keep_periodic=False)
+
+
+def _published_spec(model: Model) -> UnetSpec | Unet3dSpec:
+    settings = model.network
+    task = TASKS[model.task]
     outputs: Literal[1, 2] = 2 if model.training.loss == "difficulty" else 1
+    sizes = _multipliers(settings)
     sizes |= {"base_channels": settings.channels, "blocks": settings.blocks, "dropout": settings.dropout}
     if settings.kind.whole_gaps:
         return Unet3dSpec(out_channels=outputs, **sizes)
-    channels = TASKS[model.task].published_channels
-    return UnetSpec(in_channels=channels, out_channels=outputs, slice_index=volumetric, **sizes)
+    return UnetSpec(
+        in_channels=task.published_channels, out_channels=outputs, slice_index=task.volumetric, **sizes
+    )
+
+
+def _multipliers(settings: Network) -> dict[str, Any]:
+    """Return the key `multipliers` if it is set; otherwise each architecture has its own default."""
+    return {} if settings.multipliers is None else {"multipliers": settings.multipliers}
 
 
 def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:

@@ -171,15 +171,17 @@ def average_frames(
     if anchor is None:
         return None
     fits, mean = _align(frames, usable, anchor)
-    if correct and not frames.patterned and (pattern := _find_coarse_pattern(frames, fits, mean.image)):
-        frames.coarse_pattern = pattern
-        fits, mean = _align(frames, sorted(fits), anchor)
+    if correct and not frames.patterned:
+        pattern = _find_coarse_pattern(frames, fits, mean.image)
+        if pattern:
+            frames.coarse_pattern = pattern
+            fits, mean = _align(frames, sorted(fits), anchor)
+
     blurred = [number for number, fit in fits.items() if correct and _is_blurred(frames, number, fit, mean)]
     if frames.patterned or len(blurred) == len(fits):  # there is nothing sharper to compare them with
         blurred = []
-    rejected = frames.rejected | {
-        number: "no match with the others" for number in usable if number not in fits
-    }
+    unmatched = [number for number in usable if number not in fits]
+    rejected = frames.rejected | dict.fromkeys(unmatched, "no match with the others")
     rejected |= dict.fromkeys(blurred, "blurred")
     if blurred:  # start again, since they took part in the template and may have been the anchor
         sharp = [number for number in fits if number not in blurred]
@@ -187,6 +189,7 @@ def average_frames(
         fits, mean = _align(frames, sharp, anchor)
     if len(fits) == 1:
         return Average(read(anchor), {anchor: 1.0}, rejected, 0.0)
+
     weights, trust = _weigh(frames, fits, mean)
     result = _WeightedMean(read(anchor))
     for number, fit in fits.items():

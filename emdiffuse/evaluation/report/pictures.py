@@ -20,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import imagecodecs
 import numpy as np
@@ -244,43 +244,60 @@ def panels(
     The rows are three planes; with ground truth, the differences and the structures in xy; and other
     `versions` of the restored xy plane, if they exist: one with "empty" regions hatched, and a "sample".
     """
-    rows: list[dict[str, Any]] = []
-    pictures: list[NDArray[np.uint8]] = []
+    lateral = _row_of_plane(view, names, 0)
+    rows = [lateral]
+    if versions["empty"] is not None:
+        rows.append(lateral._replace(kind="empty", cells={"restored": versions["empty"]}))
+    if versions["sample"] is not None:
+        beside = {name: lateral.cells[name] for name in names if name in ("restored", "truth")}
+        rows.append(lateral._replace(kind="sample", cells={"sample": versions["sample"], **beside}))
     top = 0.0
+    if "truth" in lateral.cells:
+        differences = _row_of_differences(view, lateral)
+        _, top = differences.contrast
+        structures = {name: _structures(values, view.voxel) for name, values in lateral.cells.items()}
+        rows += [differences, _Row("structures", lateral.position, structures, (0, 255))]
+    if not view.images:
+        rows += [_row_of_plane(view, names, axis) for axis in (1, 2)]
 
-    def add(
-        kind: str, position: str, cells: dict[str, NDArray[np.float32]], black: float, white: float
-    ) -> None:
-        height, width = next(iter(cells.values())).shape
-        bar = scale_bar(width, view.pixel_size)
-        rows.append(
-            {"kind": kind, "at": position, "bar": bar, "wide": width >= 2 * height, "cells": list(cells)}
-        )
-        pictures.extend(to_gray(values, black, white) for values in cells.values())
-
-    for axis, plane in enumerate(["xy"] if view.images else ["xy", "xz", "yz"]):
-        cells = {name: view.plane(name, axis) for name in names}
-        position = view.position(axis, view.middle[axis])
-        add(plane, position, cells, *view.contrast)
-        if axis == 0 and (marked := versions["empty"]) is not None:
-            add("empty", position, {"restored": marked}, *view.contrast)
-        if axis == 0 and (sample := versions["sample"]) is not None:
-            shown = {name: cells[name] for name in names if name in ("restored", "truth")}
-            add("sample", position, {"sample": sample, **shown}, *view.contrast)
-        if axis == 0 and "truth" in cells:
-            errors = {name: np.abs(cells[name] - cells["truth"]) for name in names if name != "truth"}
-            top = max(float(np.percentile(values, 99)) for values in errors.values())
-            top = float(np.ceil(top)) if top > 1 else top or 1.0
-            if "uncertainty" in view.volumes:
-                errors["uncertainty"] = view.plane("uncertainty", 0)
-            add("difference", position, errors, 0, top)
-            add(
-                "structures", position, {name: _structures(cells[name], view.voxel) for name in names}, 0, 255
-            )
-    queue = iter(encode(pictures, budget))
+    pictures = [to_gray(values, *row.contrast) for row in rows for values in row.cells.values()]
+    encoded = iter(encode(pictures, budget))
+    shown = []
     for row in rows:
-        row["cells"] = [{"name": name, "image": next(queue)} for name in row["cells"]]
-    return rows, top
+        height, width = next(iter(row.cells.values())).shape
+        cells = [{"name": name, "image": next(encoded)} for name in row.cells]
+        bar = scale_bar(width, view.pixel_size)
+        shown.append(
+            {"kind": row.kind, "at": row.position, "bar": bar, "wide": width >= 2 * height, "cells": cells}
+        )
+    return shown, top
+
+
+class _Row(NamedTuple):
+    """Images of one place, by name, and the values that are shown as black and white."""
+
+    kind: str
+    position: str
+    cells: dict[str, NDArray[np.float32]]
+    contrast: tuple[float, float]
+
+
+def _row_of_plane(view: View, names: list[str], axis: int) -> _Row:
+    """Return the middle plane across an axis."""
+    cells = {name: view.plane(name, axis) for name in names}
+    return _Row(("xy", "xz", "yz")[axis], view.position(axis, view.middle[axis]), cells, view.contrast)
+
+
+def _row_of_differences(view: View, lateral: _Row) -> _Row:
+    """Return the distances of the images of a row from its truth, and the predicted uncertainty if any."""
+    truth = lateral.cells["truth"]
+    errors = {name: np.abs(values - truth) for name, values in lateral.cells.items() if name != "truth"}
+    white = max(float(np.percentile(values, 99)) for values in errors.values())
+    if white > 1:
+        white = float(np.ceil(white))
+    if "uncertainty" in view.volumes:
+        errors["uncertainty"] = view.plane("uncertainty", 0)
+    return _Row("difference", lateral.position, errors, (0, white or 1.0))
 
 
 def _structures(plane: NDArray[np.float32], voxel: float) -> NDArray[np.float32]:

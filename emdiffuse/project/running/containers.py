@@ -133,18 +133,34 @@ def bind_folders(config: Config, run: Path) -> list[Path]:
     outputs = [str(run / name) for name in (layout.RESULTS, "experiments", "logs")]
     folders: set[Path] = set()
     for text in {*_strings(config.model_dump(mode="json")), *outputs}:
-        path = Path(parse_source(text).path).expanduser().absolute()
-        while "/" in text and not os.path.lexists(path):  # a glob pattern, or archived data
-            path = path.parent
-        if "://" in text or not os.path.lexists(path) or path in (Path.cwd(), Path(path.anchor)):
-            continue
-        entries = path.iterdir() if path.is_dir() else ()
-        for file in filter(Path.exists, (path, *filter(Path.is_symlink, entries))):
-            folders |= {target if target.is_dir() else target.parent for target in (file, file.resolve())}
+        path = _existing_path_in(text)
+        if path is not None:
+            folders |= _folders_behind(path)
     outermost = _outermost(folder for folder in folders if not folder.is_relative_to(Path.cwd()))
-    while len(outermost) > MAX_BINDS and (depth := max(len(folder.parts) for folder in outermost)) > 2:
+    while len(outermost) > MAX_BINDS:
+        depth = max(len(folder.parts) for folder in outermost)
+        if depth <= 2:  # the next step would bind the root
+            break
         outermost = _outermost(Path(*folder.parts[: depth - 1]) for folder in outermost)
     return outermost
+
+
+def _existing_path_in(text: str) -> Path | None:
+    """Return the part of a path that exists; None if a text of the configuration names nothing to bind."""
+    path = Path(parse_source(text).path).expanduser().absolute()
+    while "/" in text and not os.path.lexists(path):  # a glob pattern, or archived data
+        path = path.parent
+    if "://" in text or not os.path.lexists(path):
+        return None
+    return None if path in (Path.cwd(), Path(path.anchor)) else path
+
+
+def _folders_behind(path: Path) -> set[Path]:
+    """Return the folder of a path, and those to which it and the links directly in it point."""
+    links = [entry for entry in path.iterdir() if entry.is_symlink()] if path.is_dir() else []
+    files = [file for file in (path, *links) if file.exists()]
+    targets = [*files, *(file.resolve() for file in files)]
+    return {target if target.is_dir() else target.parent for target in targets}
 
 
 def _strings(value: Any) -> Iterator[str]:

@@ -192,12 +192,14 @@ def unpacked(content: bytes) -> bytes:
         if magic != b"LZ4Block" or len(part) < packed:
             raise EOFError("unexpected end of a block")
         if size:
-            parts.append(part if token >> 4 == 1 else bytes(imagecodecs.lz4_decode(part, out=size)))
+            is_raw = token >> 4 == 1  # the upper four bits name the method
+            parts.append(part if is_raw else bytes(imagecodecs.lz4_decode(part, out=size)))
             expected.append(checksum)
     for length in {len(part) for part in parts}:  # all but the last one are equally long, and checked at once
         same_length = [i for i, part in enumerate(parts) if len(part) == length]
         rows = np.frombuffer(b"".join(parts[i] for i in same_length), np.uint8).reshape(-1, length)
-        if [int(n) & 0x0FFFFFFF for n in checksums(rows)] != [expected[i] for i in same_length]:
+        actual = [int(n) & 0x0FFFFFFF for n in checksums(rows)]  # lz4-java keeps only 28 bits
+        if actual != [expected[i] for i in same_length]:
             raise ValueError("its checksum is wrong: the block is damaged")
     return b"".join(parts)
 
