@@ -219,7 +219,8 @@ class Description(Record):
     def interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
         """Return whether slices are so close that interpolation has a part, unless texture is wanted."""
         exact = Fraction(factor).limit_denominator(1000)
-        return exact < MINIMUM_FACTOR and not (self.trained_for(exact) or sampler.texture or sampler.sharpen)
+        wants_texture = bool(sampler.texture or sampler.sharpen)
+        return exact < MINIMUM_FACTOR and not self.trained_for(exact) and not wants_texture
 
     @property
     def has_variance(self) -> bool:
@@ -240,7 +241,8 @@ class Description(Record):
     def mean_only(self) -> bool:
         """Whether the model cannot draw samples."""
         plain = isinstance(self.network, PluginSpec | LinearSpec)
-        return plain or (self.untrained_sampler and not self.draws_residuals) or bool(self.learned_from)
+        lacks_sampler = self.untrained_sampler and not self.draws_residuals
+        return plain or lacks_sampler or bool(self.learned_from)
 
     @property
     def context(self) -> int:
@@ -252,12 +254,26 @@ class Description(Record):
 
         A native model gives the posterior mean in one evaluation, unless samples are requested.
         """
+        self._require_possible(sampler)
+        name = sampler.name or self.sampler.name
+        steps = sampler.steps or self._default_steps(sampler, name)
+        texture = self._texture(sampler, steps)
+        resolved = sampler.but(name=name, steps=steps, texture=texture)
+        if self.native and steps == 1:  # samples would not differ
+            resolved = resolved.but(samples=1)
+        if sampler.samples > 1:  # their spread is the uncertainty
+            resolved = resolved.but(uncertainty=False)
+        if sampler.empty is None:
+            has_grain = bool(texture or sampler.sharpen)
+            is_smooth = self.native and not self.fills_gaps and not has_grain
+            resolved = resolved.but(empty="mark" if is_smooth else "plain")
+        return resolved
+
+    def _require_possible(self, sampler: Sampler) -> None:
+        """Refuse settings that this model cannot follow."""
         if self.mean_only and sampler.draws:
-            reason = "learned from noisy images alone" if self.learned_from else "has a plug-in network"
-            reason = "was trained with `mean_share: 1`" if self.untrained_sampler else reason
-            reason = "only interpolates" if isinstance(self.network, LinearSpec) else reason
             raise ConfigError(
-                f"sampler: {self.name or 'this model'} {reason}, so it gives the mean "
+                f"sampler: {self.name or 'this model'} {self._why_only_mean}, so it gives the mean "
                 "and draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
             )
         if sampler.uncertainty and sampler.samples == 1:
@@ -267,23 +283,34 @@ class Description(Record):
                 f"sampler.sharpen: {self.name or 'this model'} is a published network, which does not give "
                 "the mean directly; use `texture`"
             )
-        name = sampler.name or self.sampler.name
-        default_steps = TASKS[self.task].published_steps if name == "ddpm" else self.sampler.steps
-        sampling = not self.native or sampler.samples > 1 or bool(sampler.texture or sampler.sharpen)
-        steps = sampler.steps or (default_steps if sampling else 1)
-        single_sample = self.native and steps > 1 and sampler.samples == 1 and not sampler.sharpen
-        texture = sampler.texture if sampler.texture is not None else float(single_sample)
-        resolved: dict[str, object] = {"name": name, "steps": steps, "texture": texture}
-        if self.native and steps == 1:  # samples would not differ
-            resolved |= {"samples": 1, "texture": 0.0}
-        if sampler.samples > 1:  # their spread is the uncertainty
-            resolved["uncertainty"] = False
-        if not self.native and sampler.samples == 1:  # one sample is its own mean
-            resolved["texture"] = 0.0
-        if sampler.empty is None:
-            smooth = self.native and not (self.fills_gaps or resolved["texture"] or sampler.sharpen)
-            resolved["empty"] = "mark" if smooth else "plain"
-        return sampler.but(**resolved)
+
+    @property
+    def _why_only_mean(self) -> str:
+        if isinstance(self.network, LinearSpec):
+            return "only interpolates"
+        if self.untrained_sampler:
+            return "was trained with `mean_share: 1`"
+        if self.learned_from:
+            return "learned from noisy images alone"
+        return "has a plug-in network"
+
+    def _default_steps(self, sampler: Sampler, name: str) -> int:
+        """Return the steps of the sampler with a `name`; the mean of a native model takes one."""
+        wants_samples = sampler.samples > 1 or bool(sampler.texture or sampler.sharpen)
+        if self.native and not wants_samples:
+            return 1
+        return TASKS[self.task].published_steps if name == "ddpm" else self.sampler.steps
+
+    def _texture(self, sampler: Sampler, steps: int) -> float:
+        """Return the share of a sample's deviation from the mean that the result has."""
+        sample_is_mean = steps == 1 if self.native else sampler.samples == 1
+        if sample_is_mean:
+            return 0.0
+        if sampler.texture is not None:
+            return sampler.texture
+        # Whoever asks a native model for steps alone wants to see the sample.
+        wants_the_sample = self.native and sampler.samples == 1 and not sampler.sharpen
+        return 1.0 if wants_the_sample else 0.0
 
     def require_variance(self) -> None:
         """Refuse an uncertainty without samples, unless the model has a variance head."""
@@ -309,7 +336,8 @@ class Description(Record):
 
     def gives_mean(self, resolved: Sampler) -> bool:
         """Return whether the one-evaluation posterior mean is computed."""
-        return self.native and (resolved.texture != 1 or resolved.uncertainty or self.draws_residuals)
+        needs_mean = resolved.texture != 1 or resolved.uncertainty or self.draws_residuals
+        return self.native and needs_mean
 
     def samples_drawn(self, resolved: Sampler) -> int:
         """Return the number of samples drawn: none if only the mean of a native network is requested."""
@@ -354,7 +382,9 @@ class Description(Record):
             text += "; learned from noisy images alone, so there are no samples"
         if sampler.samples > 1:
             text += f"; uncertainty from {samples} of {cost}"
-        return text + "; uncertainty from the variance head" * sampler.uncertainty
+        if sampler.uncertainty:
+            text += "; uncertainty from the variance head"
+        return text
 
     def pixel_size_warning(self, size: float) -> str | None:
         """Return a warning if the output pixel size, in nanometers, is far outside the training range."""
@@ -387,10 +417,16 @@ class Description(Record):
         axes = list(zip(noise, self.input_noise or (), strict=False))
         less = any(value < low / NOISE_TOLERANCE for value, (low, _) in axes)
         more = any(value > high * NOISE_TOLERANCE for value, (_, high) in axes)
-        if not (less or more):
+        if less and more:
+            difference = "another kind of"
+        elif less:
+            difference = "less"
+        elif more:
+            difference = "more"
+        else:
             return None
         return (
-            f"it has {'another kind of' if less and more else 'less' if less else 'more'} noise than "
+            f"it has {difference} noise than "
             f"{self.name or 'the model'} was trained for, which may do harm; compare the result with that of "
             f"{self.task}, or add such images to the training data"
         )
