@@ -7,7 +7,7 @@ version runs the steps that it was shipped with. Cells are mean gains in dB over
 interpolation; `thick_slices` describes the slices and that baseline. Measured thin slices are not scored,
 because the truth shares their noise. Coarse grain and smooth tissue have passed a Gaussian of 1 pixel;
 together, they have the spectrum of a real block-face stack. `gap_structures` describes the invented detail.
-The last column gives the model's gain in each volume.
+The last two columns give the model's gain in each volume, and the mean gain of plain cubic interpolation.
 
 The exit code is 1 if a row falls more than 0.05 dB below the best predecessor, or if the model takes a tenth
 more time or invents a tenth more detail than the last one.
@@ -32,6 +32,7 @@ from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.metrics import psnr
 
 FACTOR = 6
@@ -59,14 +60,17 @@ def main(
 ) -> None:
     models = (*predecessors, model)
     truths = [tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes]
-    table, seconds, failed = Table("slices", *models, ", ".join(volumes)), np.zeros(len(models)), []
+    table = Table("slices", *models, ", ".join(volumes), "plain cubic")
+    seconds = np.zeros(len(models))
+    failed = []
     for each in models:  # so that no time includes the loading
         restored(truths[0][:3], FACTOR, True, each)
     for stacks in zip(*map(stacks_of, truths), strict=True):
         measured = [measure(truth, stack, models) for truth, stack in zip(truths, stacks, strict=True)]
         name, (gains, times) = stacks[0].name, np.mean(measured, 0).T
         by_volume = ", ".join(f"{results[-1][0]:+.2f}" for results in measured)
-        table.row(name, *(f"{gain:+.2f}" for gain in gains), by_volume)
+        cubic = np.mean([gain_of_cubic(truth, stack) for truth, stack in zip(truths, stacks, strict=True)])
+        table.row(name, *(f"{gain:+.2f}" for gain in gains), by_volume, f"{cubic:+.2f}")
         seconds += times
         failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
     gaussian = thick_slices(scrambled(truths[0])[: 4 * FACTOR], FACTOR, Disturbances())
@@ -92,18 +96,33 @@ def stacks_of(truth: Images) -> Iterator[Stack]:
         yield Stack(f"thin, factor {factor}" + f", noise {noise}" * bool(noise), slices, factor, False)
 
 
-def measure(truth: Images, stack: Stack, models: Sequence[str]) -> list[tuple[float, float]]:
-    """Return the gain and the CPU time of each model."""
-    _, slices, factor, thick, own = stack
-    grid = SliceGrid(len(slices), Fraction(factor), thickness=Fraction(thick))
-    truth, results = (truth if own is None else own)[: grid.length], []
+def grid_of(stack: Stack) -> SliceGrid:
+    return SliceGrid(len(stack.slices), Fraction(stack.factor), thickness=Fraction(stack.thick))
+
+
+def gains_of(results: Sequence[Images], volume: Images, stack: Stack) -> list[float]:
+    """Return the gains of results over the best smoothed interpolation of a stack from a volume."""
+    grid = grid_of(stack)
+    truth = (volume if stack.truth is None else stack.truth)[: grid.length]
     new = [z for z in range(grid.length) if grid.real(z) is None]
-    baseline = psnr(best_interpolation(slices, grid, truth)[new], truth[new], 255)
+    baseline = psnr(best_interpolation(stack.slices, grid, truth)[new], truth[new], 255)
+    return [psnr(result[new], truth[new], 255) - baseline for result in results]
+
+
+def gain_of_cubic(volume: Images, stack: Stack) -> float:
+    grid = grid_of(stack)
+    cubic = interpolate(stack.slices.astype(np.float32), grid, range(grid.length), "cubic")
+    return gains_of([cubic], volume, stack)[0]
+
+
+def measure(volume: Images, stack: Stack, models: Sequence[str]) -> list[tuple[float, float]]:
+    """Return the gain and the CPU time of each model."""
+    results, seconds = [], []
     for model in models:
         with timed() as elapsed:
-            volume = restored(slices, factor, thick, model)
-        results.append((psnr(volume[new], truth[new], 255) - baseline, elapsed.cpu))
-    return results
+            results.append(restored(stack.slices, stack.factor, stack.thick, model))
+        seconds.append(elapsed.cpu)
+    return list(zip(gains_of(results, volume, stack), seconds, strict=True))
 
 
 def restored(slices: Images, factor: int, thick: bool, model: str) -> Images:

@@ -25,6 +25,7 @@ import emdiffuse
 from benchmarks.support.data import Images, smoothed_interpolations, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.imaging.resampling import block_means
 
 SIDE, SLICES = 112, 9
@@ -39,14 +40,15 @@ def main(
     noise: Sequence[float] = (0, 0.15, 0.3),
     models: Sequence[str] = ("vemdiffuse",),
 ) -> None:
-    table = Table("volume", "factor", "slices", "noise", "interpolation (PSNR)", *models)
+    table = Table("volume", "factor", "slices", "noise", "interpolation (PSNR)", "plain cubic", *models)
     for path, factor, thickness, sigma in product(volumes, factors, thicknesses, noise):
         exact = Fraction(factor).limit_denominator(10)
         clean, truth = acquire(tifffile.imread(path), exact, bool(thickness))
         grid = SliceGrid(len(clean), exact, thickness=Fraction(thickness))
         slices = to_uint8(clean + np.random.default_rng(0).normal(0, sigma * truth.std(), clean.shape))
         baseline = max(score(each, truth, grid) for each in smoothed_interpolations(slices, grid, SIGMAS))
-        gains = []
+        cubic = interpolate(slices.astype(np.float32), grid, range(grid.length), "cubic")
+        gains = [f"{score(cubic, truth, grid) - baseline:+.2f}"]
         for model in models:
             restored = emdiffuse.restore(slices, model, factor=factor, thickness=thickness)[:]
             gains.append(f"{score(restored, truth, grid) - baseline:+.2f}")

@@ -1,10 +1,10 @@
 """Draw the figures of the documentation with the shipped models.
 
-    python docs/figures/draw.py sections image neighbours uncertainty check view napari
+    python docs/figures/draw.py sections image neighbours texture uncertainty check view napari
 
 Each figure is written beside this file. Measured pixels of other people's data are never shown: the figures
-use the files of `emdiffuse samples`, except for `sections` and `uncertainty`, which show only what was
-computed from real data. For these, set EMDIFFUSE_DATA to the folder that `config/pretrained/README.md` lists.
+use the files of `emdiffuse samples`, except for `sections`, `texture` and `uncertainty`, which show only what
+was computed from real data. For these, set EMDIFFUSE_DATA to the folder of `config/pretrained/README.md`.
 `view` needs Chromium and Playwright, and `napari` a screen, such as that of `xvfb-run`.
 """
 
@@ -40,12 +40,13 @@ CORTEX_CREDIT = (
     "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm; z points down. "
     "Computed from data of Kasthuri et al., Cell 162:648, 2015 (ODC-By 1.0)."
 )
+MUSSEL_CREDIT = "Mussel tissue, SEM, transposed. Computed from data of github.com/HeracleBT/vEMstitch (CC0)."
 NEARBY = 8
 """Standard deviation, in pixels, of the neighbourhood that uncertainty and error are averaged over."""
 Image = NDArray[np.floating]
 
 
-def panels(rows: list[dict[str, Image]], pixel: float, maps: tuple[str, ...] = ()) -> Figure:
+def panels(rows: list[dict[str, Image]], pixel: float | None, maps: tuple[str, ...] = ()) -> Figure:
     """Return rows of labelled images with one contrast per row; the `maps` are in colour, with their own."""
     height, width = next(iter(rows[0].values())).shape
     size = (10, len(rows) * (10 / len(rows[0]) * height / width + 0.3))
@@ -118,6 +119,17 @@ def draw_neighbours() -> None:
     top = {f"{name}, xy": volume[28, 20:76] for name, volume in volumes.items()}
     side = {f"{name}, xz": volume[:, 48] for name, volume in volumes.items()}
     panels([top, side], SAMPLE_PIXEL).savefig(HERE / "neighbours.png")
+
+
+def draw_texture() -> None:
+    """Draw dense microvilli, which version 7 of the denoiser erases and version 8 keeps."""
+    scan = np.load(DATA / "mussel_overlaps_1_3.npz")["3_32_33_a"].T
+    results = {"Gaussian filter (sigma = 0.7)": gaussian_filter(scan.astype(float), 0.7)}
+    for model in ("emdiffuse-n@7", "emdiffuse-n@8"):
+        results[model] = np.asarray(emdiffuse.restore(scan, model))
+    figure = panels([{title: image[:, 1130:1310] for title, image in results.items()}], None)
+    figure.supxlabel(MUSSEL_CREDIT, fontsize=8)
+    figure.savefig(HERE / "texture.png")
 
 
 def draw_uncertainty() -> None:
@@ -194,6 +206,7 @@ if __name__ == "__main__":
         "sections": draw_sections,
         "image": draw_image,
         "neighbours": draw_neighbours,
+        "texture": draw_texture,
         "uncertainty": draw_uncertainty,
         "check": draw_check,
         "view": draw_view,

@@ -87,7 +87,7 @@ class Plan(Record):
     * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
     * cubic: whether gaps of less than two pixels get cubic interpolation.
-    * blended: whether they get the mean of that and the network's result.
+    * blended: whether they get a weighted mean of that and the network's result.
     * denoises_empty: whether the plain estimate of empty regions is smoothed in slices that are denoised.
     * finds_far_padding: whether padding is found even if its value lies far from those of the tissue.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.

@@ -71,7 +71,7 @@ from emdiffuse.version import __version__
 
 CUBIC = "cubic interpolation of the slices, which are denoised first if they are noisy"
 """The estimator of a volume whose voxels are nearly cubic."""
-BLENDED = "mean of cubic interpolation and the posterior mean in one network evaluation"
+BLENDED = "weighted mean of cubic interpolation and the posterior mean in one network evaluation"
 """The same for a model that `helps_in_narrow_gaps`."""
 JUDGED_CELL = (CHUNK[0], 128, 128)
 """Shape of the cells in which the input is cached while its slices are judged."""

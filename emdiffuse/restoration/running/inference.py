@@ -74,6 +74,8 @@ GPU_THREADS = (3, 8)
 """Fewest and most threads that read and write for a GPU."""
 SHARE = 0.5
 """Fraction of the memory that tiles may use together."""
+NETWORK_SHARE_THIN, NETWORK_SHARE_THICK = 2 / 3, 1 / 2
+"""Weight of the network in a gap that is `Plan.blended`, between thin slices and between thick ones."""
 Quantities = list[Tensor]
 """Restored slices (D, H, W), and perhaps their standard deviation."""
 Item = TypeVar("Item")
@@ -169,24 +171,36 @@ class Inference:
         results = []
         for n, (each, match) in enumerate(zip(inputs, matches, strict=True)):
             single = Batch(*(tensor[n, None] for tensor in batch))
-            values = [quantity[n] for quantity in predicted]
-            if values and self.model.description.keeps_surfaces:
-                values[0] = with_measured_brightness(values[0], single)
-            if plan.interpolates(each.tile.gap):
-                spline = cubic_interpolation(single)[0]
-                restored = (spline + values[0]) / 2 if plan.blended else spline
-                values = [restored, *values[1:]]
+            values = self._corrected(each.tile, single, [quantity[n] for quantity in predicted])
             if match:
                 match.undo(grid.positions(each.tile.gap).tolist(), *values)
-            # the errors of denoising carry over into the gap, unless the variance head knows them
-            if plan.sampler.uncertainty and plan.denoiser and not self._shows_removed:
-                errors = torch.stack([self._denoised(each, z)[1] for z in each.slices])
-                values[1] = values[1].hypot(linear_interpolation(errors[None], single.positions)[0])
-            if self._marks_filled_in:
-                errors = torch.stack([self._filling_error(each, z) for z in each.slices])
+            for errors in self._errors_of_slices(each):
                 values[1] = values[1].hypot(linear_interpolation(errors[None], single.positions)[0])
             results.append(values)
         return results
+
+    def _corrected(self, tile: Tile, batch: Batch, predicted: Quantities) -> Quantities:
+        """Return the prediction for one tile with its surfaces, and with its share of interpolation."""
+        restored = predicted[0] if predicted else None
+        if restored is not None and self.model.description.keeps_surfaces:
+            restored = with_measured_brightness(restored, batch)
+        if self.plan.interpolates(tile.gap):
+            spline = cubic_interpolation(batch)[0]
+            if restored is not None and self.plan.blended:
+                share = NETWORK_SHARE_THICK if self.grid.z.thick else NETWORK_SHARE_THIN
+                restored = torch.lerp(spline, restored, share)
+            else:
+                restored = spline
+        assert restored is not None
+        return [restored, *predicted[1:]]
+
+    def _errors_of_slices(self, inputs: Inputs) -> Iterator[Tensor]:
+        """Yield the errors (4, H, W) of the slices around a gap that carry over into its uncertainty."""
+        # the variance head knows the errors of denoising if it sees what was removed
+        if self.plan.sampler.uncertainty and self.plan.denoiser and not self._shows_removed:
+            yield torch.stack([self._denoised(inputs, z)[1] for z in inputs.slices])
+        if self._marks_filled_in:
+            yield torch.stack([self._filling_error(inputs, z) for z in inputs.slices])
 
     def _batch_of(self, tiles: Sequence[Tile], conditions: Sequence[Tensor]) -> Batch:
         grid = self.grid.z
