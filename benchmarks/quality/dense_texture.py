@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Iterator
 from itertools import product
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import numpy as np
 import tifffile
@@ -65,7 +65,7 @@ def as_stack(stack: Images, denoiser: str) -> Images:
 
 
 def with_gaps(stack: Images, denoiser: str) -> Images:
-    options = {"instrument": "fib-sem", "align": False, "denoise_first": True}
+    options: dict[str, Any] = {"instrument": "fib-sem", "align": False, "denoise_first": True}
     return np.asarray(emdiffuse.restore(stack, denoiser=denoiser, factor=4, **options)[4 * MIDDLE])
 
 
