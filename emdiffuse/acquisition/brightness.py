@@ -73,7 +73,8 @@ class Evened(SourceView):
         """Return a box (y, x) of a slice, and the mask of its padding and its data bar."""
         around = tuple(slice(max(side.start - RUN, 0), side.stop + RUN) for side in box)
         values = self._source.read(z, z + 1, *around)[0]
-        unchanged, rows = np.ones(values.shape, np.bool_), max(self.valid[0].stop - around[0].start, 0)
+        unchanged = np.ones(values.shape, np.bool_)
+        rows = max(self.valid[0].stop - around[0].start, 0)
         unchanged[:rows] = fill(values[:rows])
         return values[relative_to(box, around)], unchanged[relative_to(box, around)]
 
@@ -89,7 +90,8 @@ class Evened(SourceView):
             samples.append(np.where(padding, np.nan, values))
         grid = np.concatenate(samples)
         survey = Survey.of(grid[None], 0, tuple(slice(0, side) for side in grid.shape))
-        measured, tissue = levels(grid, (height, width)), survey.tissue(survey.highest)
+        measured = levels(grid, (height, width))
+        tissue = survey.tissue(survey.highest)
         if tissue.any() and (
             tissue.sum() < MOSTLY * np.isfinite(survey.contrast).sum() or np.isnan(measured).all()
         ):
@@ -158,7 +160,8 @@ def changes(measured: Levels) -> list[Adjustment]:
 def _interpolated(cells: Levels, image: Box, box: Box) -> Levels:
     """Interpolate linearly between the centres of an image's cells, at the pixels of a box (y, x)."""
     for axis in (1, 0):
-        count, side = cells.shape[axis], box[axis]
+        count = cells.shape[axis]
+        side = box[axis]
         positions = (np.arange(side.start, side.stop) + 0.5) * count / image[axis].stop - 0.5
         first, weight = np.divmod(np.expand_dims(positions.clip(0, count - 1), 1 - axis), 1)
         before, after = (cells.take(first.ravel().astype(int) + n, axis, mode="clip") for n in (0, 1))

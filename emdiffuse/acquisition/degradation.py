@@ -69,7 +69,8 @@ def degrade(
 
 def degraded(image: NDArray[Any], settings: Degrade, scaling: Scaling, number: int) -> NDArray[Any]:
     """Degrade a slice (y, x), keeping its type; the slice `number` seeds the noise."""
-    low, span = float(scaling.low), float(scaling.high - scaling.low)
+    low = float(scaling.low)
+    span = float(scaling.high - scaling.low)
     values = image.astype(np.float64)
     random = np.random.default_rng([settings.seed, number])
     if blur := _drawn(settings.blur, random):

@@ -23,7 +23,8 @@ def require_held_out(config: Config) -> None:
     """Raise `ConfigError` if a restoration is scored on a file from the training pairs of its model."""
     files_of = cache(lambda name: _by_fingerprint(_files(config.datasets[config.origin(name)])))
     for index, item in enumerate(config.restorations):
-        if (truth := config.truth(item)) is None:
+        truth = config.truth(item)
+        if truth is None:
             continue
         for trained in _training_pairs(config, item.model):
             for scored in (item.dataset, truth):

@@ -70,7 +70,8 @@ class Repaired(Corrected):
         if self._mask is not None:
             damaged |= self._mask.read(z, z + 1, *box)[0]
         if z in self.corrections.repaired and overlaps(box, self._region):
-            part, small = intersect(box, self._region), self._detect(z)
+            part = intersect(box, self._region)
+            small = self._detect(z)
             if small is not None:
                 sides = zip(relative_to(part, self._region), small.shape, shape_of(self._region), strict=True)
                 indices = (
@@ -89,7 +90,8 @@ class Repaired(Corrected):
     def _repair(self, z: int, tile: Box) -> NDArray[Any]:
         """Return a tile (y, x) of a slice, filled in wherever a neighbouring slice is intact."""
         box = expand(tile, HALO, self.shape[1:])
-        image, damaged = self._intact(z, box), self._damaged(z, box)
+        image = self._intact(z, box)
+        damaged = self._damaged(z, box)
         before, after = (
             _nearest_intact(
                 image, damaged, ((abs(n - z), self._intact(n, box)) for n in side if n not in self.missing)
@@ -148,7 +150,8 @@ def _best_estimate(interpolations: list[Image], image: Image) -> Image:
     known = estimated & np.isfinite(image)
     if not known.any():
         return interpolations[0]
-    offset, mean = np.median((image - interpolations[0])[known]), image[known].mean()
+    offset = np.median((image - interpolations[0])[known])
+    mean = image[known].mean()
     candidates = (
         smoothed(np.nan_to_num(plane + offset, nan=mean), s) for plane in interpolations for s in SMOOTHING
     )

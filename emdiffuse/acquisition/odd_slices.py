@@ -241,7 +241,8 @@ def _confirmed_runs(
 
 def _unmatched(zs: Sequence[int], heights: Heights) -> Slices:
     """Return short runs of slices that match the stack on neither side."""
-    if not (weak := _weak_links(zs, heights)):
+    weak = _weak_links(zs, heights)
+    if not weak:
         return ()
     usual = np.median([max(heights[pair]) for pair in pairwise(zs) if pair in heights])
     chance = np.clip(usual / 3, WEAK_PEAK * SIGNIFICANCE, SIGNIFICANCE)

@@ -81,8 +81,12 @@ class SourceVolume:
         thickness: float = 0.0,
         positions: tuple[float, ...] = (),
     ) -> None:
-        self.source, self.voxel_size, self.provenance = source, voxel_size, provenance
-        self.images, self.thickness, self.positions = images, thickness, positions
+        self.source = source
+        self.voxel_size = voxel_size
+        self.provenance = provenance
+        self.images = images
+        self.thickness = thickness
+        self.positions = positions
         self._measured: dict[int, SliceStatistics] = {}
         self._decoded: Memo[NDArray[Any]] = Memo(
             CACHE_BYTES // (prod(source.shape[1:]) * source.dtype.itemsize)

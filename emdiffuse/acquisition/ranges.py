@@ -229,7 +229,8 @@ def smoothed(ranges: NDArray[np.float64]) -> NDArray[np.float64]:
     by more than about `JUMP` of its width are ignored (a bilateral filter: Tomasi and Manduchi 1998, doi
     10.1109/ICCV.1998.710815).
     """
-    total, weights = ranges.copy(), np.ones(ranges.shape[1])
+    total = ranges.copy()
+    weights = np.ones(ranges.shape[1])
     for reach in range(1, min(REACH, (ranges.shape[1] - 1) // 2) + 1):
         inner = slice(reach, -reach)
         pairs = (ranges[:, : -2 * reach] + ranges[:, 2 * reach :]) / 2

@@ -115,7 +115,8 @@ def _volumes() -> Iterator[tuple[str, Sample]]:
 
 def _islet() -> Iterator[tuple[str, Sample]]:
     """Yield a pair to train on, and two sets of six fields that no shipped model was trained on."""
-    if (image := islet()) is None:
+    image = islet()
+    if image is None:
         return
 
     def sample(values: Image, *simulated: str) -> Sample:

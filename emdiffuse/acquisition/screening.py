@@ -152,7 +152,8 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
     """Return whether a partly empty slice is usable once the user's mask is filled in."""
     if not marked_share(mask, z):
         return False
-    around, first = _filled(source), max(z - REACH, 0)
+    around = _filled(source)
+    first = max(z - REACH, 0)
     around.crop(Crop(z=(first, min(z + REACH + 1, source.shape[0]))))
     return z - first not in chain(*classify(around)[0].unusable.values())
 
@@ -322,7 +323,8 @@ def _damage_in(source: Source, region: Region, z: int) -> Mask | None:
 
 def _all_previews(source: Source, region: Region, zs: range) -> Iterator[Preview]:
     """Yield the previews of slices, reading ahead in several threads."""
-    step, threads = min(source.block[0], READ_DEPTH), thread_count(8)
+    step = min(source.block[0], READ_DEPTH)
+    threads = thread_count(8)
     starts = range(zs.start // step * step, zs.stop, step)
     slabs = [range(max(z, zs.start), min(z + step, zs.stop)) for z in starts]
     with ThreadPoolExecutor(threads) as pool:
@@ -335,7 +337,8 @@ def _previews(source: Source, region: Region, zs: range) -> list[Preview]:
     binning = min(ceil(sqrt(height * width) / THUMBNAIL), height, width)
     thumbnails = np.empty((len(zs), height // binning, width // binning), np.float32)
     rows, columns = (ceil(max(side, READ_SIDE) / binning) for side in source.block[1:])
-    tops, lefts = range(0, height // binning, rows), range(0, width // binning, columns)
+    tops = range(0, height // binning, rows)
+    lefts = range(0, width // binning, columns)
     centres = list(thumbnails)
     largest = 0
     for y, x in product(tops, lefts):

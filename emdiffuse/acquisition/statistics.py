@@ -151,7 +151,8 @@ def _structure(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
     blocks = plane[: rows * BLOCK, : columns * BLOCK].reshape(rows, BLOCK, columns, BLOCK)[::step]
     pixels = blocks.transpose(1, 3, 0, 2).astype(np.float64, "C")  # sums over the first axes are fastest
     with np.errstate(all="ignore"):
-        means, noise = pixels.mean((0, 1)), pixels.std((0, 1))
+        means = pixels.mean((0, 1))
+        noise = pixels.std((0, 1))
         ratios = BLOCK * np.abs(np.diff(means)) / (0.954 * np.minimum(noise[:, 1:], noise[:, :-1]))
     return np.asarray(ratios[np.isfinite(ratios)])
 
@@ -183,7 +184,8 @@ def _specimen(values: NDArray[Any], fill: NDArray[np.bool_], edge: NDArray[np.bo
     inner = values[~edge]
     if 2 * len(inner) <= np.count_nonzero(~fill):  # the fill is scattered, as in an image of few counts
         return np.asarray(values[~fill])
-    lowest, highest = np.float64(inner.min()), np.float64(inner.max())
+    lowest = np.float64(inner.min())
+    highest = np.float64(inner.max())
     margin = (highest - lowest) / 4
     mixed = (values < lowest - margin) | (values > highest + margin)
     return np.asarray(values[~fill & ~mixed])
@@ -199,14 +201,16 @@ def _is_small_specimen(values: NDArray[Any]) -> bool:
 def _extent(specimen: NDArray[Any], low: float, high: float) -> tuple[float, float]:
     """Widen an intensity range to all that covers two consecutive samples, which a hot pixel does not."""
     pairs = specimen[1:], specimen[:-1]
-    darkest, brightest = np.maximum(*pairs).astype(float), np.minimum(*pairs).astype(float)
+    darkest = np.maximum(*pairs).astype(float)
+    brightest = np.minimum(*pairs).astype(float)
     return float(darkest.min(initial=low)), float(brightest.max(initial=high))
 
 
 def _without_particles(specimen: NDArray[Any], low: float, high: float) -> tuple[float, float]:
     """Narrow an intensity range to exclude particles."""
     dark, middle, bright = np.percentile(specimen, [PARTICLES, 50, 100 - PARTICLES]).astype(float)
-    least, most = middle - FAR * (middle - dark), middle + FAR * (bright - middle)
+    least = middle - FAR * (middle - dark)
+    most = middle + FAR * (bright - middle)
     if not (dark < middle < bright) or (least <= low and high <= most):
         return low, high
     kept = specimen[(specimen >= least) & (specimen <= most)]

@@ -155,7 +155,8 @@ def progress(
 
     folder, results = run_folder(results)
     for update in itertools.count():
-        active, stages = is_running(folder), stages_of(folder, results)
+        active = is_running(folder)
+        stages = stages_of(folder, results)
         last = not (watch and (active or any(stage.state in ("running", "queued") for stage in stages)))
         if last or update % DISK_UPDATES == 0:
             disk = disk_use(folder, results)

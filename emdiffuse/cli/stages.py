@@ -359,7 +359,8 @@ def restore(
     from emdiffuse.restoration.running.worker import restore as run
 
     keep_freed_memory()
-    (number, workers), tiles = parse_share(worker), parse_batch(batch)
+    (number, workers) = parse_share(worker)
+    tiles = parse_batch(batch)
     with claimed_devices(device, 1, number) as (chosen,):
         run(
             read_plan(plan),
@@ -410,7 +411,8 @@ def verify(
     from emdiffuse.restoration.output.verify import plan_of, verify_restoration
     from emdiffuse.stores.verification import verify_store
 
-    if (plan := plan_of(store)) is not None:
+    plan = plan_of(store)
+    if plan is not None:
         verify_restoration(plan, repair, parse_share(worker))
     else:
         verify_store(store, repair, parse_share(worker))

@@ -169,7 +169,8 @@ class Entries(Section):
     def model_to_train(self, name: str, run: Path) -> Model:
         """Return a model's settings, with the folder of its starting model if that is made in this run."""
         model = self.models[name]
-        if (start := model.training.init_from) is None or start not in self.models:
+        start = model.training.init_from
+        if start is None or start not in self.models:
             return model
         training = model.training.but(init_from=layout.model(run, start).as_posix())
         return model.but(training=training)
@@ -186,7 +187,8 @@ class Entries(Section):
 
     def tissue_mask(self, dataset: str) -> str | None:
         """Return the tissue mask of a dataset, or of the one that it derives from."""
-        own, origin = self.datasets[dataset], self.datasets[self.origin(dataset)]
+        own = self.datasets[dataset]
+        origin = self.datasets[self.origin(dataset)]
         return None if own.holds_pairs else own.tissue_mask or origin.tissue_mask
 
     def restoration_mask(self, item: Restoration) -> str | None:

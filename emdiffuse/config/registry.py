@@ -69,7 +69,9 @@ class Registry:
     """
 
     def __init__(self, kind: str, group: str, built_in: Mapping[str, str]) -> None:
-        self.kind, self.group, self.built_in = kind, group, built_in
+        self.kind = kind
+        self.group = group
+        self.built_in = built_in
         self._registered: dict[str, Callable[..., Any]] = {}
 
     def register(self, name: str) -> Callable[[Registered], Registered]:

@@ -153,7 +153,8 @@ class NativeProcess:
         Tensor
             (N, D, H, W), in [-1, 1].
         """
-        base, level = self.plain(batch), starting_level(sampler.sharpen)
+        base = self.plain(batch)
+        level = starting_level(sampler.sharpen)
 
         def noise(step: int) -> Tensor:
             if step:

@@ -37,7 +37,8 @@ def ddpm(denoise: Denoiser, x: Tensor, gammas: Gammas, noise: Callable[[int], Te
     """
     levels = _validate_levels(gammas)
     for step in range(1, len(levels)):
-        level, next_level = levels[step - 1], levels[step]
+        level = levels[step - 1]
+        next_level = levels[step]
         mean, variance = posterior(x, denoise(x, _batch(level, x)), level, next_level)
         x = mean + variance.sqrt() * noise(step)
     return denoise(x, _batch(levels[-1], x))
@@ -117,14 +118,16 @@ def _multistep(denoise: Denoiser, x: Tensor, gammas: Gammas, corrected: bool) ->
             x0 if previous is None else x0 + 0.5 * distances[step] / distances[step - 1] * (x0 - previous)
         )
         predicted = _ddim_step(x, extrapolated, level, next_level)
-        previous, x0 = x0, denoise(predicted, _batch(next_level, x))
+        previous = x0
+        x0 = denoise(predicted, _batch(next_level, x))
         x = _ddim_step(x, 0.5 * (previous + x0), level, next_level) if corrected else predicted
     return x0
 
 
 def _straight_path(level: float) -> tuple[float, float]:
     """Return the ratio of the variance-preserving scale to that of rectified flow, and its time."""
-    alpha, sigma = math.sqrt(level), math.sqrt(1.0 - level)
+    alpha = math.sqrt(level)
+    sigma = math.sqrt(1.0 - level)
     return alpha + sigma, sigma / (alpha + sigma)
 
 

@@ -94,7 +94,8 @@ def posterior(x: Tensor, x0: Tensor, gamma: Level, gamma_prev: Level) -> tuple[T
     Requires ``gamma <= gamma_prev`` and ``gamma < 1``. The variance is the smaller of the two in arXiv
     2006.11239, section 3.2, as in the published process.
     """
-    level, previous = per_image(gamma, x), per_image(gamma_prev, x)
+    level = per_image(gamma, x)
+    previous = per_image(gamma_prev, x)
     retention = level / previous
     x0_weight = (1 - retention) * previous.sqrt() / (1 - level)
     x_weight = (1 - previous) * retention.sqrt() / (1 - level)

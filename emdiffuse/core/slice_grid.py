@@ -144,7 +144,8 @@ class SliceGrid:
 
         At the ends of a volume of thick slices they extend from -1/2 to 3/2.
         """
-        before, width = self.centre(self.good[gap]), self.width(gap)
+        before = self.centre(self.good[gap])
+        width = self.width(gap)
         return np.array([float((z - before) / width) for z in self.generated(gap)], np.float32)
 
     def position(self, gap: int, z: int) -> Fraction:

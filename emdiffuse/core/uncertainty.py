@@ -68,7 +68,8 @@ def sample_around(
     network: UncertaintyNetwork, batch: Batch, mean: Tensor, sampler: Sampler, white: White, time: float = 1.0
 ) -> Tensor:
     """Draw an image around its mean (N, 1, H, W); from a `time` below 1, the mean is only sharpened."""
-    deviation, level = network.deviation(batch, mean), starting_level(time)
+    deviation = network.deviation(batch, mean)
+    level = starting_level(time)
 
     def noise(step: int) -> Tensor:
         return white(step) if step else (1 - level) ** 0.5 * white(0)

@@ -117,7 +117,8 @@ def try_models(device: str = "auto") -> Iterator[Check]:
         finding = f"{rate / 1e6:.3g} Mvoxel/s on {device}"
         wrong = False
         if differences is not None:
-            largest, wrong = differences.max(), bool(differences.max() > TOLERANCE)
+            largest = differences.max()
+            wrong = bool(differences.max() > TOLERANCE)
             finding += f"; {(differences > 0).mean():.1%} of the voxels differ from the CPU's"
             finding += f", by up to {largest} of 255 grey levels" if largest else ""
         yield Check(name, finding, advice if wrong else "", fatal=wrong)
@@ -195,7 +196,8 @@ def _disk(folder: Path) -> Iterator[Check]:
     """Measure the disk of the results by writing a large and many small files."""
     try:
         with tempfile.TemporaryDirectory(dir=folder, prefix=".emdiffuse-doctor-") as name:
-            rate, files = _write_rate(Path(name)), _file_rate(Path(name))
+            rate = _write_rate(Path(name))
+            files = _file_rate(Path(name))
     except OSError as error:
         reason = error.strerror or str(error)
         yield Check("disk", f"{folder} is not writable ({reason})", "choose a writable folder: --folder")

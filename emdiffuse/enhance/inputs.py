@@ -59,7 +59,9 @@ class OpenedInput:
     def __init__(self, given: Any, settings: Enhancement, lazy: bool = False, integers: bool = False) -> None:
         named = read_description(settings.model) if settings.model != Path() else None
         volumetric = named.fills_gaps if named else bool(settings.instrument or settings.reading.positions)
-        self.given, self.settings, self.lazy = given, settings, lazy
+        self.given = given
+        self.settings = settings
+        self.lazy = lazy
         self.work: Path | None = None
         self.raw = raw = source_of(given, settings, images=bool(named and not (volumetric or named.context)))
         if not integers:
@@ -83,7 +85,9 @@ class OpenedInput:
 
     def _require_suitable(self) -> None:
         """Refuse an input or a mask that a step would fail on, before any work is done."""
-        raw, decision, reading = self.raw, self.decision, self.settings.reading
+        raw = self.raw
+        decision = self.decision
+        reading = self.settings.reading
         if decision.fills_gaps and raw.shape[0] == 1:
             raise DataError(
                 f"{raw.name}: one image has no gaps between slices to fill; choose another model, such as "
@@ -105,7 +109,9 @@ class OpenedInput:
     @cached_property
     def source(self) -> Source:
         """The slices, aligned if that is a step; acquisition corrects those that are not."""
-        source, reading, method = self.raw, self.settings.reading, self.decision.alignment
+        source = self.raw
+        reading = self.settings.reading
+        method = self.decision.alignment
         if method is None:
             return source
         from emdiffuse.acquisition.screening import screened  # both load OpenCV

@@ -136,7 +136,8 @@ class Restored(_Opened):
         self.output = "restored"
         if not quiet:
             log_steps(self._data)
-        plan, self.dtype = self.volume.plan, self.volume.source.header.array.dtype
+        plan = self.volume.plan
+        self.dtype = self.volume.source.header.array.dtype
         self.shape = plan.shape[1:] if _is_flat(self._data.source) else plan.shape
 
     @classmethod
@@ -144,9 +145,11 @@ class Restored(_Opened):
         """Return what `emdiffuse.restore` does, without a hint."""
         with python_wording():
             if isinstance(source, Scan):
-                given, settings = source.given, source.settings
+                given = source.given
+                settings = source.settings
             else:
-                given, settings = _snapshot_of(source), _default_settings(source)
+                given = _snapshot_of(source)
+                settings = _default_settings(source)
             settings = replace(
                 settings, model=model_folder(model), model_named=not isinstance(model, DefaultModel)
             )
@@ -190,7 +193,9 @@ class Restored(_Opened):
     @cached_property
     def volume(self) -> RestoredVolume:
         """The restoration; that of a file is shared by all copies in this process."""
-        settings, data, decision = self.settings, self._data, self.decision
+        settings = self.settings
+        data = self._data
+        decision = self.decision
         token = repr((identity_of(data.source).hash, settings, _mask_identity(settings)))
         stored = isinstance(self.given, str | Path)  # the values of an array may change
         if stored and (shared := _SHARED.get(token)) is not None:
@@ -240,7 +245,8 @@ class Restored(_Opened):
 
     def _dask_chunks(self) -> tuple[tuple[int, ...], ...]:
         """Return the lengths of chunks, which begin where tiles do."""
-        grid, shape = self.volume.plan.grid, self.volume.plan.shape
+        grid = self.volume.plan.grid
+        shape = self.volume.plan.shape
         gaps = [grid.z.first(gap) for gap in range(0, grid.z.gaps, GAPS)]
         tiles = (
             [axis.support(n, n + 1)[0] for n in range(0, len(axis.starts), TILES)]

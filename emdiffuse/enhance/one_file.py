@@ -90,7 +90,8 @@ def enhance(
     more = ("--format", format) if format else ()
     if computed is None:
         log_steps(data)
-    if (displaced := data.is_displaced()) or computed is None:  # `restore` has given the other hints
+    displaced = data.is_displaced()
+    if displaced or computed is None:  # `restore` has given the other hints
         log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), displaced)
     if dry_run:
         return _rehearse(data, outputs, overwrite)
@@ -156,7 +157,8 @@ def _outputs(
 
 def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> Plan:
     """Convert the data into the work folder, and plan their restoration, or the rest of it."""
-    volume, path = work / "input.ome.zarr", work / "plan.json"
+    volume = work / "input.ome.zarr"
+    path = work / "plan.json"
     data.acquire(volume)
     decision = data.decision
     temporary = outputs["restored"][1] is not VolumeFormat.ome_zarr
@@ -241,7 +243,9 @@ def _forget_unit(image: Path) -> None:
 
 def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     """Return the restored volume with all that its source states; unknown sizes are omitted."""
-    source, reading, (spacing_known, pixel_known) = data.raw, data.settings.reading, data.known
+    source = data.raw
+    reading = data.settings.reading
+    (spacing_known, pixel_known) = data.known
     z, y, x = restored_voxel_size(plan)
     facts = facts_of(source, reading)
     crop = reading.crop

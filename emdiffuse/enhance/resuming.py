@@ -78,7 +78,8 @@ class ResolvedSettings(Record):
 
 def _request(settings: Enhancement) -> dict[str, JsonValue]:
     """Return every setting that differs from its default, so that a new one cannot be forgotten."""
-    default, request = Enhancement(Path()), dict[str, JsonValue]()
+    default = Enhancement(Path())
+    request = dict[str, JsonValue]()
     for key in (field.name for field in fields(settings) if field.name not in NOT_REQUESTED):
         value = getattr(settings, key)
         if value != getattr(default, key):
@@ -116,7 +117,8 @@ def resumed_request(data: OpenedInput, output: Path) -> Enhancement | None:
 def _request_of_plan(request: Enhancement, data: OpenedInput, plan: Plan, output: Path) -> Enhancement:
     """Return the request for which an earlier version made a plan."""
     model = model_with_hash(request.model, plan.restored_by.inputs[1].hash, output)
-    request, volume = replace(request, model=model), open_volume(plan.folder / "input.ome.zarr")
+    request = replace(request, model=model)
+    volume = open_volume(plan.folder / "input.ome.zarr")
     for defaults in earlier_defaults(request.tiling):
         earlier = replace(request, default_switches=defaults.switches, tiling=defaults.tiling)
         decision = decide(earlier, data.survey)
@@ -134,13 +136,15 @@ def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhanceme
         return record.continued(settings, file.parent, OTHER_FOLDER)
 
     def defaults_with(model: Path) -> Defaults | None:
-        candidates, link = earlier_defaults(settings.tiling), model_link(model)
+        candidates = earlier_defaults(settings.tiling)
+        link = model_link(model)
         return next((each for each in candidates if watch_hash(settings, each, link) == recorded), None)
 
     model = continued_model(
         settings.model, lambda version: bool(defaults_with(version)), file.parent, OTHER_FOLDER
     )
-    if (defaults := defaults_with(model)) is None:
+    defaults = defaults_with(model)
+    if defaults is None:
         return None
     reading = settings.reading
     if not defaults.looks_for_odd_slices:

@@ -115,7 +115,8 @@ def _claim_folder(out: Path, settings: Enhancement) -> Iterator[Enhancement]:
             raise StoreError(
                 f"{out}: contains results of another model or other settings; choose another folder"
             )
-        if (record := ResolvedSettings.of(settings, resolved).canonical()) != recorded:
+        record = ResolvedSettings.of(settings, resolved).canonical()
+        if record != recorded:
             file.truncate(0)
             file.write(f"{record}\n{latest('watch')}\n")
             file.flush()

@@ -91,7 +91,8 @@ def interpolate(
 def weights_of(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray[np.float64]]:
     """Return the first real slice used, and the weights (output slices, real slices)."""
     mixtures = [_mixture(grid, z, kind) for z in z_range]
-    first, last = min(real[0] for real, _ in mixtures), max(real[-1] for real, _ in mixtures)
+    first = min(real[0] for real, _ in mixtures)
+    last = max(real[-1] for real, _ in mixtures)
     weights = np.zeros((len(z_range), last + 1 - first))
     for row, (real, shares) in zip(weights, mixtures, strict=True):
         np.add.at(row, np.subtract(real, first), shares)  # at the ends, a slice occurs several times

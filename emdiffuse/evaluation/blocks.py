@@ -195,7 +195,11 @@ class BlockLayout:
     def blocks(self) -> Iterator[EvaluationBlock]:
         """Yield the measured blocks."""
         for index, position in enumerate(self.chosen):
-            box, counted, windows, core, entries = [], [], [], [], []
+            box = []
+            counted = []
+            windows = []
+            core = []
+            entries = []
             for axis, (begin, end) in enumerate(self._extents(position)):
                 length = self.shape[axis]
                 start = max(begin - MARGIN, 0)

@@ -94,7 +94,8 @@ def grid_of(source: Volume, task: str) -> Grid:
 
 def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = True) -> EvaluationData:
     """Open a registered input and its ground truth, which must cover the same field and depth."""
-    source, target = open_volume(dataset), open_volume(truth)
+    source = open_volume(dataset)
+    target = open_volume(truth)
     grid = grid_of(source, task)
     scale = max(target.array.shape[2] // source.array.shape[2], 2) if TASKS[task].scale > 1 else 1
     sides = tuple(n * scale for n in source.array.shape[1:])

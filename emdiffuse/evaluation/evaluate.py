@@ -101,7 +101,8 @@ def _read_baselines(path: Path, link: Link) -> Baselines | None:
     """Read a file of `measure_baselines`; return None if an earlier version wrote it without smoothing."""
     try:
         content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
-        made, scores = Link.model_validate(content["made"]), _converted(content["planes"], scores_from_json)
+        made = Link.model_validate(content["made"])
+        scores = _converted(content["planes"], scores_from_json)
         baselines = (scores, Smoothing(**content["smoothing"])) if "smoothing" in content else None
     except StoreError:
         raise
@@ -176,7 +177,8 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
     """Measure a restoration, and return its table beside the baselines, with what a reader needs to know."""
     baselines, smoothing = classical
     scores = baselines | measure(comparison, {"restored": partial(read, comparison.restored)}, lpips)
-    layout, trust = BlockLayout(comparison.grid, comparison.shape), assess(comparison)
+    layout = BlockLayout(comparison.grid, comparison.shape)
+    trust = assess(comparison)
     return {
         "estimator": comparison.restored.restoration.estimator or "not stated",
         "absent": absent_baselines(comparison.task),
@@ -204,7 +206,8 @@ def _parts(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLay
         return {"psnr": scores_to_json(planes), "groups": layout.groups["xy"].tolist()}
     rows, columns = _tiles(height), _tiles(width)
     boxes = list(product([slice(z, z + 1) for z in range(count)], rows, columns))
-    restored, truth = comparison.restored, comparison.truth
+    restored = comparison.restored
+    truth = comparison.truth
     scores = [psnr(read(restored, box), read(truth, box), comparison.data_range) for box in boxes]
     return {"psnr": scores_to_json(np.array(scores)), "groups": list(range(len(boxes)))}
 

@@ -110,7 +110,8 @@ def _descend(error: Callable[[Smoothing], float], best: Smoothing, widths: Seque
                 {width: sigma} for sigma in SIGMAS[max(index - 2, 0) : index + 3]
             ]
             candidates += [replace(best, **change) for change in changes]
-        if (winner := min(candidates, key=error)) == best:
+        winner = min(candidates, key=error)
+        if winner == best:
             return best
         best = winner
 

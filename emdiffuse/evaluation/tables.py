@@ -50,7 +50,8 @@ def summary(values: Vector, groups: NDArray[np.int64]) -> Summary:
     if finite.any():
         result["mean"] = float(values[finite].mean())
         _, members = np.unique(groups[finite], return_inverse=True)
-        sums, counts = np.bincount(members, values[finite]), np.bincount(members)
+        sums = np.bincount(members, values[finite])
+        counts = np.bincount(members)
         if len(counts) > 1:
             result["low"], result["high"] = mean_interval(sums, counts)
     if np.isinf(values).any():

@@ -97,7 +97,8 @@ def sample_voxels(comparison: Comparison) -> Sample:
     """Read voxels, evenly thinned if there are many."""
     boxes = list(units_of(comparison, BLOCK, UNITS))
     total = sum(int(np.prod([part.stop - part.start for part in box])) for box in boxes)
-    step, boxes_per_group = ceil(total / VOXELS), ceil(len(boxes) / GROUPS)
+    step = ceil(total / VOXELS)
+    boxes_per_group = ceil(len(boxes) / GROUPS)
     parts = []
     for number, box in enumerate(progress(boxes, len(boxes), "assess", "unit")):
         truth = read(comparison.truth, box)
@@ -121,7 +122,8 @@ def diagram(sample: Sample, calibration: CalibrationFacts | None) -> list[dict[s
     for alpha in LEVELS:
         gaussian = sample.covered(NormalDist().inv_cdf(1 - alpha / 2))
         row = {"nominal": 1 - alpha, "gaussian": float(gaussian.mean())}
-        if (scale := scales.get(alpha)) is not None:
+        scale = scales.get(alpha)
+        if scale is not None:
             row["calibrated"] = float(sample.covered(scale).mean())
         rows.append(row)
     return rows

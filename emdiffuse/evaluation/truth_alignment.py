@@ -74,7 +74,8 @@ def _read_window(array: Array, window: Window, shifts: NDArray[np.float64] | Non
         return array[(box[0], *region)]
     outer = expand(region, ceil(np.abs(shifts[box[0]]).max()) + KERNEL_RADIUS, array.shape[1:])
     corner = np.array([side.start for side in relative_to(region, outer)])
-    positions, planes = identity(shape_of(region)), zip(depth, array[(box[0], *outer)], strict=True)
+    positions = identity(shape_of(region))
+    planes = zip(depth, array[(box[0], *outer)], strict=True)
     moved = [resample(plane, _moved(positions, corner + shifts[z])) for z, plane in planes]
     return cast_to(np.stack(moved), array.dtype)
 
@@ -179,7 +180,8 @@ def _is_better(image: Image, truth: Image, positions: Map) -> bool:
 
 def _shift(image: Image, truth: Image) -> NDArray[np.float64]:
     """Return the shift of a truth to a tenth of a pixel, or zero if it is negligible or uncertain."""
-    shift, positions = shift_of(image, truth), identity(image.shape)
+    shift = shift_of(image, truth)
+    positions = identity(image.shape)
     if (np.abs(shift) > np.array(image.shape) / 2).any():
         return np.zeros(2)
     common = tuple(
@@ -226,7 +228,8 @@ def _offset_along_z(images: _Images, sample: list[int]) -> str:
         errors = {offset: _unexplained(image, images.truth(z, offset)) for offset in Z_OFFSETS}
         best = min(errors, key=errors.__getitem__)
         offsets.append(best if errors[best] < min(EVIDENCE * errors[0], 1 - SAME_FIELD**2) else 0)
-    if not (offset := int(np.median(offsets))):
+    offset = int(np.median(offsets))
+    if not offset:
         return ""
     return (
         f"The ground truth is displaced along z by about {offset:+d} of its slices, so all scores are too "

@@ -42,7 +42,8 @@ class Gain:
         from scipy.stats import t
 
         values = np.asarray(gains, float)
-        mean, count = float(values.mean()), len(values)
+        mean = float(values.mean())
+        count = len(values)
         if count < 2:
             return cls(measure, rival, mean)
         reach = float(t.ppf(0.975, count - 1) * values.std(ddof=1) / np.sqrt(count))

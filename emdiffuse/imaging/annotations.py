@@ -98,7 +98,8 @@ def find_annotations(plane: NDArray[Any], far_padding: bool = False) -> Mask | N
 def _nearly_flat(plane: NDArray[Any], span: float) -> Mask:
     """Return the mask of pixels in runs that differ by no more than the artefacts of a JPEG."""
     tolerance = JPEG_TOLERANCE * span
-    values, flat = plane.astype(np.float32), np.zeros(plane.shape, np.bool_)
+    values = plane.astype(np.float32)
+    flat = np.zeros(plane.shape, np.bool_)
     for height, width in ((RUN, 1), (1, RUN)):
         line = np.ones((height, width))
         # the window of a pixel begins at it, and is within the image
@@ -116,7 +117,8 @@ def _boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bool_]]:
     if not flat.any():
         return
     for box, mask in components(close(flat, RUN // 2), 2 * RUN):  # text on a flat ground has runs around it
-        if (frame := _frame(mask, box, flat.shape)) is not None:
+        frame = _frame(mask, box, flat.shape)
+        if frame is not None:
             yield box, frame
         elif mask.mean() >= MIN_SOLIDITY:
             # without flat parts of the image that adjoin it
@@ -302,5 +304,6 @@ def _line_box(inked: Mask, glyph: Glyph) -> Box:
     occupied = np.flatnonzero(inked[rows].any(0))
     words = np.split(occupied, np.flatnonzero(np.diff(occupied) > 2 * glyph.height) + 1)
     word = next(word for word in words if word[-1] >= glyph.box[1].start)
-    first, last = min(columns.start, word[0] - MARGIN), max(columns.stop, word[-1] + 1 + MARGIN)
+    first = min(columns.start, word[0] - MARGIN)
+    last = max(columns.stop, word[-1] + 1 + MARGIN)
     return rows, slice(max(int(first), 0), min(int(last), inked.shape[1]))

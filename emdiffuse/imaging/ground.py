@@ -42,7 +42,8 @@ def with_noisy_ground(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple[ND
         return None
     # the second scale shows correlated noise, but in clean images it shows the tissue
     sigma = min(two_scale_haar_noise(tissue), 2 * float(haar_noise(tissue)))
-    dark, bright = float(extremes[0]) + TOLERANCE * sigma, float(extremes[1]) - TOLERANCE * sigma
+    dark = float(extremes[0]) + TOLERANCE * sigma
+    bright = float(extremes[1]) - TOLERANCE * sigma
     ground = (_in_squares(plane <= dark) | _in_squares(plane >= bright)) & clipped & ~ignored
     if not ground.any():
         return None

@@ -39,7 +39,8 @@ class Match(NamedTuple):
 def match_field(coarse: NDArray[Any], fine: NDArray[Any], expected: float) -> Match | None:
     """Return how two images (y, x) match, or None; the `expected` ratio and whole ones are preferred."""
     binning = max(min(coarse.shape) // SIDE, 1)
-    searched, fine = _band_pass(resized(coarse, 1 / binning)), resized(fine, 1 / binning)
+    searched = _band_pass(resized(coarse, 1 / binning))
+    fine = resized(fine, 1 / binning)
 
     def at(ratio: float) -> Match:
         sides = (MIDDLE * np.minimum(np.divide(fine.shape, ratio), searched.shape)).astype(int)

@@ -47,7 +47,10 @@ class Annotations:
         ground: bool = False,
         far_padding: bool = False,
     ) -> None:
-        self.array, self.valid, self.name, self.ground = array, valid, name, ground
+        self.array = array
+        self.valid = valid
+        self.name = name
+        self.ground = ground
         self.far_padding = far_padding
         self._patches: Memo[list[Patch]] = Memo(CACHED_SLICES)
         self._plain: set[int] = set()  # slices without annotations, which are never searched again

@@ -54,7 +54,8 @@ def haar_noise(images: NDArray[Any]) -> NDArray[np.float64]:
 
 def haar_noise_ratio(images: NDArray[Any]) -> NDArray[np.float64]:
     """Return the noise of images (N, y, x) relative to their contrast, without the blank ones."""
-    noise, contrast = haar_noise(images), images.std((1, 2), dtype=np.float64)
+    noise = haar_noise(images)
+    contrast = images.std((1, 2), dtype=np.float64)
     return noise[contrast > 0] / contrast[contrast > 0]
 
 

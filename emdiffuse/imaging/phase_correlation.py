@@ -69,7 +69,8 @@ def peaks(surfaces: NDArray[np.floating[Any]]) -> tuple[NDArray[np.float64], NDA
     """
     count, *sides = surfaces.shape
     indices = np.stack(np.unravel_index(surfaces.reshape(count, -1).argmax(1), sides), -1)
-    batch, positions = np.arange(count), indices.astype(np.float64)
+    batch = np.arange(count)
+    positions = indices.astype(np.float64)
     heights = surfaces[batch, *indices.T].astype(np.float64)
     for axis, step in enumerate(np.eye(2, dtype=int)):
         below, above = (surfaces[batch, *((indices + sign * step) % sides).T] for sign in (-1, 1))

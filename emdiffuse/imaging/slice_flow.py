@@ -46,7 +46,8 @@ def slice_flow(first: NDArray[np.float32], second: NDArray[np.float32]) -> NDArr
     """
     if min(first.shape) < 16:
         return np.zeros((*first.shape, 2), np.float32)
-    low, high = float(min(first.min(), second.min())), float(max(first.max(), second.max()))
+    low = float(min(first.min(), second.min()))
+    high = float(max(first.max(), second.max()))
     scale = 255 / (high - low) if high > low else 0.0
     gray = [np.rint((plane - low) * scale).astype(np.uint8) for plane in (first, second)]
     method = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)

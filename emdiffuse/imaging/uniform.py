@@ -15,7 +15,8 @@ def uniform_value(values: NDArray[Any]) -> Any:
     """
     distinct = values[tuple(slice(None) if stride else slice(1) for stride in values.strides)]
     bits = distinct.view(f"u{values.itemsize}")
-    first, diagonal = bits.flat[0], bits.flat[:: bits.size // 61 + 1]
+    first = bits.flat[0]
+    diagonal = bits.flat[:: bits.size // 61 + 1]
     return values.flat[0] if (diagonal == first).all() and bits.min() == bits.max() else None
 
 

@@ -76,7 +76,8 @@ def warp(image: NDArray[np.floating], positions: Map, cubic: bool = True) -> Ima
     shape = positions.shape[1:]
     if max(*image.shape, *shape) <= MAX_REMAP_SIDE:
         return resample(image, positions, cv2.INTER_CUBIC if cubic else cv2.INTER_LINEAR)
-    warped, ends = np.empty(shape, np.float32), np.array(image.shape, np.float32)
+    warped = np.empty(shape, np.float32)
+    ends = np.array(image.shape, np.float32)
     for _, box in cells_in(tuple(slice(0, n) for n in shape), (TILE, TILE), shape):
         clipped = np.clip(positions[:, *box], -TAPS, ends[:, None, None] + TAPS)  # the edge is repeated there
         first = np.clip(np.floor(clipped.min((1, 2))) - TAPS, 0, ends - 1).astype(int)

@@ -27,7 +27,8 @@ def kept_model(model: Path) -> Path:
 
 def keep_model(model: Path) -> None:
     """Copy a finished model of the workflow, unless its copy is up to date."""
-    original, copy = model / DESCRIPTION_FILE, kept_model(model) / DESCRIPTION_FILE
+    original = model / DESCRIPTION_FILE
+    copy = kept_model(model) / DESCRIPTION_FILE
     if model.name == "best" and not (copy.exists() and original.samefile(copy)):
         link_files(model, copy.parent)
 

@@ -138,7 +138,8 @@ def _scores_without_truth(description: Description, best: dict[str, float]) -> l
     """Return the caption and the table of the error against noisy pixels, the only available reference."""
     noisy, baseline = "the second scan", "the first"
     if description.learned_from == "hidden pixels":
-        noisy, baseline = "hidden noisy pixels", "the pixels around them"
+        noisy = "hidden noisy pixels"
+        baseline = "the pixels around them"
     return [
         "There were no clean images to compare with. On held-out patches of its datasets, squared error "
         f"against {noisy}, which includes the noise variance (intensities in [-1, 1]):",

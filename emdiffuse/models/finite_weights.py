@@ -32,7 +32,8 @@ def require_finite_weights(path: Path, buffers: bool = False) -> None:
         header = json.loads(file.read(length))
         header.pop("__metadata__", None)
         for name, entry in header.items():
-            dtype, (begin, end) = entry["dtype"], entry["data_offsets"]
+            dtype = entry["dtype"]
+            (begin, end) = entry["data_offsets"]
             if dtype in EXPONENTS:
                 integer, exponent = EXPONENTS[dtype]
                 file.seek(8 + length + begin)

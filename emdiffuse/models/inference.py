@@ -65,12 +65,15 @@ class RestorationModel:
     @torch.inference_mode(False)  # a denoiser is loaded in the middle of a restoration
     def load(cls, directory: Path, device: str = "cpu", precision: str = "auto") -> RestorationModel:
         """Open a model written by training or `import-weights`."""
-        description, target = read_description(directory), torch.device(device)
+        description = read_description(directory)
+        target = torch.device(device)
         with exclusive(target), device_errors("choose another GPU"):
-            network, memory = load_network(directory, device), total_memory(target)
+            network = load_network(directory, device)
+            memory = total_memory(target)
         if description.student and not _has_student(Path(directory)):
             description = description.but(student=False)
-        process, uncertainty = process_of(description), getattr(network, "uncertainty", None)
+        process = process_of(description)
+        uncertainty = getattr(network, "uncertainty", None)
         return cls(network, process, description, target, directory, precision, memory, uncertainty)
 
     def compiled(self, mode: str) -> RestorationModel:

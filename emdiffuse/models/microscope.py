@@ -91,7 +91,8 @@ def disturbed_gaps(
 def coarse_grain(condition: Tensor, draws: Draws) -> Tensor:
     """Return the slices (N, 4, H, W) around gaps, some with grain that is one to four pixels wide."""
     chosen, level, width = draws.uniform(3, 1, 1, 1).unbind(1)
-    sigma, level = (1 + 3 * width) / 2.355, TISSUE_CONTRAST * 0.1 * 7**level
+    sigma = (1 + 3 * width) / 2.355
+    level = TISSUE_CONTRAST * 0.1 * 7**level
     grain = _smooth_field(condition, sigma, draws, spacing=1, margin=5)
     return _with_repeats(condition + (chosen < GRAINY) * level * grain, condition)
 

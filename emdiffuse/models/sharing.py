@@ -58,7 +58,9 @@ class PosteriorMean(nn.Module):
 
     def __init__(self, network: NativeNetwork, factor: int = 1, scale: int = 1) -> None:
         super().__init__()
-        self.network, self.factor, self.scale = network, factor, scale
+        self.network = network
+        self.factor = factor
+        self.scale = scale
         self.multiple = network.stride // gcd(network.stride, scale)  # of the sides of an input
         positions = torch.arange(1, factor) / factor if factor > 1 else torch.tensor([0.5])
         self.register_buffer("positions", positions)

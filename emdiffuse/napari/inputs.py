@@ -87,7 +87,8 @@ def regrid(viewer: napari.Viewer, layer: Image, **geometry: Sequence[Any]) -> No
         if not isinstance(other, Image) and np.array_equal(other.scale, layer.scale)
     ]
     shift = np.divide(geometry.get("scale", layer.scale), layer.scale)
-    start, origin = layer.translate.copy(), geometry.get("translate", layer.translate)
+    start = layer.translate.copy()
+    origin = geometry.get("translate", layer.translate)
     for moved in (layer, *annotations):
         for name, value in (geometry | {"translate": origin + (moved.translate - start) * shift}).items():
             setattr(moved, name, value)

@@ -75,7 +75,8 @@ class _LazyCrop(LazyArray):
 
 def add_restored(viewer: napari.Viewer, layer: Image, restored: Restored) -> Image:
     """Add a live restored layer, above hidden layers for the removed part and the uncertainty."""
-    plan, source = restored.volume.plan, restored.volume.source.header
+    plan = restored.volume.plan
+    source = restored.volume.source.header
     if not plan.images:  # the options of `view` may give another spacing
         spacing = source.voxel_size[0] / source.voxel_size[1]
         if not np.isclose(spacing, spacing_of(layer)):

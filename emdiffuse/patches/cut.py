@@ -77,11 +77,13 @@ def cut_patches(
     DataError
         If a dataset does not suit the task, or is too small for a training and a validation patch.
     """
-    stores, out = list(map(local_path, stores)), local_path(out)
+    stores = list(map(local_path, stores))
+    out = local_path(out)
     masks = [(tissue_masks or {}).get(name) for name in model.datasets]
     datasets = zip(stores, validated(model), masks, strict=True)
     sources = [_source(path, model, held_out, mask) for path, held_out, mask in datasets]
-    noisy, zoom = _self_supervision(sources), _zoom(sources)
+    noisy = _self_supervision(sources)
+    zoom = _zoom(sources)
     provenance = patches_link(model, [source.made for source in sources])
     training_files = _training_files(sources, noisy)
     if reuse(
@@ -319,12 +321,15 @@ class PatchStore:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.facts = parse_facts(PatchFacts, read_facts(path), path)
-        self.condition, self.target = Array(path / "condition"), Array(path / "target")
-        self.origins, self.positions = Array(path / "origin")[:, :], Array(path / "positions")[:, :]
+        self.condition = Array(path / "condition")
+        self.target = Array(path / "target")
+        self.origins = Array(path / "origin")[:, :]
+        self.positions = Array(path / "positions")[:, :]
         split, factor, permille = (
             self.origins[:, ORIGIN_COLUMNS.index(name)] for name in ("split", "factor", "permille")
         )
-        self.factor, self.thickness = factor.astype(np.float32), (permille / 1000).astype(np.float32)
+        self.factor = factor.astype(np.float32)
+        self.thickness = (permille / 1000).astype(np.float32)
         self.training = np.flatnonzero(split == TRAINING)
         self.validation = np.flatnonzero(split == VALIDATION)
 

@@ -150,7 +150,8 @@ def _write_box(volume: Volume, box: Box, group: Path) -> None:
 
 def _write_pair(source: PairSource, field: int, box: Box, group: Path) -> None:
     """Write a box of the input of a field, and its target."""
-    scan, clean = source.image(field, "moving"), source.image(field, "fixed")
+    scan = source.image(field, "moving")
+    clean = source.image(field, "fixed")
     fine = (box[0], *(slice(side.start * source.scale, side.stop * source.scale) for side in box[1:]))
     contrast, brightness = source.fields[field].likeness or (1.0, 0.0)
     truth = contrast * clean.array[fine].astype(np.float32) + brightness

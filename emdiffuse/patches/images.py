@@ -83,7 +83,9 @@ class Grid(NamedTuple):
         """Return the position with this number, counted row by row."""
         place, direction = divmod(number, len(self.directions))
         row, column = divmod(place, len(self.columns))
-        y, x, end = self.rows[row], self.columns[column], self.directions[direction]
+        y = self.rows[row]
+        x = self.columns[column]
+        end = self.directions[direction]
         return Origin(dataset, self.field, 0, y, x, 1, self.split, end=end)
 
 
@@ -102,7 +104,8 @@ class FieldSource(PatchSource):
 
     def origins(self, number: int) -> Iterator[Origin]:
         """Yield the positions of all patches, or a random sample of them if the dataset is large."""
-        grids, random = list(self._grids()), np.random.default_rng([0, number])
+        grids = list(self._grids())
+        random = np.random.default_rng([0, number])
         totals = {split: sum(g.size for g in grids if g.split == split) for split in (TRAINING, VALIDATION)}
         share = max(MAX_POSITIONS, 2 * self.model.patches.limit) / max(sum(totals.values()), 1)
         for grid in grids:
@@ -219,7 +222,8 @@ class PairSource(FieldSource):
         """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
         condition_name, target_name = ("fixed", "moving") if origin.end else ("moving", "fixed")
         scaling = self.image(origin.axis, condition_name).intensity.at([0])
-        size, context = self.model.patches.size, self.model.patches.context
+        size = self.model.patches.size
+        context = self.model.patches.context
         fields = context_slices(origin.axis, self.count) if context else (origin.axis,)
         parts = []
         for field in fields:

@@ -80,7 +80,9 @@ class PatchSource(ABC):
     validation_only = False
 
     def __init__(self, path: Path, model: Model, validated: bool = True) -> None:
-        self.path, self.model, self.validated = path, model, validated
+        self.path = path
+        self.model = model
+        self.validated = validated
 
     @abstractmethod
     def origins(self, number: int) -> Iterator[Origin]:

@@ -91,7 +91,8 @@ def apply_reading(source: Source, reading: Reading) -> Source:
 
         attach_damage_mask(source, reading.damage_mask)
     source.require_chunks(reading.missing_chunks == "fill")
-    source.auto_correct, source.particles = reading.auto_correct, reading.particles
+    source.auto_correct = reading.auto_correct
+    source.particles = reading.particles
     source.odd_slices = reading.odd_slices if reading.auto_correct else "keep"
     source.evenly_spaced = not reading.positions
     if reading.without:

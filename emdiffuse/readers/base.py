@@ -125,7 +125,10 @@ class Source(ABC):
         self.upright = True
         self.channel_count = 1
         self.corrected: dict[str, int] = {}
-        self.auto_correct, self.odd_slices, self.particles, self.repair = True, "auto", "keep", False
+        self.auto_correct = True
+        self.odd_slices = "auto"
+        self.particles = "keep"
+        self.repair = False
         self.damage: Source | None = None
         self.evenly_spaced = True
         self.shown: PixelTransform | None = None

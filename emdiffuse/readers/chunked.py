@@ -93,9 +93,13 @@ class StoredArray(KeyedArray):
         key: Key | None = None,
         sharded: bool = False,
     ) -> None:
-        self._path, self._spec, self._view, self._sharded = path, spec, view, sharded
+        self._path = path
+        self._spec = spec
+        self._view = view
+        self._sharded = sharded
         self._store = store = self._open(fill=False)
-        self.shape, self.dtype = store.shape, store.dtype.numpy_dtype
+        self.shape = store.shape
+        self.dtype = store.dtype.numpy_dtype
         layout: Any = store.chunk_layout
         self.block: Sequence[int] = layout.read_chunk.shape or ()
         if prod(self.block) * self.dtype.itemsize >= LARGEST_CHUNK:
@@ -137,7 +141,8 @@ class StoredArray(KeyedArray):
                 yield from boxes_of(tuple(box), self.chunks)
                 return
         axis = next(axis for axis, count in enumerate(counts) if count > 1)
-        side, step = box[axis], self.chunks[axis]
+        side = box[axis]
+        step = self.chunks[axis]
         middle = side.start + max((side.stop - side.start) // step // 2, 1) * step
         for half in (slice(side.start, middle), slice(middle, side.stop)):
             yield from self._find_missing([*box[:axis], half, *box[axis + 1 :]])
@@ -207,7 +212,8 @@ class RepackedArray(StoredArray):
         chunks = {}
         for _, keys in self._keys(index):
             for key in keys:
-                if (content := read_file(self._path, key)) is not None:
+                content = read_file(self._path, key)
+                if content is not None:
                     with read_errors(f"{self._path}/{key}", "chunk"):
                         chunks[keys[0]] = self._unpack(key, content)
                     break
@@ -227,7 +233,10 @@ class RedirectableArray:
             self._array = array = direct()
         except RedirectError:
             self._array = array = fallback()
-        self.shape, self.dtype, self.block, self.chunks = array.shape, array.dtype, array.block, array.chunks
+        self.shape = array.shape
+        self.dtype = array.dtype
+        self.block = array.block
+        self.chunks = array.chunks
         self.fill = False
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:

@@ -180,7 +180,8 @@ class Planes:
         self._loops = len(loops)
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
-        loops, part = index[: self._loops], index[self._loops :]
+        loops = index[: self._loops]
+        part = index[self._loops :]
         ranges = [range(n, n + 1) if isinstance(n, int) else range(n.start, n.stop) for n in loops]
         planes = np.stack([self._read(numbers, part) for numbers in itertools.product(*ranges)])
         lengths = [len(side) for side, n in zip(ranges, loops, strict=True) if isinstance(n, slice)]

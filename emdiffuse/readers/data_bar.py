@@ -61,8 +61,10 @@ def detect_data_bar(plane: NDArray[Any]) -> int:
         return 0
     upwards = plane[: height - rows][:-5:-1]  # a bar may begin with a line of one grey, apart from its ends
     rows += sum(1 for _ in takewhile(lambda row: _histogram(row)[1][0] >= LINE, upwards))
-    image, bar = plane[: height - rows], plane[height - rows :]
-    tones, above = _histogram(bar)[1], _histogram(image[-max_rows:])[1]
+    image = plane[: height - rows]
+    bar = plane[height - rows :]
+    tones = _histogram(bar)[1]
+    above = _histogram(image[-max_rows:])[1]
     span = float(plane.max()) - float(plane.min()) or 1.0
     contrast = np.abs(bar.astype(np.float64) - background) / span
     has_text = sum(tones[:2]) >= TWO_TONES and _is_drawn(contrast)

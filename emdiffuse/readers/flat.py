@@ -47,7 +47,11 @@ class MappedArray:
         self.needed = offset + prod(self.shape) * stored.itemsize
         self.available = file.stat().st_size if isinstance(file, Path) else file.seek(0, 2)
         self._slab = prod(self.shape[1:]) * stored.itemsize
-        self._file, self._stored, self._offset, self._order, self._view = file, stored, offset, order, view
+        self._file = file
+        self._stored = stored
+        self._offset = offset
+        self._order = order
+        self._view = view
 
     @property
     def complete_slices(self) -> int:

@@ -110,7 +110,8 @@ def _by_shape(first: Stage, volume: Placement) -> Mapping | None:
         pairs = zip(stage.steps, first.steps, strict=False)
         return len(list(takewhile(lambda pair: pair[0] == pair[1], pairs)))
 
-    if not (matches := [stage for stage in _stages(volume) if _is_same_grid(first.grid, stage)]):
+    matches = [stage for stage in _stages(volume) if _is_same_grid(first.grid, stage)]
+    if not matches:
         return None
     stage = max(matches, key=shared)
     common = shared(stage)
@@ -207,7 +208,8 @@ def _by_position(layer: VoxelGrid, grid: VoxelGrid, axis: int) -> Along | None:
     old, new = layer.voxel_size[axis], grid.voxel_size[axis]
     if not (old and new):
         return None
-    start, scale = (grid.origin[axis] - layer.origin[axis]) / old, new / old
+    start = (grid.origin[axis] - layer.origin[axis]) / old
+    scale = new / old
     if isclose(scale, 1, rel_tol=1e-6) and isclose(start % 1, 0.5, abs_tol=1e-3):  # one states a corner
         start = floor(grid.origin[axis] / new + 1e-3) - floor(layer.origin[axis] / old + 1e-3)
     if axis == 1 and not (layer.upright or grid.upright):

@@ -32,12 +32,16 @@ class SquarePixels(Source):
         side = min(y, x)
         self._axis = axis = 1 if y > x else 2
         self._step = step = side / max(y, x)  # output pixel, in pixels of the source
-        shape, block, corner = list(source.shape), list(source.block), list(source.translation_at(voxel_size))
+        shape = list(source.shape)
+        block = list(source.block)
+        corner = list(source.translation_at(voxel_size))
         shape[axis] = max(1, round(shape[axis] / step))
         block[axis] = ceil(block[axis] / step)
         corner[axis] += (side - max(y, x)) / 2  # of the centre of the first pixel
-        self.shape, self.block = (shape[0], shape[1], shape[2]), (block[0], block[1], block[2])
-        self.start, self.voxel_size = (corner[0], corner[1], corner[2]), (z, side, side)
+        self.shape = (shape[0], shape[1], shape[2])
+        self.block = (block[0], block[1], block[2])
+        self.start = (corner[0], corner[1], corner[2])
+        self.voxel_size = (z, side, side)
         self.bar = ceil(source.bar / step) if axis == 1 else source.bar
         self._rows = self.shape[1]
         resampling = Step.resampling(shape, (1, step, 1) if axis == 1 else (1, 1, step))

@@ -55,12 +55,17 @@ class Stack(Source):
             size_of(axes),
             labels=location.labels,
         )
-        self._array, self._format_name, self._layout = array, format_name, layout
+        self._array = array
+        self._format_name = format_name
+        self._layout = layout
         self.start = position_of(axes)
         self.declared_labels = image.labels
-        self.frames, self.channel_count = layout.frames, layout.channel_count
+        self.frames = layout.frames
+        self.channel_count = layout.channel_count
         self.interval = seconds_of(axes[0]) if layout.frames else None
-        self.upright, self.bar, self.shown = image.upright, level.bar, level.shown
+        self.upright = image.upright
+        self.bar = level.bar
+        self.shown = level.shown
         if image.metadata is not None:
             self.identify = json.dumps(image.metadata, sort_keys=True).encode
         channel = layout.fixed.get(layout.letters.find("c"), 0)

@@ -72,9 +72,13 @@ class NumberedSlices(Source):
             labels=first.labels,
         )
         self.separate = True
-        self.bar, self.upright, self.display_range = first.bar, first.upright, first.display_range
-        self.channel, self.channel_count = first.channel, first.channel_count
-        self.frames, self.interval = first.frames, first.interval
+        self.bar = first.bar
+        self.upright = first.upright
+        self.display_range = first.display_range
+        self.channel = first.channel
+        self.channel_count = first.channel_count
+        self.frames = first.frames
+        self.interval = first.interval
         self._reading = reading
         self._file_of = [  # or of the nearest slice
             present.get(z) or present[min(present, key=lambda other: abs(other - z))]

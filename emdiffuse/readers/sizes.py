@@ -72,7 +72,8 @@ def position_of(axes: Sequence[Axis]) -> tuple[float, float, float]:
 
 def seconds_of(axis: Axis) -> float | None:
     """Return the seconds between two time points, or None if unknown."""
-    step, unit = _number(axis.step), SECONDS.get(str(axis.unit).strip().lower().removesuffix("s") or "s")
+    step = _number(axis.step)
+    unit = SECONDS.get(str(axis.unit).strip().lower().removesuffix("s") or "s")
     return None if step is None or unit is None or step <= 0 else step * unit
 
 

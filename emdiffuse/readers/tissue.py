@@ -69,7 +69,8 @@ def locate_tissue(mask: Source, volume: Placement) -> Mapping:
 
 def tissue_links(given: Any) -> tuple[Link, Link]:
     """Return the provenance of a mask that just covers its volume, and that of one whose place matters."""
-    mask, checksum = open_tissue_mask(given), hashlib.sha256()
+    mask = open_tissue_mask(given)
+    checksum = hashlib.sha256()
     for _, values in _parts(mask):
         checksum.update(np.packbits(values).tobytes())
     return _links(mask, checksum.hexdigest())
@@ -87,7 +88,8 @@ def _is_placed(mapping: Mapping) -> bool:
 def read_tissue_mask(given: Any, volume: Placement) -> TissueMask:
     """Read a mask, given as a path, a URL or an array, onto the cells of a volume."""
     mask = open_tissue_mask(given)
-    mapping, cell = locate_tissue(mask, volume), _cell(volume.shape, SMALLEST_CELL)
+    mapping = locate_tissue(mask, volume)
+    cell = _cell(volume.shape, SMALLEST_CELL)
     pool = _cell(mask.shape, 1)
     pooled, checksum, has_zeros = _pooled(mask, pool)
     if not pooled.any():
@@ -200,5 +202,6 @@ def _extremes(grids: list[NDArray[np.float64]]) -> tuple[NDArray[np.float64], ND
 
 def _blocks(low: Any, high: Any, side: int, count: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
     """Return start and stop of the blocks of `side` voxels that overlap ranges of positions."""
-    start, stop = np.floor((low + 0.5 + EPSILON) / side), np.ceil((high + 0.5 - EPSILON) / side)
+    start = np.floor((low + 0.5 + EPSILON) / side)
+    stop = np.ceil((high + 0.5 - EPSILON) / side)
     return np.clip(start, 0, count).astype(np.intp), np.clip(stop, 0, count).astype(np.intp)

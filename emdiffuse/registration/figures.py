@@ -46,7 +46,8 @@ def draw_field(
     from matplotlib.figure import Figure
 
     height, width = before.shape[:2]
-    after, displacement = after[:height, :width], displacement[:, :height, :width]
+    after = after[:height, :width]
+    displacement = displacement[:, :height, :width]
     shift = np.median(displacement, axis=(1, 2))
     local = displacement - shift[:, None, None]
     longest = max(float(np.percentile(np.hypot(*local), 99)), 0.1)

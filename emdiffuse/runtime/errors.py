@@ -25,7 +25,8 @@ class SettingError(ConfigError):
 
     def __init__(self, where: str, keys: Sequence[int | str], problem: str) -> None:
         super().__init__(": ".join(filter(None, [where, ".".join(map(str, keys)), problem])))
-        self.keys, self.problem = tuple(keys), printable(problem)
+        self.keys = tuple(keys)
+        self.problem = printable(problem)
 
 
 class StoreError(EmdiffuseError):

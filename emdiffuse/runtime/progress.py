@@ -185,7 +185,11 @@ class Progress:
         note: Path | None = None,
     ) -> None:
         self.note = note
-        self.total, self.label, self.unit, self.initial, self.seconds = total, label, unit, done, seconds
+        self.total = total
+        self.label = label
+        self.unit = unit
+        self.initial = done
+        self.seconds = seconds
         self.completed, self.fractional = 0.0, False
         self.start = self.last_line = time.monotonic()
         self._lock = threading.Lock()
@@ -210,7 +214,8 @@ class Progress:
             if self.bar.enabled and elapsed >= BAR_SECONDS:
                 self.bar.show(share, status)
             if not self._finished and (finished or now - self.last_line >= LINE_SECONDS):
-                self.last_line, self._finished = now, finished
+                self.last_line = now
+                self._finished = finished
                 self._write_line(share, remaining, status, counted=not (timed or self.fractional))
         if self._follower is not None:
             self._follower(self.label, share, remaining)

@@ -114,7 +114,9 @@ class Array:
         """Divide a few wide slices into bands of rows, since a read holds the chunks of all their depth."""
         if part.ndim != 3 or part.shape[0] >= self.read_chunk[0] or not part.size:
             return [part]
-        (depth, rows, _), (_, top, _), (_, height, width) = self.read_chunk, part.origin, part.shape
+        (depth, rows, _) = self.read_chunk
+        (_, top, _) = part.origin
+        (_, height, width) = part.shape
         rows *= max(READ_BYTES // (depth * rows * width * self.dtype.itemsize), 1)
         edges = [top, *range(top // rows * rows + rows, top + height, rows), top + height]
         return [part[:, start:stop] for start, stop in itertools.pairwise(edges)] if height > rows else [part]
@@ -196,7 +198,8 @@ class Array:
 
     def _encoded(self, index: Sequence[int], values: NDArray[Any]) -> bytes:
         """Return the file of a chunk (or shard); those of blank canvas are all alike, and encoded once."""
-        if (value := uniform_value(values)) is None:
+        value = uniform_value(values)
+        if value is None:
             return self._encode(index, values)
         key = (values.shape, values.dtype, value.tobytes())
         return self._uniform_chunks.get(key, partial(self._encode, index, values))
@@ -211,7 +214,8 @@ class Array:
 
     def uniform_value(self, index: Sequence[int]) -> Any:
         """Return the value that fills a chunk (or shard), without decoding it; None if there is none."""
-        path, box = self.chunk_path(index), self.box(index)
+        path = self.chunk_path(index)
+        box = self.box(index)
         with suppress(OSError):  # reading its voxels will report this
             if path.stat().st_size * BLANK_RATIO < self._chunk_bytes:
                 first = self[tuple(slice(side.start, side.start + 1) for side in box)]
@@ -384,7 +388,8 @@ def create_array(
 
 def _codecs(itemsize: int, inner_chunk: list[int] | None) -> list[dict[str, Any]]:
     """Return Zstandard with a checksum, within shards if they have an `inner_chunk`."""
-    little_endian, checksum = _named("bytes", endian="little"), _named("crc32c")
+    little_endian = _named("bytes", endian="little")
+    checksum = _named("crc32c")
     # on noisy EM voxels, level 1 is four times as fast as level 3, and its output 0.4 % larger
     shuffle = "shuffle" if itemsize > 1 else "noshuffle"
     blosc = _named("blosc", typesize=itemsize, cname="zstd", clevel=1, shuffle=shuffle, blocksize=0)

@@ -27,7 +27,8 @@ def damage_of(path: Path, metadata: Path, box: Box, size: int) -> str | None:
     Memory for the result is allocated first, because a decoder without memory fails as on damaged data.
     """
     try:
-        content, text = path.read_bytes(), metadata.read_bytes()
+        content = path.read_bytes()
+        text = metadata.read_bytes()
         bytearray(2 * size)
     except OSError as error:
         raise AccessError(describe_failure(path, "read", error.errno or 0, str(error))) from None
@@ -36,7 +37,8 @@ def damage_of(path: Path, metadata: Path, box: Box, size: int) -> str | None:
     index = path.parts[-len(box) :]
     context = ts.Context()
     copy = ts.KvStore.open({"driver": "memory"}, context=context).result()
-    copy["zarr.json"], copy["/".join(("c", *index))] = text, content
+    copy["zarr.json"] = text
+    copy["/".join(("c", *index))] = content
     try:
         spec = {"driver": "zarr3", "kvstore": {"driver": "memory"}, "fill_missing_data_reads": False}
         ts.open(spec, context=context).result()[box].read().result()

@@ -175,7 +175,8 @@ def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) ->
     positions = positions - lowest
     last = ranges.shape[1] - 1
     steps = np.diff(ranges)
-    before, after = (2 * steps[:, :1] - steps[:, 1:2], 2 * steps[:, -1:] - steps[:, -2:-1])
+    before = 2 * steps[:, :1] - steps[:, 1:2]
+    after = 2 * steps[:, -1:] - steps[:, -2:-1]
     steps = np.concatenate([2 * before - steps[:, :1], before, steps, after, 2 * after - steps[:, -1:]], 1)
     roughness = np.abs(np.diff(steps)) + np.abs(steps[:, 1:] + steps[:, :-1]) / 2
     left, right = roughness[:, 2:], roughness[:, :-2]

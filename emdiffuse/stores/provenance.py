@@ -250,7 +250,8 @@ def read_record(path: Path) -> dict[str, Any]:
 
 def read_link(path: Path) -> Link:
     """Return how a store, model or result was made."""
-    file, record = _identifying_file(path), read_record(path)
+    file = _identifying_file(path)
+    record = read_record(path)
     if "made" not in record:
         raise StoreError(f"{file}: its provenance is not recorded; create it again", file)
     try:

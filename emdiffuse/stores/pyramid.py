@@ -145,7 +145,8 @@ def average_box(source: Any, box: Box, step: tuple[int, ...]) -> NDArray[Any]:
     values = np.empty(shape_of(box), source.dtype)
     for _, cell in cells_in(box, (*CHUNK[:2], box[2].stop), [side.stop for side in box]):
         row = intersect(cell, box)
-        finer, out = source[_finer(row, step, source.shape)], values[relative_to(row, box)]
+        finer = source[_finer(row, step, source.shape)]
+        out = values[relative_to(row, box)]
         for z in range(0, len(out), CACHED_SLICES):
             out[z : z + CACHED_SLICES] = _average(finer[z * step[0] : (z + CACHED_SLICES) * step[0]], step)
     return values

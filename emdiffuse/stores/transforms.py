@@ -213,7 +213,9 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
             f"{path}: the transforms are for {plural(len(entries), 'slice')} of {stated[0]} x {stated[1]} "
             f"pixels, but the stack has {depth} of {size[0]} x {size[1]}"
         )
-    matrices, bends, order = [], [], []
+    matrices = []
+    bends = []
+    order = []
     for z, entry in enumerate(entries):
         try:
             matrix = matrix_of(size, entry.get("shift", (0, 0)), float(entry.get("turn", 0)))

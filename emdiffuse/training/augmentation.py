@@ -174,7 +174,8 @@ def _adjust_tone(
         return condition, target
     gain, shift, inverted = (choices[:, c] for c in (Choice.GAIN, Choice.SHIFT, Choice.INVERT))
     sign = torch.where(inverted < settings.inversion, -1.0, 1.0)
-    slope, offset = sign * (1 + settings.gain * (2 * gain - 1)), settings.gain * (2 * shift - 1) / 2
+    slope = sign * (1 + settings.gain * (2 * gain - 1))
+    offset = settings.gain * (2 * shift - 1) / 2
     slope, offset = (to_device(values, condition.device)[:, None, None, None] for values in (slope, offset))
     return slope * condition + offset, slope * target + offset
 
@@ -226,7 +227,8 @@ def behind_denoiser(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws) 
     chosen, together, in_part = draws.uniform(3).T
     chosen = chosen < torch.where((slices == clean).flatten(1).all(1), CLEAN, NOISY)
     spared = (in_part < IN_PART)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
-    model, denoised = shared_model(model_folder(denoiser), str(slices.device)), slices.clone()
+    model = shared_model(model_folder(denoiser), str(slices.device))
+    denoised = slices.clone()
     for gap in chosen.nonzero().flatten().tolist():
         stack = slices[gap]
         distinct = [z for z in range(len(stack)) if not z or not stack[z].equal(stack[z - 1])]

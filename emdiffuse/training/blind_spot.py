@@ -55,7 +55,8 @@ def self_supervision_summary(patches: PatchStore, training: Training) -> dict[st
     if patches.facts.noisy is None:
         return {}
     method = "each of two scans predicts the other (Noise2Noise)"
-    if (spot := blind_spot_of(patches, training)) is not None:
+    spot = blind_spot_of(patches, training)
+    if spot is not None:
         method = _describe_blind_spot(spot, patches, training)
     result = "The model gives the mean of the possible clean images, and draws no samples"
     return {"learned": f"learned from noisy images alone: {method}. {result}"}

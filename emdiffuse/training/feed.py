@@ -100,7 +100,8 @@ def draw_batch(
     def draws(stream: int, device: torch.device | str = condition.device) -> Draws:
         return Draws(seed_of(training.seed, step, stream), training.batch, torch.from_numpy(slots), device)
 
-    spot, axis = blind_spot_of(patches, training), slice_axis(patches, model, step)
+    spot = blind_spot_of(patches, training)
+    axis = slice_axis(patches, model, step)
     if spot is not None:
         condition, target = hide(condition, target, spot, draws(MASKING).uniform)
     elif (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:

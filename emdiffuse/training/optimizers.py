@@ -108,7 +108,8 @@ class Muon(torch.optim.AdamW):
         for weight in weights:
             if not self.state[weight]:  # AdamW looks for a step in a saved state
                 self.state[weight].update(average=torch.zeros_like(weight), step=torch.zeros(()))
-        averages, gradients = [self.state[w]["average"] for w in weights], [w.grad for w in weights]
+        averages = [self.state[w]["average"] for w in weights]
+        gradients = [w.grad for w in weights]
         torch._foreach_lerp_(averages, gradients, 1 - MOMENTUM)
         updates = orthogonal(torch.stack(torch._foreach_lerp(gradients, averages, MOMENTUM)))
         longest = max(len(weights[0]), weights[0][0].numel())
@@ -131,6 +132,7 @@ def orthogonal(gradients: Tensor) -> Tensor:
         result = identity
         for a, b, c in NEWTON_SCHULZ:
             factor = torch.baddbmm(gram, gram, gram, beta=b, alpha=c).add_(identity, alpha=a)
-            result, gram = factor @ result, factor @ gram @ factor
+            result = factor @ result
+            gram = factor @ gram @ factor
         matrix = result @ matrix
     return (matrix.mT if tall else matrix).reshape(gradients.shape).to(gradients.dtype)

@@ -95,7 +95,8 @@ class Outlook(Record):
     @property
     def kept(self) -> str:
         """Return which weights were kept, and why."""
-        if (choice := self.choice) is None:
+        choice = self.choice
+        if choice is None:
             return f"kept: the state after step {self.kept_step}, the best on the held-out part"
         if not choice.data:
             return f"kept: the starting model, unchanged; {choice.objection}"
@@ -117,7 +118,8 @@ class Outlook(Record):
 
 def outlook(history: History, ended: str, choice: Choice | None = None) -> Outlook:
     """Assess a training curve; `choice` is the outcome of the comparison with a starting model."""
-    best, trend = max((entry for entry in history if entry["step"]), key=score), slope(history)
+    best = max((entry for entry in history if entry["step"]), key=score)
+    trend = slope(history)
     fields: dict[str, Any] = {"ended": ended, "kept_step": int(best["step"]), "choice": choice}
     if choice:
         fields |= {"gain": choice.gain} if choice.trained else {"gain": 0.0, "kept_step": 0}
@@ -146,7 +148,8 @@ def slope(history: History) -> tuple[float, float] | None:
     """Return the rise of the last third of the curve in dB and its standard error, or None."""
     if len(history) < MIN_VALIDATIONS:
         return None
-    steps, values = np.array([entry["step"] for entry in history]), np.array(list(map(score, history)))
+    steps = np.array([entry["step"] for entry in history])
+    values = np.array(list(map(score, history)))
     tail = np.searchsorted(steps, math.floor(steps[-1] * (1 - TAIL_FRACTION)))
     first = min(tail, len(steps) - MIN_VALIDATIONS)
     x, y = steps[first:], values[first:]
@@ -164,14 +167,17 @@ class Timing:
     """
 
     def __init__(self, training: Training, limit: int, seconds: float) -> None:
-        self.training, self.limit, self.before = training, limit, seconds
+        self.training = training
+        self.limit = limit
+        self.before = seconds
         self.first: tuple[int, float] | None = None
         self.reported = False
 
     def after(self, step: int) -> str | None:
         """Return the sentence once, when enough steps have been timed; otherwise None."""
         first, begin = self.first = self.first or (step, time.monotonic())
-        elapsed, taken = time.monotonic() - begin, step - first
+        elapsed = time.monotonic() - begin
+        taken = step - first
         if self.reported or taken < 2 or elapsed < TIMED_SECONDS:
             return None
         self.reported = True

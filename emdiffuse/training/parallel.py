@@ -107,7 +107,8 @@ class Ranks:
 def process_group(device: str) -> Iterator[Ranks]:
     """Join the process group; with "auto" or "cuda", each process uses its own GPU."""
     kind = resolve_device(device)
-    size, rank = int(os.environ.get("WORLD_SIZE", 1)), int(os.environ.get("RANK", 0))
+    size = int(os.environ.get("WORLD_SIZE", 1))
+    rank = int(os.environ.get("RANK", 0))
     if size > 1 and kind == "cuda":
         local = int(os.environ.get("LOCAL_RANK", rank))
         if local >= torch.cuda.device_count():

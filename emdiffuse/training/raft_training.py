@@ -116,7 +116,8 @@ def sample(
     if max(planes[0].shape) > MAX_REMAP_SIDE:
         top, left = (rng.integers(max(n - MAX_REMAP_SIDE, 0) + 1) for n in planes[0].shape)
         planes = [plane[top : top + MAX_REMAP_SIDE, left : left + MAX_REMAP_SIDE] for plane in planes]
-    angle, scale = rng.uniform(0, 2 * np.pi), np.exp(rng.uniform(np.log(0.5), np.log(1.2)))
+    angle = rng.uniform(0, 2 * np.pi)
+    scale = np.exp(rng.uniform(np.log(0.5), np.log(1.2)))
     rotation = scale * np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
     rotation[0] *= rng.choice([-1, 1])
     grid = np.stack(np.meshgrid(*[np.arange(size) - (size - 1) / 2] * 2, indexing="ij"))
@@ -215,7 +216,8 @@ def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> 
     seconds = 0.0
     allowed = 60 * recipe.minutes
     losses = []
-    if (saved := checkpoints.read(checkpoint, identity)) is not None:
+    saved = checkpoints.read(checkpoint, identity)
+    if saved is not None:
         for name, part in stateful.items():
             part.load_state_dict(saved[name])
         step, seconds = saved["step"], saved["seconds"]

@@ -88,7 +88,10 @@ NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
 
 def finish(run: Run, best: Path) -> None:
     """Write the chosen weights with their description, history and card, and log the assessment."""
-    model, patches, state, name = run.model, run.patches, run.state, run.rounds[-1].name
+    model = run.model
+    patches = run.patches
+    state = run.state
+    name = run.rounds[-1].name
     weights = torch.load(run.folder / "best.pt", map_location="cpu", weights_only=True)
     state.average.load_state_dict(weights)
     if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
@@ -144,7 +147,10 @@ class _Comparison:
     def __init__(
         self, start: RestorationModel, model: Model, patches: PatchStore, work: Path, step: int = 1
     ) -> None:
-        self.start, self.model, self.patches, self.work = start, model, patches, work
+        self.start = start
+        self.model = model
+        self.patches = patches
+        self.work = work
         self.published = model.network.architecture in ("unet", "unet3d")  # which are too slow for regions
         self.regions = [] if self.published else read_regions(patches.path)[::step]
         self.trials = list(trials_of(self.regions, model, work))
@@ -158,7 +164,8 @@ class _Comparison:
             filtered_scores = self._scores(filtered)
             cost = scores.gain_over(filtered_scores)
             if cost.decibels - cost.error < FILTER_COST:
-                trained, scores = filtered, filtered_scores
+                trained = filtered
+                scores = filtered_scores
         if description.scale != self.start.description.scale:
             rival, gain = self._least_gain(scores)
             return trained.description, Choice(True, *gain, self._data, rival=rival)
@@ -223,7 +230,8 @@ class _Comparison:
         """Return why weights that score well enough are not kept, if there is such a reason."""
         if self.model.training.uncertainty_share == 1:
             return "only the uncertainty was to be trained"
-        if (planes := self.patches.facts.lateral) and planes.objection:
+        planes = self.patches.facts.lateral
+        if planes and planes.objection:
             return planes.objection
         return "its samples were worse" if self._has_worse_samples(trained) else ""
 
@@ -272,7 +280,8 @@ def _description(run: Run) -> Description:
     state = run.state
     provenance = run.rounds[-1]
     native = isinstance(state.network, NativeNetwork)
-    zoom, init_from = patches.facts.zoom, model.training.init_from
+    zoom = patches.facts.zoom
+    init_from = model.training.init_from
     start = read_description(model_folder(init_from)) if init_from else None
     objective = Objective(prediction="flow" if native else "epsilon")
     return Description(

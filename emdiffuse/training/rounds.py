@@ -51,7 +51,8 @@ def warn_of_raised_steps(model: Model, finished: Path) -> None:
         before = read_description(finished).training or {}
     except ModelError:
         return
-    now, steps = model.training.model_dump(mode="json"), before.get("steps")
+    now = model.training.model_dump(mode="json")
+    steps = before.get("steps")
     changed = {key for key in now if now[key] != before.get(key)}
     if changed == {"steps"} and isinstance(steps, int) and steps < now["steps"]:
         logger.warning(

@@ -216,7 +216,10 @@ class Run:
 
     def _steps_of_round(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """Yield the steps of the current round until they are used up, or another limit is reached."""
-        state, ranks, training, limit = self.state, self.ranks, self._training, self._last_step
+        state = self.state
+        ranks = self.ranks
+        training = self._training
+        limit = self._last_step
         (first_step, first_second) = state.round_starts[-1]
         allowed = 60 * (training.minutes or math.inf)
         examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)

@@ -91,7 +91,8 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
     torch.manual_seed(training.seed)
     spot = blind_spot_of(patches, training)
     scale = patches.facts.residual_scale if spot is None else residual_scale(patches, spot)
-    if (noise := model.augmentation.scan_noise) is not None:
+    noise = model.augmentation.scan_noise
+    if noise is not None:
         scale = math.hypot(scale, 2 * math.sqrt(math.prod(noise.level)))  # what a typical example adds
     start = None
     if training.init_from:
@@ -116,7 +117,8 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
     if start and getattr(initial, "blind_spot", None) != spot:
         logger.info("the starting model sees pixels that are hidden here, so the two cannot be compared")
         start = None
-    network, average = network.to(device), average.to(device)
+    network = network.to(device)
+    average = average.to(device)
     average.load_state_dict(network.state_dict())
     average.eval().requires_grad_(False)
     optimizer = new_optimizer(network, training)
@@ -128,7 +130,8 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
 
 def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: RestorationModel) -> None:
     """Initialize a network with the weights of a model, which may have fewer blocks."""
-    initial, name = start.description.network, start.directory.name
+    initial = start.description.network
+    name = start.directory.name
     if isinstance(spec, PluginSpec) != isinstance(initial, PluginSpec):
         raise ConfigError(
             f"training.init_from: '{name}' has another architecture, so its weights do not fit; "

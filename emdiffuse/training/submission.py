@@ -90,7 +90,8 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     require("submitit", "cluster", "Training as a SLURM job")
     from submitit.core.utils import JobPaths
 
-    store, experiment = work.store.resolve(), work.experiment.resolve()
+    store = work.store.resolve()
+    experiment = work.experiment.resolve()
     work = replace(work, store=store, experiment=experiment, requeues=resources.requeues)
     slurm.require_plain_folder(work.experiment)
     if resources.cluster:  # for the commands that follow the job
@@ -180,7 +181,8 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
 
     gpus = f"{resources.gpu_model}:{resources.gpus}" if resources.gpu_model else resources.gpus
     named = slurm.names_gpus({"gres": resources.gres, "slurm_extra": resources.extra})
-    per_cpu, cpus = resources.memory_mb_per_cpu, resources.cpus
+    per_cpu = resources.memory_mb_per_cpu
+    cpus = resources.cpus
     optional: dict[str, object] = {
         **{name: getattr(resources, name) for name in SAME_NAME},
         "clusters": resources.cluster,

@@ -84,7 +84,9 @@ def train(
 
 
 def _take_steps(run: Run) -> None:
-    state, training, ranks = run.state, run.model.training, run.ranks
+    state = run.state
+    training = run.model.training
+    ranks = run.ranks
     at_once = ceil(training.batch / ranks.size / training.accumulate)
     with arithmetic(ranks.device, training.precision):  # released for `finish`, whose threads need the GPU
         for examples, fraction in run.steps():
@@ -114,9 +116,12 @@ def _within_memory(backward: Callable[[int], Tensor], at_once: int) -> tuple[Ten
 
 def _backward(run: Run, examples: tuple[Batch, Tensor], at_once: int) -> Tensor:
     """Compute the gradients of this process's part of a batch, and return its loss."""
-    state, training, ranks = run.state, run.model.training, run.ranks
+    state = run.state
+    training = run.model.training
+    ranks = run.ranks
     axis = None if isinstance(run, UncertaintyRound) else slice_axis(run.patches, run.model, state.step)
-    inputs, target = examples[0].to(ranks.device), to_device(examples[1], ranks.device)
+    inputs = examples[0].to(ranks.device)
+    target = to_device(examples[1], ranks.device)
     device = ranks.device if ranks.device.type == "cuda" else "cpu"
     rows = torch.from_numpy(ranks.part(training.batch))
     draws = Draws(seed_of(training.seed, state.step, DIFFUSION), training.batch, rows, device)

@@ -66,7 +66,8 @@ class UncertaintyRound(Run):
         run.finish(run.folder / "mean")
         mean = RestorationModel.load(run.folder / "mean", str(run.ranks.device))
         assert isinstance(mean.process, NativeProcess)
-        asked, device = run.model.training, run.ranks.device
+        asked = run.model.training
+        device = run.ranks.device
         training = asked.part(asked.uncertainty_share).but(**SETTINGS)
         training = training.but(extra_steps=(), patience=None, mean_share=NO_EXAMPLES, seed=asked.seed + 1)
         torch.manual_seed(training.seed)

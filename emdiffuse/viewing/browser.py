@@ -99,7 +99,8 @@ def show(
 
 def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     """Show a scan beside its live restoration, with a side view of a volume or the noise removed."""
-    volume, shape = restored.volume, restored.volume.plan.shape
+    volume = restored.volume
+    shape = restored.volume.plan.shape
     gap = volume.plan.grid.z.gaps // 2
     generated = volume.plan.grid.z.restored(gap)  # between two measured slices
     centre = ((generated.start + generated.stop) // 2, shape[1] // 2, shape[2] // 2)

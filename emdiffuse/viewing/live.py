@@ -130,7 +130,8 @@ class LiveView:
         """Return the nearest measured voxels; zeros for outputs that the input does not have."""
         if self.output != "restored":
             return np.zeros(shape_of(box), self.dtype)
-        plan, source = self.volume.plan, self.volume.source.header.array
+        plan = self.volume.plan
+        source = self.volume.source.header.array
         slices = np.array(list(map(plan.grid.z.nearest, range(box[0].start, box[0].stop))))
         indices = [slices, *(np.arange(side.start, side.stop) // plan.scale for side in box[1:])]
         values = source[tuple(slice(int(index[0]), int(index[-1]) + 1) for index in indices)]

@@ -125,7 +125,8 @@ def _labels_like(
     drawn_on: Path | str | None,
 ) -> OutputImage:
     """Return labels on the grid of a volume, by nearest neighbour."""
-    labels, volume = open_labels(source, reading), open_stack(like, Reading(), repair=True)
+    labels = open_labels(source, reading)
+    volume = open_stack(like, Reading(), repair=True)
     canvas = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
     mapping = mapping_to_labels(volume, labels, measured_size, canvas)
     require_overlap(mapping, labels.placement, volume.placement, labels.name)
@@ -172,7 +173,8 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
     history = f"exported from {path.name}"
     with contextlib.suppress(EmdiffuseError):
         source = open_source(str(group))
-        display, placement = display_of(source), source.placement.of_copy()
+        display = display_of(source)
+        placement = source.placement.of_copy()
     with contextlib.suppress(LookupError, TypeError):  # our own volumes describe their provenance
         history = str(image.facts["ome"]["multiscales"][0]["metadata"]["description"])
     separate = (image.facts.get("emdiffuse") or {}).get("kind") == "images"  # z spacing is a dummy

@@ -23,7 +23,8 @@ def display_of(source: Source) -> Display:
 
 def image_of_source(original: Source, path: Path, reading: Reading) -> OutputImage:
     """Return the image of an opened file, with all its metadata."""
-    source, metadata = upright(original), facts_of(original, reading)
+    source = upright(original)
+    metadata = facts_of(original, reading)
     size = source.voxel_size or (None, None, None)
     return OutputImage(
         source.voxels,

@@ -47,7 +47,8 @@ def require_fitting(path: Path, shape: tuple[int, ...]) -> None:
     """Refuse to replace a file of emdiffuse by an image of another shape, if users added anything."""
     h5py = require("h5py", "formats", f"{path}: reading HDF5")
     with h5py.File(path) as file:
-        if (added := additions(file)) and (DATASET not in file or file[DATASET].shape != shape):
+        added = additions(file)
+        if added and (DATASET not in file or file[DATASET].shape != shape):
             raise refusal(path / added[0], path, overwrite=False)
 
 

@@ -31,7 +31,8 @@ def mapping_to_labels(
         remedy = f"give them the shape of {drawn_on.name}, or save them with their voxel size and position"
         within = locate(layer, Placement(raw=drawn_on.placement.raw), labels.name, remedy=remedy)
         return Mapping((*mapping_to_labels(volume, drawn_on, measured_size).moves, *within.moves))
-    layer, target = labels.placement.of_copy(), volume.placement.of_copy()
+    layer = labels.placement.of_copy()
+    target = volume.placement.of_copy()
     if labels.placement.earlier or volume.placement.earlier:
         is_new_shape = all(grid.shape != volume.shape for grid in target.grids[:-1])
         if target.steps and is_new_shape and not labels.placement.earlier and labels.shape == volume.shape:

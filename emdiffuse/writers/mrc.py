@@ -61,14 +61,18 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
             file.set_image_stack()
         mean = total / count
         header = file.header
-        header.dmin, header.dmax, header.dmean = low, high, mean
+        header.dmin = low
+        header.dmax = high
+        header.dmean = mean
         header.rms = np.sqrt(max(squares / count - mean**2, 0))
         z_size, y_size, x_size = image.voxel_size
         if y_size is not None and x_size is not None:
             file.voxel_size = (10 * x_size, 10 * y_size, 10 * (z_size or x_size))
         z_origin, y_origin, x_origin = image.origin
         bottom = image.bottom if image.bottom is not None else y_origin
-        header.origin.x, header.origin.y, header.origin.z = 10 * x_origin, 10 * bottom, 10 * z_origin
+        header.origin.x = 10 * x_origin
+        header.origin.y = 10 * bottom
+        header.origin.z = 10 * z_origin
         _describe(header, image, bool(records))
 
 

@@ -91,7 +91,8 @@ def require_replaceable(
     history = history_in(output)
     if not is_own(output) or (output.is_dir() and not history):  # an unfinished store holds no result
         return
-    old, old_task = _stamp_in(history), next(iter(_TASK.findall(history)), None)
+    old = _stamp_in(history)
+    old_task = next(iter(_TASK.findall(history)), None)
     if old.kind != new.kind:
         problem = f"this is not an earlier {new.kind} of the same input"
     elif old.part != new.part or not (old.place == new.place != _NOWHERE or _mentions(history, evidence())):

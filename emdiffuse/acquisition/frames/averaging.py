@@ -78,7 +78,8 @@ class _WeightedMean:
 
     def __init__(self, fallback: Image) -> None:
         self.fallback = fallback
-        self.total, self.weight = np.zeros_like(fallback), np.zeros_like(fallback)
+        self.total = np.zeros_like(fallback)
+        self.weight = np.zeros_like(fallback)
 
     def add(self, image: Image, weight: Image | Mask) -> None:
         self.total += weight * image
@@ -112,7 +113,8 @@ class _Frames:
                 self.rejected[number] = "duplicate"
             else:
                 digests.add(digest)
-                lowest, highest = np.fmin(lowest, frame), np.fmax(highest, frame)
+                lowest = np.fmin(lowest, frame)
+                highest = np.fmax(highest, frame)
         # Burnt-in labels and scale bars are identical in all frames, and must not move with the tissue.
         self.overlay = _solid(lowest == highest, 3)
         self.bad = bad_pixels(lowest, highest) & ~self.overlay & correct
@@ -209,7 +211,8 @@ def _find_anchor(frames: _Frames, numbers: Sequence[int]) -> int | None:
     """Return the first frame that matches half of those that follow it, or else any of them."""
     fallback = None
     for index, number in enumerate(numbers[:-1]):
-        candidate, probes = frames.read(number)[0], numbers[index + 1 :][:PROBES]
+        candidate = frames.read(number)[0]
+        probes = numbers[index + 1 :][:PROBES]
         matches = sum(find_shift(candidate, frames.read(probe)[0]) is not None for probe in probes)
         if 2 * matches >= len(probes):
             return number
@@ -298,7 +301,9 @@ def _weigh(
 
     Noise is the part of a frame that the others do not share. Defects deviate from the median of all frames.
     """
-    precisions, thumbnails, tolerances = {}, {}, {}
+    precisions = {}
+    thumbnails = {}
+    tolerances = {}
     for number, fit in fits.items():
         image, mask = frames.aligned(number, fit)
         others, overlap = mean.excluding(image, mask)

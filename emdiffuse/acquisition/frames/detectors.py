@@ -130,7 +130,8 @@ def _unshared(first: Image, second: Image) -> list[tuple[float, float]]:
 def fuse(primary: Image, secondaries: Sequence[Image], matches: Sequence[Match]) -> Image:
     """Return the primary image with less noise. It stays unchanged near NaN."""
     corrections = np.zeros((len(SCALES), *primary.shape))
-    weights, alone = np.ones_like(corrections), np.ones_like(primary)
+    weights = np.ones_like(corrections)
+    alone = np.ones_like(primary)
     for image, match in zip(secondaries, matches, strict=True):
         differences = _bands(_shifted(image, match.offset) / match.gain - primary)
         agreement = _agreement(differences, match)

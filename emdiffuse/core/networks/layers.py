@@ -87,7 +87,8 @@ class NativeBlock(nn.Module):
 
     def __init__(self, channels: int, out_channels: int, embedding: int) -> None:
         super().__init__()
-        self.norm1, self.norm2 = PixelNorm(channels), PixelNorm(out_channels)
+        self.norm1 = PixelNorm(channels)
+        self.norm2 = PixelNorm(out_channels)
         self.conv1 = nn.Conv2d(channels, out_channels, 3, padding=1)
         self.conv2 = nn.Conv2d(out_channels, out_channels, 3, padding=1)
         self.affine = zeroed(nn.Linear(embedding, 2 * out_channels))

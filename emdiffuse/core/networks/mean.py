@@ -79,7 +79,8 @@ class MeanNetwork(nn.Module):
         drop_faint: bool = False,
     ) -> None:
         super().__init__()
-        self.keep_periodic, self.drop_faint = keep_periodic, drop_faint
+        self.keep_periodic = keep_periodic
+        self.drop_faint = drop_faint
         widths = [channels * m for m in multipliers]
         steps = list(pairwise(widths))
         self.entry = nn.Conv2d(4 * inputs, widths[0], 3, bias=False)
@@ -128,7 +129,8 @@ def faint_part(images: Tensor, noise: Tensor) -> Tensor:
     signals = torch.cat([*octaves(images, BANDS), noise], 1)
     with torch.autocast(images.device.type, enabled=False):
         moments = _moments(signals)
-        gram, cross = moments[..., :BANDS, :BANDS], moments[..., :BANDS, BANDS:]
+        gram = moments[..., :BANDS, :BANDS]
+        cross = moments[..., :BANDS, BANDS:]
         gram = gram + torch.diag_embed(RIDGE * gram.diagonal(dim1=-2, dim2=-1) + TINY)
         inverse, _ = torch.linalg.inv_ex(gram.contiguous())  # otherwise wrong on MPS (PyTorch issue 165850)
         weights = (inverse @ cross)[..., 0].permute(0, 3, 1, 2)

@@ -134,7 +134,8 @@ class NativeNetwork(nn.Module):
         mixed = MIXED if gap else 1
         self.mix = nn.Linear(width, mixed)
         widths = [channels * m for m in multipliers]
-        condition_channels, noisy_channels = 4 * (conditions + (1 if gap else 0)), 4 * mixed
+        condition_channels = 4 * (conditions + (1 if gap else 0))
+        noisy_channels = 4 * mixed
         self.entry = nn.Conv2d(condition_channels, widths[0], 3, padding=1)
         self.noisy_entry = nn.Conv2d(noisy_channels, widths[0], 3, padding=1, bias=False)
         self.down, self.up = build_levels(widths, blocks_per_level(blocks, len(widths)), width)
@@ -204,7 +205,8 @@ class NativeNetwork(nn.Module):
         self, condition: Tensor, positions: Tensor, factor: Tensor, thickness: Tensor
     ) -> Callable[[Tensor, Tensor], Tensor]:
         """Bind the network that draws samples, which also gives the mean unless there is a mean network."""
-        factor, thickness = factor.clamp(*self.factors), thickness.clamp(*self.thickness)
+        factor = factor.clamp(*self.factors)
+        thickness = thickness.clamp(*self.thickness)
         condition, removed = condition.tensor_split([len(CONDITION_OFFSETS)], 1)
         inputs = [condition]
         if condition.shape[1] == len(CONDITION_OFFSETS):
@@ -252,7 +254,8 @@ class NativeNetwork(nn.Module):
     @staticmethod
     def _features(gamma: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
         """Embed the time of the flow by cosines and sines; append factor and thickness."""
-        alpha, sigma = gamma.sqrt(), (1 - gamma).clamp(min=0).sqrt()
+        alpha = gamma.sqrt()
+        sigma = (1 - gamma).clamp(min=0).sqrt()
         time = sigma / (alpha + sigma)
         rates = torch.exp(torch.arange(TIME_FEATURES, device=gamma.device) * (math.log(100) / TIME_FEATURES))
         angles = time[:, None] * math.pi * rates

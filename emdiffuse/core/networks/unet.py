@@ -83,7 +83,8 @@ class UNet(nn.Module):
                 self.input_blocks.append(nn.ModuleList([residual(channels, channels, "down")]))
                 skips.append(channels)
 
-        first, attention = residual(channels, channels), AttentionBlock(channels, head_channels, groups)
+        first = residual(channels, channels)
+        attention = AttentionBlock(channels, head_channels, groups)
         self.middle_block = nn.ModuleList([first, attention, residual(channels, channels)])
 
         self.output_blocks = nn.ModuleList()
@@ -182,8 +183,10 @@ class GroupNorm(nn.GroupNorm):
         weight = self.weight * torch.rsqrt(self._pooled(squares) + self.eps)
         bias = self.bias - weight * mean.flatten(1)
         if modulation is not None:
-            weight, bias = weight * (1 + modulation[0]), bias * (1 + modulation[0]) + modulation[1]
-        weight, bias = weight.unflatten(1, (-1, *ones)), bias.unflatten(1, (-1, *ones))
+            weight = weight * (1 + modulation[0])
+            bias = bias * (1 + modulation[0]) + modulation[1]
+        weight = weight.unflatten(1, (-1, *ones))
+        bias = bias.unflatten(1, (-1, *ones))
         return torch.addcmul(bias, h, weight, out=squares).to(x.dtype)
 
     def _pooled(self, x: Tensor) -> Tensor:
@@ -226,9 +229,11 @@ class ResidualBlock(nn.Module):
         norm, _, convolve = self.in_layers
         h = silu(norm(x))
         if self.resampling == "down":
-            h, x = convolve(halve(h)), halve(x)
+            h = convolve(halve(h))
+            x = halve(x)
         elif self.resampling == "up":
-            h, x = upsampled_convolution(h, convolve), double(x)
+            h = upsampled_convolution(h, convolve)
+            x = double(x)
         else:
             h = convolve(h)
         norm, _, dropout, convolve = self.out_layers

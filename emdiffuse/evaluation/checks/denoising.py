@@ -114,7 +114,8 @@ class NoiseCheck(Answer):
     @cached_property
     def limits(self) -> tuple[float, float]:
         """Lower and upper limit of the `weakening`, widened by its spread among the regions."""
-        (low, high), count = sorted(_weakening_ends(self.removals)), len(self.removals)
+        (low, high) = sorted(_weakening_ends(self.removals))
+        count = len(self.removals)
         if count > 1:
             subsets = ([*self.removals[:i], *self.removals[i + 1 :]] for i in range(count))
             errors = np.std([sorted(_weakening_ends(s)) for s in subsets], axis=0) * np.sqrt(count - 1)

@@ -134,7 +134,8 @@ class GapCheck(Answer):
         """Regions that interpolation restores significantly better."""
         windows = []
         for comparison in self.compared:
-            restored, interpolated = comparison.errors["restored"], comparison.errors[self.baseline]
+            restored = comparison.errors["restored"]
+            interpolated = comparison.errors[self.baseline]
             for window, part in comparison.parts():
                 lost = restored[part] - interpolated[part]
                 error = lost.std(ddof=1) / np.sqrt(lost.size) if lost.size > 1 else 0.0

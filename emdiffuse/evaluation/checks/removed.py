@@ -93,7 +93,8 @@ def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: D
     flat = slope <= np.quantile(slope[usable], FLAT)
     removed = noise - (reference(scan + ADDED * noise) - smooth) / ADDED
     removable = float(np.mean(removed[flat] ** 2) / max(np.mean(noise[flat] ** 2), 1e-30))
-    fine_scan, fine_noise = fine_structure(scan), fine_structure(noise)
+    fine_scan = fine_structure(scan)
+    fine_noise = fine_structure(noise)
 
     def response(result: Image, passed: Image) -> Response:
         kept = fine_structure(result) * fine_scan, fine_structure(passed) * fine_noise

@@ -45,7 +45,8 @@ def random_field(image: Image, seed: int = 0) -> Image:
 
     Bragg peaks are left out, because a field with them still shows the lattice.
     """
-    amplitude, power = np.abs(np.fft.fft2(image - image.mean())), _power(image)
+    amplitude = np.abs(np.fft.fft2(image - image.mean()))
+    power = _power(image)
     peaks = _around_peaks(power)
     if peaks.any():  # without a window, they leak into the whole spectrum
         amplitude = np.sqrt(np.where(peaks, 0, power)) / np.sqrt(np.mean(_window(image.shape) ** 2))

@@ -103,7 +103,9 @@ class Piece:
     """
 
     def __init__(self, values: NDArray[Any], block: EvaluationBlock, setting: Setting) -> None:
-        self.values, self.block, self.setting = values, block, setting
+        self.values = values
+        self.block = block
+        self.setting = setting
         self._cache: dict[Callable[[Piece], Any], Any] = {}
 
     def once(self, make: Callable[[Piece], Derived]) -> Derived:

@@ -43,7 +43,8 @@ class Continuity(Metric):
         """Add the steps from generated slices to their neighbours, each step once."""
         if self.setting.images:
             return
-        steps, true_steps = _steps(ours), truth.once(_steps)
+        steps = _steps(ours)
+        true_steps = truth.once(_steps)
         for row, index in zip(block.counted[0], block.places[0], strict=True):
             for neighbour in (row - 1, row + 1):
                 if neighbour == len(block.generated) or (neighbour > row and block.generated[neighbour]):

@@ -37,7 +37,8 @@ def _log_gabor(shape: tuple[int, int]) -> tuple[NDArray[np.float32], Map, Map]:
     """
     # as in the reference code, an odd axis is spread over n - 1 to reach exactly +-1/2
     fy, fx = (fft.fftfreq(n) * (n / (n - 1) if n % 2 and n > 1 else 1) for n in shape)
-    radius, theta = np.hypot(fy[:, None], fx[None]), np.arctan2(-fy[:, None], fx[None])
+    radius = np.hypot(fy[:, None], fx[None])
+    theta = np.arctan2(-fy[:, None], fx[None])
     low_pass = 1 / (1 + (radius / 0.45) ** 30)
     radius[0, 0] = 1
     waves = _SHORTEST_WAVE * float(_OCTAVE) ** np.arange(_SCALES)
@@ -81,7 +82,8 @@ def phase_congruency(image: Image) -> NDArray[np.float32]:
         real, imaginary = (sum(parts[1:], parts[0]) for parts in zip(*responses, strict=True))
         length = _length(real, imaginary)
         shrink = np.reciprocal(length + np.float32(_EPSILON))
-        real, imaginary = real * shrink, imaginary * shrink
+        real = real * shrink
+        imaginary = imaginary * shrink
         # Responses to noise follow a Rayleigh distribution; the median at the smallest scale gives its width.
         # Every second pixel suffices: the filter passes little above a quarter of the sampling frequency.
         median = float(np.median(amplitudes[0][::2, ::2]))

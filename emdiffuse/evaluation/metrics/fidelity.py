@@ -110,7 +110,8 @@ class Fidelity(Metric):
         """Return the mean squared error of every image after the best linear fit to its truth."""
         moments = ratio(self.sums["moments"].T, self.sums["voxels xy"])
         mean, true_mean = moments[:2]
-        variance, true_variance = moments[2] - mean**2, moments[3] - true_mean**2
+        variance = moments[2] - mean**2
+        true_variance = moments[3] - true_mean**2
         covariance = moments[4] - mean * true_mean
         explained = np.divide(covariance**2, variance, out=np.zeros_like(mean), where=variance > 0)
         return np.maximum(true_variance - explained, 0)

@@ -42,9 +42,12 @@ def _terms(moments: Terms, truth: Terms, product: Map, centre: float, data_range
     `moments` and `truth` hold the windowed mean and mean square after subtracting `centre`; `product` is the
     windowed product of the two images.
     """
-    (mean_a, square_a), (mean_b, square_b) = moments, truth
-    c1, c2 = np.float32((0.01 * data_range) ** 2), np.float32((0.03 * data_range) ** 2)
-    cross, both = mean_a * mean_b, mean_a * mean_a + mean_b * mean_b
+    (mean_a, square_a) = moments
+    (mean_b, square_b) = truth
+    c1 = np.float32((0.01 * data_range) ** 2)
+    c2 = np.float32((0.03 * data_range) ** 2)
+    cross = mean_a * mean_b
+    both = mean_a * mean_a + mean_b * mean_b
     contrast = 2 * (product - cross) + c2
     contrast /= square_a + square_b - both + c2
     # luminance needs the means m + c, where c is the centre; contrast and structure do not
@@ -182,7 +185,8 @@ class Similarity(Metric):
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the similarity at every voxel whose window is within its plane, and MS-SSIM of tiles."""
-        moments, true_moments = _windowed(ours), truth.once(_windowed)
+        moments = _windowed(ours)
+        true_moments = truth.once(_windowed)
         products = _oriented(ours.centred * truth.centred, ours)
         scale = (self.setting.centre, self.setting.data_range)
         for name in self.orientations:

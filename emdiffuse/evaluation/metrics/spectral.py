@@ -158,7 +158,8 @@ def _counts(shape: tuple[int, ...]) -> Map:
 def _image_sums(transform: Spectrum, truth: Spectrum, shape: tuple[int, ...]) -> tuple[Map, Map, Map]:
     """Return the correlation of two transforms, and power and amplitudes of the first, ring by ring."""
     inside = _rings(shape)[0]
-    image, reference = transform.ravel()[inside], truth.ravel()[inside]
+    image = transform.ravel()[inside]
+    reference = truth.ravel()[inside]
     cross = image.real * reference.real + image.imag * reference.imag
     power = image.real**2 + image.imag**2
     return _sum(cross, shape), _sum(power, shape), _sum(np.sqrt(power), shape)
@@ -196,7 +197,8 @@ def correlation_resolution(sums: Map) -> float:
     if not product.any():
         return float("nan")
     curve = np.divide(cross[occupied], product, out=np.zeros_like(product), where=product > 0)
-    curve, frequencies = np.concatenate([[1.0], curve]), np.concatenate([[0.0], _CENTRES[occupied]])
+    curve = np.concatenate([[1.0], curve])
+    frequencies = np.concatenate([[0.0], _CENTRES[occupied]])
     below = np.flatnonzero(curve < THRESHOLD)
     if not len(below):
         return 2.0
@@ -246,8 +248,10 @@ def _decorrelations(sums: Map) -> Map:
 
 def _peaks(curves: Map) -> NDArray[np.int64]:
     """Return the highest local maximum of each curve, or 0 if there is none."""
-    rows, indices = np.arange(len(curves)), np.arange(curves.shape[1])
-    peaks, end = np.zeros(len(curves), np.int64), np.full(len(curves), curves.shape[1])
+    rows = np.arange(len(curves))
+    indices = np.arange(curves.shape[1])
+    peaks = np.zeros(len(curves), np.int64)
+    end = np.full(len(curves), curves.shape[1])
     while len(rows):
         remaining = curves[rows]
         within = indices < end[rows, None]

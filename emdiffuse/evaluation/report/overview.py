@@ -119,7 +119,8 @@ def _training_summary(rows: list[dict[str, Any]]) -> list[str]:
     compared = [outcome for outcome in outcomes if outcome in ("better", "worse", "same")]
     if not compared:
         return ["Whether training gained anything over the shipped model is unknown."] if outcomes else []
-    better, count = compared.count("better"), len(compared)
+    better = compared.count("better")
+    count = len(compared)
     if not better:
         return ["Training did not improve on the shipped model."]
     share = f" in {better} of {count} comparisons" if better < count else ""

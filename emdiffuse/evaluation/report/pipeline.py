@@ -92,7 +92,8 @@ def _models(config: Config) -> Work:
         if model.weights:
             yield "Train", "Loaded {}.", model_name(config, name)
             continue
-        side, start = model.patches.size, model.training.init_from
+        side = model.patches.size
+        start = model.training.init_from
         for dataset in model.datasets:
             yield "Patches", f"Cut training patches of {side} x {side} pixels from {{}}.", dataset
         yield "Train", "Fine-tuned {}." if start else "Trained {} from scratch.", name

@@ -50,7 +50,9 @@ def trust_section(
 
 def _describe_scores(reliability: Reliability, unit: str) -> str:
     """Return a sentence on how many slices or images are reliable, and which are not."""
-    scores, threshold, slices = reliability.scores, reliability.threshold, reliability.slices
+    scores = reliability.scores
+    threshold = reliability.threshold
+    slices = reliability.slices
     first = 1 if unit == "image" else 0  # the viewer numbers images from 1
     doubtful = [f"{unit} {z + first}" for z, score in zip(slices, scores, strict=True) if score > threshold]
     text = (
@@ -83,7 +85,8 @@ def _describe_guarantee(calibration: dict[str, Any]) -> str:
 
 def _describe_coverage(trust: dict[str, Any], evaluation: dict[str, Any]) -> list[str]:
     """Return the promised and the observed coverage, and the groups with less than promised."""
-    calibration, overall = trust["calibration"], trust["coverage"][0]
+    calibration = trust["calibration"]
+    overall = trust["coverage"][0]
     undercovered = "; ".join(trust["doubtful"])
     return [
         _describe_guarantee(calibration),

@@ -20,14 +20,16 @@ SMALL_TILES = Tiling(tile=192, halo=16, blend=16)
 
 def diffusion_sample(view: View) -> NDArray[np.float32] | None:
     """Return the xy plane as `texture: 1` restores it, if the result is a mean with a predicted error."""
-    if not (asked := view.facts.sampler) or not asked.uncertainty or asked.texture or asked.sharpen:
+    asked = view.facts.sampler
+    if not asked or not asked.uncertainty or asked.texture or asked.sharpen:
         return None
     from emdiffuse.models.inference import RestorationModel  # loads PyTorch
     from emdiffuse.restoration.output.assembly import assemble, blend
 
     try:
         plan = read_plan(view.volumes["restored"].path.with_name("plan.json"))
-        model, volume = RestorationModel.load(plan.model), open_input(plan)
+        model = RestorationModel.load(plan.model)
+        volume = open_input(plan)
         sampler = model.description.resolve(asked.but(steps=None, texture=1.0))
     except EmdiffuseError:  # a report also describes results whose model is gone, or draws no samples
         return None

@@ -68,7 +68,8 @@ def _gain(config: Config, item: Restoration, results: Path) -> Gain | None:
     """Return the gain over a restoration by the shipped model that was measured on the same voxels."""
     for other in shipped_beside(config, item):
         if other in config.beside(item):
-            ours, theirs = read_evaluation(results, item), read_evaluation(results, other)
+            ours = read_evaluation(results, item)
+            theirs = read_evaluation(results, other)
             if ours and theirs and ours.get("ground") and ours["ground"] == theirs.get("ground"):
                 return paired(ours, theirs)
     return None

@@ -39,7 +39,8 @@ def with_others(evaluation: dict[str, Any], others: list[dict[str, Any]]) -> dic
     for other in others:
         if evaluation.get("ground") and other.get("ground") == evaluation["ground"]:
             name = beside(label_of(other))
-            methods[name], estimators[name] = other["methods"]["restored"], other["estimator"]
+            methods[name] = other["methods"]["restored"]
+            estimators[name] = other["estimator"]
     return {**evaluation, "methods": {**methods, "restored": restored}, "beside": estimators}
 
 
@@ -112,7 +113,8 @@ def field_rows(fields: list[dict[str, Any]]) -> list[list[str]]:
     rows = []
     for field in fields:
         quality = field.get("quality", {})
-        ncc, displacement = quality.get("ncc", {}), quality.get("displacement", {})
+        ncc = quality.get("ncc", {})
+        displacement = quality.get("displacement", {})
         numbers = [
             *(ncc.get(key) for key in ("before", "homography", "after")),
             *(displacement.get(key) for key in ("median", "percentile_95")),

@@ -52,7 +52,8 @@ class Bands:
     def _means(self, products: Iterable[Tensor]) -> Floats:
         """Return the means (band, n) of n products of spectra, which come in groups."""
         # neighbouring slices are so alike that their covariances become indefinite in TF32
-        exact, wide = exact_float(self.device), widest_float(self.device)
+        exact = exact_float(self.device)
+        wide = widest_float(self.device)
         shares = self._y.shares.to(exact)
         groups = products if self.device.type == "cpu" else [torch.cat(list(products))]
         along_y = torch.cat([F.linear(group.to(exact), shares) for group in groups]).to(wide)
@@ -69,7 +70,8 @@ class Bands:
         """Return m sums of n spectra, given their weights (m, n, x, y band)."""
         if self.device.type != "cpu":
             return (along_x @ self._y.gains).mul_(spectra).sum(1)
-        totals, terms = spectra.new_zeros((len(along_x), *spectra.shape[1:])), spectra.unbind()
+        totals = spectra.new_zeros((len(along_x), *spectra.shape[1:]))
+        terms = spectra.unbind()
         for total, gains in zip(totals.unbind(), along_x.unbind(), strict=True):
             for rows, spectrum in zip(gains.unbind(), terms, strict=True):  # one by one, for a CPU's cache
                 total.addcmul_(rows @ self._y.gains, spectrum)

@@ -54,7 +54,8 @@ class StackCovariance:
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
         usable = _independent(covariance, self.measured_slices(covariance))
         rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
-        self.slices, self.spectra = stack[rows], spectra[rows]
+        self.slices = stack[rows]
+        self.spectra = spectra[rows]
         self.covariance = covariance[:, usable][:, :, usable]
         self.precision = _precision(self.covariance, self.bands.sizes)
 
@@ -125,7 +126,8 @@ def _unmixed(covariance: Floats) -> list[int]:
     An interpolated slice repeats the noise of its sources, which would pass for tissue. If it is the first
     slice, its sources are left out instead.
     """
-    correlation, kept = _correlation(covariance[DIAGONAL]), list(range(covariance.shape[1]))
+    correlation = _correlation(covariance[DIAGONAL])
+    kept = list(range(covariance.shape[1]))
     while True:
         unpredictable = 1 / np.einsum("bnn->bn", np.linalg.inv(correlation[:, kept][:, :, kept]))
         (band, worst) = divmod(int(unpredictable.argmin()), len(kept))
@@ -143,7 +145,8 @@ def _unmixed(covariance: Floats) -> list[int]:
 
 def _independent(covariance: Floats, slices: list[int]) -> list[int]:
     """Return the first of some slices, and those that are neither blank nor a copy of another."""
-    power, correlation = covariance[-1].diagonal(), np.abs(_correlation(covariance)[-1])
+    power = covariance[-1].diagonal()
+    correlation = np.abs(_correlation(covariance)[-1])
     usable = [0]
     for n in slices[1:]:
         if power[n] > BLANK * power[0] and correlation[n, usable].max() < COPY:

@@ -82,7 +82,8 @@ def _compare(tissue: Tensor, wiener: WienerFilter) -> Tensor:
 
     Both are weighted by the neighbour's correlation with the tissue, and are zero if it is missing.
     """
-    pairs, count = tissue.new_zeros((NEAREST, 2, *tissue.shape)), min(len(wiener.slices) - 1, NEAREST)
+    pairs = tissue.new_zeros((NEAREST, 2, *tissue.shape))
+    count = min(len(wiener.slices) - 1, NEAREST)
     if count:
         neighbours, noise = wiener.split(slice(1, count + 1))
         covariance, variance = ((neighbours * each).mean((1, 2), True) for each in (tissue, neighbours))

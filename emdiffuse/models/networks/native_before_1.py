@@ -31,7 +31,8 @@ class FirstNativeNetwork(nn.Module):
 
     def __init__(self, spec: FirstNativeSpec) -> None:
         super().__init__()
-        self.slots, self.residual_scale = spec.slots, spec.residual_scale
+        self.slots = spec.slots
+        self.residual_scale = spec.residual_scale
         self.stride = 2 ** len(spec.multipliers)
         width = 4 * spec.channels
         self.embed = nn.Sequential(
@@ -72,7 +73,8 @@ class FirstNativeNetwork(nn.Module):
     @staticmethod
     def _features(gamma: Tensor, factor: Tensor) -> Tensor:
         """Embed the time of the flow and the factor by cosines and sines."""
-        alpha, sigma = gamma.sqrt(), (1 - gamma).clamp(min=0).sqrt()
+        alpha = gamma.sqrt()
+        sigma = (1 - gamma).clamp(min=0).sqrt()
         time = sigma / (alpha + sigma)
         rates = torch.exp(torch.arange(FREQUENCIES, device=gamma.device) * (math.log(100) / FREQUENCIES))
         angles = torch.stack([time * math.pi, factor.log2()], 1)[:, :, None] * rates

@@ -266,11 +266,13 @@ def _ask_size(data: RawData, ask: Ask) -> Size:
 
 def _gpu_count() -> int:
     """Count the GPUs of this machine that PyTorch can use."""
-    if not (listed := machine.gpus()):
+    listed = machine.gpus()
+    if not listed:
         return 0
     from emdiffuse.models.devices import usable_gpus  # loads PyTorch
 
-    if not (usable := usable_gpus()):
+    usable = usable_gpus()
+    if not usable:
         logger.warning("PyTorch cannot use the %s, so it is left out; `emdiffuse doctor` says why", listed[0])
     return len(usable)
 

@@ -288,7 +288,8 @@ def as_given(path: str, folder: Path) -> str:
     source = parse_source(path)
     if source.remote or not source.exists:
         return path
-    target, home = Path(source.path).absolute(), folder.absolute()
+    target = Path(source.path).absolute()
+    home = folder.absolute()
     beside = target.is_relative_to(home.parent) and home.parent != Path(home.anchor)
     if (Path(source.path).is_absolute() and not beside) or target.drive != home.drive:
         return path

@@ -240,10 +240,12 @@ def _extent_of_pairs(dataset: Dataset, store: Path | None) -> Extent:
     """Return the number and size of the inputs of pairs, from their store if they are archived."""
     if store is not None and dataset.pairs and not Path(dataset.pairs.folder).exists():
         fields = open_pairs(store).fields
-        count, image = len(fields), open_source(store / fields[0].group / "moving")
+        count = len(fields)
+        image = open_source(store / fields[0].group / "moving")
     else:
         selected = pairs_of(dataset).pairs
-        count, image = len(selected), open_side(selected[0].moving, dataset.reading)
+        count = len(selected)
+        image = open_side(selected[0].moving, dataset.reading)
     return Extent((count, image.shape[1], image.shape[2]), image, None)
 
 
@@ -325,7 +327,8 @@ def _placement(
 def _sampled_rows(grid: BlockGrid, source: Source, near: NDArray[np.bool_]) -> Iterator[list[bool]]:
     """Yield, for rows of tiles throughout a volume, whether each of the `near` ones is not blank."""
     depth, height, width = source.shape
-    rows, columns = grid.y.supports * height // grid.y.length, grid.x.supports * width // grid.x.length
+    rows = grid.y.supports * height // grid.y.length
+    columns = grid.x.supports * width // grid.x.length
     for number in range(min(MOST_ROWS, ceil(MOST_PIXELS * grid.y.count / (height * width)))):
         position = (0.5 + number * SILVER) % 1
         row = int((0.5 + number * GOLDEN) % 1 * grid.y.count)

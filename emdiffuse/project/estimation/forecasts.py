@@ -41,7 +41,9 @@ def describe_time(forecasts: Sequence[Forecast]) -> str:
 
 
 def _cost_of(forecast: Forecast) -> RestorationCost:
-    plan, settings, volume = forecast.plan, forecast.data.settings, forecast.volume
+    plan = forecast.plan
+    settings = forecast.data.settings
+    volume = forecast.volume
     source, mask = volume.source, settings.tissue_mask
     z, y, x = volume.voxel_size
     # the trial has even slices, which cannot be closer than a pixel, as those at stated positions can

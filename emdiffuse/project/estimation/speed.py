@@ -106,7 +106,10 @@ class _Stopwatch:
     def __init__(self, device: torch.device, wall: bool = False) -> None:
         by_cpu_time = device.type == "cpu" and not wall
         self._clock: Callable[[], float] = time.process_time if by_cpu_time else time.perf_counter
-        self._warm_up, self._start, self._units, self.seconds_per_unit = 2, 0.0, 0, 0.0
+        self._warm_up = 2
+        self._start = 0.0
+        self._units = 0
+        self.seconds_per_unit = 0.0
 
     def count(self, units: int) -> None:
         """Count finished units of work, and raise `Stopped` when the time per unit is known."""
@@ -160,7 +163,8 @@ def restoration_speed(cost: RestorationCost, device: str, all_threads: bool = Fa
         plan = with_noise(prepare(volume, folder, item, denoiser=denoiser), volume)
         assembly = _assembly_seconds(plan, volume)
         gaps = [gap for gap in range(plan.grid.z.gaps) if plan.grid.z.restored(gap)]
-        engine, tiles = Engine(lambda: RestorationModel.load(folder, str(target))), cycle(gaps)
+        engine = Engine(lambda: RestorationModel.load(folder, str(target)))
+        tiles = cycle(gaps)
         with closing(engine.compute(plan, volume, (Tile(z, 0, 0) for z in tiles), stopwatch.count)) as parts:
             for _ in parts:
                 pass
@@ -187,9 +191,11 @@ def _training_speed(cost: TrainingCost, target: torch.device) -> Speed:
     """Time the steps of a training."""
     training = cost.model.training
     count = min(training.batch, CPU_BATCH) if target.type == "cpu" else training.batch
-    batch, stopwatch = _patches(cost, count).to(target), _Stopwatch(target)
+    batch = _patches(cost, count).to(target)
+    stopwatch = _Stopwatch(target)
     network = build_network(cost.description.network, cost.model.network.checkpointing).to(target)
-    process, optimizer = new_process(network, training), torch.optim.AdamW(network.parameters(), lr=0)
+    process = new_process(network, training)
+    optimizer = torch.optim.AdamW(network.parameters(), lr=0)
     autocast, _ = autocast_for(target, training.precision, training=True)
     clean = torch.randn(batch.shape).to(target)
     draws = Draws(0, count, device=target if target.type == "cuda" else "cpu")

@@ -115,7 +115,8 @@ def _cost(works: list[Work], workers: int, gpus: int) -> StageCost:
 
 
 def _dataset_work(estimate: Estimate, name: str, trials: Trials) -> Iterator[Work]:
-    dataset, extent = estimate.config.datasets[name], estimate.extents[name]
+    dataset = estimate.config.datasets[name]
+    extent = estimate.extents[name]
     stage = "acquire"
     if dataset.derived:
         stage = "keep_every" if dataset.keep_every else "degrade"

@@ -164,7 +164,9 @@ def measure(
         for name, dataset in config.datasets.items()
         if not dataset.derived
     }
-    voxels, slices, network_seconds = {}, {}, {}
+    voxels = {}
+    slices = {}
+    network_seconds = {}
     for name, dataset in config.datasets.items():
         factor = dataset.keep_every.factor if dataset.keep_every else 1
         slices[name], voxels[name] = (count // factor for count in raw[config.origin(name)])
@@ -214,7 +216,8 @@ def _network_cost(config: Config, item: Restoration) -> float:
     """Return the number of network evaluations per voxel, weighted by the size of the network."""
     from emdiffuse.models.description import read_description
 
-    weights, sampler = config.models[item.model].weights, item.sampler
+    weights = config.models[item.model].weights
+    sampler = item.sampler
     if weights is None:
         native = config.models[item.model].network.architecture == "native"
         return 1 + (sampler.steps or 8) * sampler.samples * (sampler.draws or not native)

@@ -146,7 +146,8 @@ class MainProcess(Listener):
         """Replace Snakemake's error about raw data that no rule makes with ours, which names the key."""
         if getattr(record, "event", None) != LogEvent.ERROR:
             return True
-        awaited, self.run.awaited = self.run.awaited, {}
+        awaited = self.run.awaited
+        self.run.awaited = {}
         paths = awaited.keys() & map(str.strip, record.getMessage().splitlines())
         for path in paths:
             print(f"error: {awaited[path]}", file=sys.stderr)
@@ -202,7 +203,8 @@ class MainProcess(Listener):
 
     def job_error(self, record: Any) -> None:
         """Record that a job has failed, which Snakemake may retry."""
-        if (job := self._jobs.get(record.jobid)) and not job.group:
+        job = self._jobs.get(record.jobid)
+        if job and not job.group:
             message = record.rule_msg or ""
             refusal = re.search(r"sbatch failed\. The error message was '(.*?)'\.\n", message, re.DOTALL)
             reason = job.cause_of_failure(message, refusal[1] if refusal else "")
@@ -314,7 +316,8 @@ class MainProcess(Listener):
         lines = sorted(causes)[:LISTED_REASONS]
         if len(causes) > LISTED_REASONS:
             lines.append(f"... and {len(causes) - LISTED_REASONS} more")
-        if (submitted := len({job.group or job.log for job in jobs})) < len(jobs):
+        submitted = len({job.group or job.log for job in jobs})
+        if submitted < len(jobs):
             lines.append(f"Short jobs are grouped: {len(jobs)} jobs run as {submitted} cluster jobs.")
         return lines
 
@@ -360,7 +363,8 @@ def _list_failures(failed: list[Job]) -> None:
 
 def requeue_before_time_limit(has_saved_work: Callable[[], bool]) -> None:
     """Watch the time limit of the enclosing SLURM job in the background, once for all its processes."""
-    if (job := os.environ.get("SLURM_JOB_ID")) and os.environ.get(WATCHED_VARIABLE) != job:
+    job = os.environ.get("SLURM_JOB_ID")
+    if job and os.environ.get(WATCHED_VARIABLE) != job:
         os.environ[WATCHED_VARIABLE] = job
         threading.Thread(target=watch, args=(job, has_saved_work), daemon=True).start()
 

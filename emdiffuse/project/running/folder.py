@@ -50,7 +50,8 @@ def hold_lock(folder: Path) -> IO[str]:
 def is_running(folder: Path) -> bool:
     """Return whether a run is active in a folder, which may be the `prefix` of a module."""
     locks = (parent / LOCK for parent in (folder, *folder.absolute().parents))
-    if (path := next(filter(Path.exists, locks), None)) is None:
+    path = next(filter(Path.exists, locks), None)
+    if path is None:
         return False
     try:
         with path.open("rb") as file:

@@ -52,7 +52,8 @@ class Invocation:
     def __init__(self, workflow: Any) -> None:
         self._workflow = workflow
         mode = workflow.workflow_settings.exec_mode
-        self.is_main, self.is_cluster_job = mode == ExecMode.DEFAULT, mode == ExecMode.REMOTE
+        self.is_main = mode == ExecMode.DEFAULT
+        self.is_cluster_job = mode == ExecMode.REMOTE
         self.snapshot = Snapshot(self.is_main)
         self.group_numbers = count(1)  # shared by all modules
 
@@ -275,7 +276,8 @@ def once_per_workflow(create: Callable[..., Made]) -> Callable[..., Made]:
     made: dict[tuple[object, ...], tuple[Any, Made]] = {}
 
     def cached(workflow: Any, *arguments: Hashable) -> Made:
-        if (key := (id(workflow), *arguments)) not in made:
+        key = (id(workflow), *arguments)
+        if key not in made:
             made[key] = workflow, create(workflow, *arguments)  # while it lives, its id is not reused
         return made[key][1]
 

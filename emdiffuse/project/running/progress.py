@@ -79,7 +79,8 @@ def run_folder(path: Path) -> tuple[Path, Path]:
 
 def stages_of(folder: Path, results: Path) -> list[Stage]:
     """Return the states of all stages of a run, sorted by name and then in the order of the pipeline."""
-    jobs, active = JobRecord(folder).read(), is_running(folder)
+    jobs = JobRecord(folder).read()
+    active = is_running(folder)
     queue = _queue(folder) if any(job.state == "submitted" for job in jobs) else []
     workers: dict[tuple[str, str], list[Stage]] = defaultdict(list)
     for job in jobs:
@@ -125,7 +126,8 @@ def _add_results(stages: dict[tuple[str, str], Stage], folder: Path, results: Pa
 
 def _job_state(job: Job, queued: Queued | None, active: bool) -> Stage:
     """Return the state of a job; `active` says whether the run's main process lives."""
-    stage, status = Stage(job.name, job.rule, "done", log=job.log), job.status()
+    stage = Stage(job.name, job.rule, "done", log=job.log)
+    status = job.status()
     if job.state == "done":
         is_kept = job.rule in PARTS or all(map(os.path.exists, job.outputs))  # parts leave no outputs
         return stage if is_kept else replace(stage, state="deleted")
@@ -187,7 +189,8 @@ def _from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[Stage]:
         elif rule == "train":
             yield Stage(experiment.name, rule, "stopped")
     for plan in results.glob(str(layout.plan(Path(), "*", "*"))):
-        if (name := "/".join(plan.parts[-3:-1])) not in skip:
+        name = "/".join(plan.parts[-3:-1])
+        if name not in skip:
             with suppress(EmdiffuseError, OSError):  # a job may be replacing it
                 yield _restoration(name, read_plan(plan))
 

@@ -99,7 +99,8 @@ class RawInput:
         from emdiffuse.acquisition.acquire import canonical_source
         from emdiffuse.readers import open_source
 
-        dataset, size = self.dataset, self.dataset.voxel_size
+        dataset = self.dataset
+        size = self.dataset.voxel_size
         if dataset.source is None or dataset.combines:  # only their jobs can tell
             return True
         with suppress(Exception), silenced():  # its job reports what is wrong

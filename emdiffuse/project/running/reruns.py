@@ -59,7 +59,8 @@ class Reruns:
         """Take note of those `rules` of our Snakefile that the current ``use rule`` statement imports."""
         try:
             if self._is_known:
-                changes, used = self._changes(), set(map(id, self._workflow.rules))
+                changes = self._changes()
+                used = set(map(id, self._workflow.rules))
                 for name in RULES:
                     rule = getattr(rules, name).rule
                     if id(rule) in used:

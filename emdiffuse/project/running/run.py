@@ -119,7 +119,8 @@ class Run:
 
     def require_producers(self) -> None:
         """Exit unless jobs make all missing raw data. Snakemake would silently keep earlier results."""
-        awaited, self.awaited = self.awaited, {}
+        awaited = self.awaited
+        self.awaited = {}
         made = {output for job in self.planned.values() for output in job.outputs}
         for path in (path for path in awaited if path not in made):
             stop(awaited[path])

@@ -59,7 +59,8 @@ class Scheduling:
     @cached_property
     def workload(self) -> workload.Workload:
         """The size of the work, which all jobs must agree on."""
-        run, submits = self.run, self.invocation.submits
+        run = self.run
+        submits = self.invocation.submits
 
         def measure() -> dict[str, Any]:
             sizes = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
@@ -162,7 +163,8 @@ class Scheduling:
         for rule, number in examples.items():
             if self.invocation.uses_slurm:
                 slurm.require_accepted_by_plugin(self.run.planned[number].resources())
-            minutes, limit = self._set_runtime(rule), self.time_limit(rule)
+            minutes = self._set_runtime(rule)
+            limit = self.time_limit(rule)
             if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
                 yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
             yield from self.destinations.remarks(rule)
@@ -236,7 +238,8 @@ class Scheduling:
                 short[number] = job._replace(kind=("check", job.kind))
         for group in form_groups(needs, short, max_seconds):
             name = f"short-{next(self.invocation.group_numbers)}"
-            after, seconds = list[str](), sum(short[number].seconds for number in group)
+            after = list[str]()
+            seconds = sum(short[number].seconds for number in group)
             for number in group:
                 self._members[keys[number]] = Member(name, after, seconds)
                 after = run.jobs[number].outputs[:1]
@@ -255,7 +258,8 @@ class Scheduling:
             is_shared = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
             if job.state == "done" or job.rule not in kinds or is_shared:
                 continue
-            if (seconds := self.workload.seconds(job.rule, job.wildcards)) <= SHORT_SECONDS:
+            seconds = self.workload.seconds(job.rule, job.wildcards)
+            if seconds <= SHORT_SECONDS:
                 name = job.wildcards.get("dataset", "")
                 short[number] = ShortJob(config.origin(name) if name else None, kinds[job.rule], seconds)
                 if job.rule == "acquire" and not run.raw(name).seems_convertible():

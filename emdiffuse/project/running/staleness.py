@@ -116,7 +116,8 @@ class Staleness:
         if degrade := settings.degrade:
             expected = degradation_link(dataset, degrade, settings.images, self._acquired(degrade.dataset))
             return difference(recorded, expected, "degrade.{}".format)
-        if (files := RawInput(self.config, self.folder, dataset).state()) is None:  # they are archived
+        files = RawInput(self.config, self.folder, dataset).state()
+        if files is None:  # they are archived
             return None
         expected = conversion_link(settings, recorded)
         if reason := difference(recorded, expected, lambda key: KEYS.get(key, key.removeprefix("reading."))):
@@ -134,7 +135,8 @@ class Staleness:
         """Judge a registered dataset."""
         quality = layout.alignment_quality(self.results, dataset)
         store = layout.registered(self.results, dataset)
-        recorded, alignment = read_link(quality), self.config.alignment(dataset)
+        recorded = read_link(quality)
+        alignment = self.config.alignment(dataset)
         kind = "images" if self.config.holds_images(dataset) else "volume"
         kind = "pairs" if self.config.datasets[dataset].holds_pairs else kind
         widely_spaced = alignment.method == "warp" and kind == "volume"
@@ -163,7 +165,8 @@ class Staleness:
 
     def train(self, model: str) -> str | None:
         """Judge a trained model."""
-        settings, patches = self.config.model_to_train(model, self.folder), self._patches(model)
+        settings = self.config.model_to_train(model, self.folder)
+        patches = self._patches(model)
         folder = layout.model(self.folder, model)
         recorded = read_link(folder)
         if version := recorded_start(settings, model, patches, folder.parent):

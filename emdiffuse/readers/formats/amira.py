@@ -49,7 +49,8 @@ def images(location: Location) -> list[Image]:
     # the data begin after a line "@1", which the header names
     mark = re.search(rb"\n\s*@1[ \t]*\r?\n", content)
     text = content[: mark.start() if mark else len(content)].decode(errors="replace")
-    lattice, data = _LATTICE.search(text), _DATA.search(text)
+    lattice = _LATTICE.search(text)
+    data = _DATA.search(text)
     if mark is None or lattice is None or data is None:
         raise Reason(
             "there is no data lattice in this Amira file (`Lattice { byte Data } @1`); "

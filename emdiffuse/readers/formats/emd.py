@@ -38,7 +38,8 @@ def axes_of(node: Any) -> list[Axis] | None:
     if VELOX.fullmatch(node.name) and node.ndim == 3:
         metadata = _metadata(node)
         result = metadata.get("BinaryResult", {})
-        size, corner = result.get("PixelSize", {}), result.get("Offset", {})
+        size = result.get("PixelSize", {})
+        corner = result.get("Offset", {})
         unit = str(result.get("PixelUnitX", "m"))
         y = Axis("y", size.get("height"), unit, corner.get("y", 0))
         frame = Axis("t", metadata.get("Scan", {}).get("FrameTime"), "s")

@@ -240,7 +240,8 @@ class StackedDatasets(Planes):
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:
         """Yield the missing chunks."""
-        loops, part = region[: self._parts.ndim], region[self._parts.ndim :]
+        loops = region[: self._parts.ndim]
+        part = region[self._parts.ndim :]
         for plane in boxes_of(loops, (1,) * len(loops)):
             for box in self._parts[tuple(side.start for side in plane)].absent(part):
                 yield (*plane, *box)
@@ -271,7 +272,8 @@ def _imaris(file: Any) -> Image:
 
     def level(number: int) -> Level:
         group = file[f"DataSet/ResolutionLevel {number}"]
-        times, channels = len(group), len(group["TimePoint 0"])
+        times = len(group)
+        channels = len(group["TimePoint 0"])
         parts = [group[f"TimePoint {t}/Channel {c}"] for t in range(times) for c in range(channels)]
         shape = _imaris_shape(parts[0])
         axes = [Axis("t"), Axis("c")]

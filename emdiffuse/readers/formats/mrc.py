@@ -42,7 +42,8 @@ def images(location: Location) -> list[Image]:
     with warnings.catch_warnings(record=True) as header_warnings:
         warnings.simplefilter("always")
         with mrcfile.open(location.file, header_only=True, permissive=True) as file:
-            header, extended = file.header, file.extended_header
+            header = file.header
+            extended = file.extended_header
         if header is None:
             raise EOFError("the header is incomplete")
         if int(header.mode) in COMPLEX:
@@ -61,7 +62,8 @@ def images(location: Location) -> list[Image]:
     axes = _axes(header, lengths, -1 if negated_origin else 1)
     volume = int(header.mz)
     if int(header.ispg) > VOLUME_STACK and 0 < volume < lengths[0] and lengths[0] % volume == 0:
-        lengths, axes = [lengths[0] // volume, volume, *lengths[1:]], [Axis("t"), *axes]
+        lengths = [lengths[0] // volume, volume, *lengths[1:]]
+        axes = [Axis("t"), *axes]
     array = MappedArray(bytes_of(location), lengths, stored, HEADER + int(header.nsymbt))
     early_fei = not by_imod and bytes(header.exttyp).startswith(b"FEI") and int(header.nversion) == 20140
     placement = None if extended is None else extended.tobytes().partition(MRC_MARK)[2]

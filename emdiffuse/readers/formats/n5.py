@@ -124,7 +124,8 @@ def block_key(size: Sequence[int], first: Sequence[int]) -> list[str]:
 
 def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: int, rank: int) -> list[Axis]:
     """Return the axes of a level, slowest first: with its own sizes, or those of its group."""
-    level_axes, group = _parse_axes(attributes, rank), _parse_axes(group_attributes, rank)
+    level_axes = _parse_axes(attributes, rank)
+    group = _parse_axes(group_attributes, rank)
     names = [axis.name for axis in (level_axes if any(axis.name for axis in level_axes) else group)]
     if any(axis.unit for axis in level_axes):
         # as in N5 Viewer, `pixelResolution` is that before downsampling

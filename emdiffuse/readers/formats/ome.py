@@ -102,7 +102,8 @@ def _scale_and_translation(level: Metadata, image: Metadata, rank: int) -> tuple
         steps += image.get("coordinateTransformations") or []
     scale, start = np.ones(rank), np.zeros(rank)
     for factors, shift in (_step(step, rank) for step in _flattened(steps)):
-        scale, start = scale * factors, start * factors + shift
+        scale = scale * factors
+        start = start * factors + shift
     return scale.tolist(), start.tolist()
 
 

@@ -70,14 +70,16 @@ def images(location: Location) -> list[Image]:
     from PIL import Image as Pillow
 
     prefix = location.content or head(location.file, 2**16)
-    if (start := prefix.find(JPEG_2000)) >= 0 and prefix.startswith((JPEG_2000, b"\0\0\0\x0cjP")):
+    start = prefix.find(JPEG_2000)
+    if start >= 0 and prefix.startswith((JPEG_2000, b"\0\0\0\x0cjP")):
         warn_of_loss(location.file, "JPEG 2000")
         right, bottom, left, top, *_, samples, depth = struct.unpack_from(">8IHB", prefix, start + 8)
         dtype = np.dtype(f"{'i' if depth & 128 else 'u'}{1 if (depth & 127) < 8 else 2}")
         return _single_image(
             location, imagecodecs.jpeg2k_decode, (bottom - top, right - left), samples, dtype
         )
-    if (header := _PGM.match(prefix)) is not None:
+    header = _PGM.match(prefix)
+    if header is not None:
         return _portable(location, header)
     Pillow.MAX_IMAGE_PIXELS = None  # a micrograph may be large
     with Pillow.open(location.file if location.content is None else io.BytesIO(location.content)) as picture:
@@ -86,7 +88,8 @@ def images(location: Location) -> list[Image]:
         kind = str(picture.format)
         require_plausible(size, location.file.stat().st_size)  # before `getexif`, which decodes a PNG
         stored = str(picture.tile[0][3]) if picture.tile else ""
-        frames, orientation = getattr(picture, "n_frames", 1), picture.getexif().get(ORIENTATION, 1)
+        frames = getattr(picture, "n_frames", 1)
+        orientation = picture.getexif().get(ORIENTATION, 1)
         transparent = "transparency" in picture.info  # one grey value, which imagecodecs turns into an alpha
         placement = picture.info.get(RECORD)
     if frames > 1:

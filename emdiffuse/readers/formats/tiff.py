@@ -142,7 +142,8 @@ def _plane_shape(series: Any) -> tuple[int, int]:
 
 
 def _is_overview(series: Any, image: Any) -> bool:
-    (height, width), (full_height, full_width) = _plane_shape(series), _plane_shape(image)
+    (height, width) = _plane_shape(series)
+    (full_height, full_width) = _plane_shape(image)
     ratio = full_height / max(height, 1)
     if series.keyframe.photometric in COLOURS and image.keyframe.photometric in GRAY:
         return True

@@ -34,8 +34,10 @@ def axes_of(
     tif: tifffile.TiffFile, names: Sequence[str], series: int, level: int, file: Path, orientation: int
 ) -> list[Axis]:
     """Return the named axes of a level, with any stated sizes and positions."""
-    size, factors = voxel_size(tif, series, file), level_factors(tif, series, level)
-    starts, interval = _position(tif, series, size), _interval(tif, series)
+    size = voxel_size(tif, series, file)
+    factors = level_factors(tif, series, level)
+    starts = _position(tif, series, size)
+    interval = _interval(tif, series)
     order = (0, 1, 2) if orientation < 5 else (0, 2, 1)  # rows are stored as columns
     axes = {
         letter: Axis(letter, size[i], 1.0, start, factor=factors[i])

@@ -70,7 +70,8 @@ def vendor_metadata(page: Any, file: Path) -> VendorMetadata:
 
 def sidecar_metadata(file: Path, columns: int, rows: int) -> VendorMetadata:
     """Return the metadata in the sidecar file that TESCAN, JEOL or Hitachi write next to an image."""
-    stem, extension = str(file).removesuffix(file.suffix), file.suffix.removeprefix(".")
+    stem = str(file).removesuffix(file.suffix)
+    extension = file.suffix.removeprefix(".")
     texts = []
     for suffix, infix in product(SIDECAR_SUFFIXES, ("", f"-{extension}")):
         for name in (f"{infix}{suffix}", f"{infix}{suffix}".upper()):
@@ -119,7 +120,8 @@ def _parse_properties(text: str, columns: int, rows: int) -> VendorMetadata:
 def _fei(page: Any) -> VendorMetadata:
     """FEI and Thermo Fisher: sections of an INI file; older infrared images state the width of the field."""
     metadata = fei_of(page)
-    image, scan = metadata.get("Image", {}), metadata.get("Scan", {})
+    image = metadata.get("Image", {})
+    scan = metadata.get("Scan", {})
     rows = int(image.get("ResolutionY") or 0)
     bar = page.imagelength - rows if rows else int(metadata.get("PrivateFei", {}).get("DatabarHeight") or 0)
     if "PixelWidth" not in scan:
@@ -142,7 +144,8 @@ def fei_of(page: Any) -> dict[str, Any]:
 def _thermo(page: Any) -> VendorMetadata:
     """Phenom, and Thermo Fisher's transmission microscopes: XML, whose lengths have a unit."""
     root = _xml(tag_text(page, THERMO))
-    if (size := _element(root, "PixelSize")) is not None:
+    size = _element(root, "PixelSize")
+    if size is not None:
         return VendorMetadata(_length(size, "Y"), _length(size, "X"))
     bar = _number(root, "databarHeight") or 0
     return VendorMetadata(_length(root, "pixelHeight"), _length(root, "pixelWidth"), int(bar))
@@ -151,7 +154,8 @@ def _thermo(page: Any) -> VendorMetadata:
 def _atlas(page: Any) -> VendorMetadata:
     """ATLAS by Fibics and Zeiss: the steps along x and y are vectors, in the unit of the field of view."""
     root = _xml(tag_text(page, ATLAS))
-    field, columns = _element(root, "FOV_X"), _element(root, "Width")
+    field = _element(root, "FOV_X")
+    columns = _element(root, "Width")
     if columns is not None and int(columns.text or 0) != page.imagewidth:
         return VendorMetadata()  # stale metadata of a resized image
     unit = _unit(field, "um")
@@ -208,11 +212,13 @@ def _jeol_tem(page: Any) -> VendorMetadata:
     if not is_jeol_tem(page):
         raise KeyError("TemReporter")
     root = _xml(str(page.tags.valueof(DESCRIPTION)))
-    if (pixel := _number(root, "a_LengthPerPixel")) is not None:
+    pixel = _number(root, "a_LengthPerPixel")
+    if pixel is not None:
         kind = _element(root, "a_MeasurementUnitType")
         pixel = None if kind is not None and "Diffraction" in (kind.text or "") else pixel
         return VendorMetadata(pixel, pixel)
-    mode, magnification = _element(root, "ModeString"), _number(root, "SelectorValue")
+    mode = _element(root, "ModeString")
+    magnification = _number(root, "SelectorValue")
     if mode is None or (mode.text or "").strip() != "MAG" or not magnification:
         return VendorMetadata()
     y, x = per_pixel(page)

@@ -260,7 +260,8 @@ class WkwArray(KeyedArray):
 
     def _block(self, file: Path, position: Sequence[int]) -> NDArray[Any]:
         """Return a block (z, y, x, c) of a cube, given its position (z, y, x) in blocks."""
-        header, index = read_header(file), morton(position)
+        header = read_header(file)
+        index = morton(position)
         side, channels = header.block, header.channels
         size = side**3 * channels * header.dtype.itemsize
         start = header.offset + index * size

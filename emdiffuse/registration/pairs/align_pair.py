@@ -62,7 +62,8 @@ def align(
         result = register_pair(target, source, Flow(weights))
     except NotRegistered as error:
         raise DataError(f"{moving}: cannot be aligned to {fixed}: {error}") from None
-    displacement, ncc = result.quality["displacement"], result.quality["ncc"]
+    displacement = result.quality["displacement"]
+    ncc = result.quality["ncc"]
     with scratch(out) as folder:
         tiff_options: dict[str, Any] = {
             "compression": "zlib",

@@ -131,7 +131,8 @@ def register_pair(
         raise NotRegistered(f"no part can be registered ({_reasons(quality['tiles'])})")
     ncc["after"] = _correlation(target, source, final, covered)
     if ncc["after"] < ncc["homography"]:
-        final, covered = mapped(coarse.matrix, positions), np.ones(target.shape, np.bool_)
+        final = mapped(coarse.matrix, positions)
+        covered = np.ones(target.shape, np.bool_)
         ncc["after"] = ncc["homography"]
     mask = covered & inside(final, source.shape)
     quality |= {
@@ -177,7 +178,8 @@ def check_pair(
 ) -> Registered:
     """Measure a pair without warping it; raise `NotRegistered` if it is shifted or uncorrelated."""
     box = tuple(slice(0, min(a, b)) for a, b in zip(fixed.shape, moving.shape, strict=True))
-    target, source = _checked(fixed[box]), _checked(moving[box])
+    target = _checked(fixed[box])
+    source = _checked(moving[box])
     positions = identity(target.shape)
     ncc = _correlation(target, source, positions)
     distance = float(np.hypot(*peak(correlate_patches(patch_spectra(target), patch_spectra(source)).sum(0))))

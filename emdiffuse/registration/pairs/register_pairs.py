@@ -52,7 +52,8 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
     `figure` shows the fields that moved most; a folder of the same name receives one figure per field.
     """
     pairs = open_pairs(store)
-    register, provenance = registration_method(alignment), _provenance(pairs, alignment)
+    register = registration_method(alignment)
+    provenance = _provenance(pairs, alignment)
     figures = {field.group: figure.with_suffix("") / f"{field.group}.png" for field in pairs.fields}
     for path in figures.values():
         require_free(path, overwrite=None)

@@ -34,7 +34,8 @@ class Aligned(SourceView):
         if (len(transforms.order), *transforms.size) != source.shape:
             raise DataError(f"{source.name}: the transforms belong to a stack of another shape")
         self.wrap(source)
-        self.unaligned, self.transforms = source, transforms
+        self.unaligned = source
+        self.transforms = transforms
         self.stored = self.dtype = source.dtype
         aligned_index = {stored: z for z, stored in enumerate(transforms.order)}
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))

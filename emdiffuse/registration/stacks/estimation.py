@@ -161,7 +161,8 @@ def _estimate(
     suspects: Sequence[int] | None,
 ) -> StackAlignment:
     """Estimate the alignment of a stack from the whole area of its slices."""
-    depth, size = source.shape[0], source.shape[1:]
+    depth = source.shape[0]
+    size = source.shape[1:]
     if (
         len(PatchGrid(size).centres) == 1
     ):  # only the disagreement of patches shows how far they can be trusted

@@ -134,7 +134,8 @@ def corrections(volume: Volume, flow: Flow, journal: Journal = NO_JOURNAL) -> ND
     def steps(zs: range) -> Iterator[Map]:
         before = read_warped(max(zs.start - 1, 0))
         for z in zs:
-            after, step = read_warped(z), np.zeros_like(moves[z])
+            after = read_warped(z)
+            step = np.zeros_like(moves[z])
             if z and min(np.ptp(before), np.ptp(after)) > 0:
                 step[:] = binning * _smooth_motion(before, after, grid, flow)
             yield step

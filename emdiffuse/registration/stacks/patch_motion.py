@@ -129,7 +129,8 @@ def read_ahead(
         }
         return [usable.get(z) for z in slab]
 
-    depth, threads = min(stack.block[0], SLAB), thread_count(READERS)
+    depth = min(stack.block[0], SLAB)
+    threads = thread_count(READERS)
     slabs = (list(slab) for _, slab in groupby(zs, lambda z: z // depth))
     with ThreadPoolExecutor(threads) as pool:
         yield from chain.from_iterable(in_order(pool, read_slab, slabs, threads))

@@ -38,7 +38,8 @@ def check_stack(
     if verdict.needs_alignment and not is_screened_in_parts(source):  # odd slices also look displaced
         from emdiffuse.acquisition.screening import screened
 
-        if (corrected := screened(source)).altered != source.altered:
+        corrected = screened(source)
+        if corrected.altered != source.altered:
             return _judged(corrected, spacing, tolerance, journal)
     return verdict
 

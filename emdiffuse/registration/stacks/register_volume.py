@@ -178,14 +178,16 @@ class AlignmentJob:
 
     def write(self, share: Share | None = None) -> list[SliceStatistics]:
         """Write the missing shards and measure the slices, together with any other process that does so."""
-        if (saved := self._saved()) is None:
+        saved = self._saved()
+        if saved is None:
             raise StoreError(
                 f"{self.work_folder}: the transforms have not been estimated; first run this without --worker"
             )
         stack = Aligned(self.source, saved.transforms)
         if not self.path.exists():
             return []
-        array, journal = Array(self.path), self._journal(share)
+        array = Array(self.path)
+        journal = self._journal(share)
         if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
             raise ReplacedError(self.path)
         if self.memory.earlier is not None:
@@ -213,7 +215,8 @@ class AlignmentJob:
         slices = self.write()
         missing = Aligned(self.source, alignment.transforms).missing
         ends = min(each.lowest for each in slices), max(each.highest for each in slices)
-        statistics, name = Statistics(self.source.dtype, slices, ends), str(self.volume.path)
+        statistics = Statistics(self.source.dtype, slices, ends)
+        name = str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
         fill_untrusted(Array(self.path), missing, self._journal(None))
         depth = range(len(alignment.transforms.order))

@@ -106,7 +106,8 @@ class _Row(NamedTuple):
 
 def measure_stack(source: Source, method: str, tissue: TissueLimits, journal: Journal) -> StackMotion:
     """Measure the motion between the slices of a stack, in the modes of a `method`."""
-    depth, size = source.shape[0], source.shape[1:]
+    depth = source.shape[0]
+    size = source.shape[1:]
     unmoved = Aligned(source, Transforms.still(depth, size))
     pixels = _pixel_digests(source, journal)
 
@@ -196,7 +197,8 @@ def _coarse_to_fine(
     source: Source, coarse: CoarseAlignment, method: str, tissue: TissueLimits
 ) -> StackMotion:
     """Measure a short stack at each binning, after it was aligned by the previous measurements."""
-    depth, size = source.shape[0], source.shape[1:]
+    depth = source.shape[0]
+    size = source.shape[1:]
     order = np.arange(depth)
     moves = np.zeros((depth, AFFINE))
     moves[:, SHIFTS] = np.rint(

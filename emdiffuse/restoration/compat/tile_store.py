@@ -55,7 +55,8 @@ class TileStore:
                     )
 
     def _restore(self, block: Block, engine: Engine) -> None:
-        tiles, chunk = tiles_of(self.plan.grid, block), np.zeros(self._array.chunk, np.float32)
+        tiles = tiles_of(self.plan.grid, block)
+        chunk = np.zeros(self._array.chunk, np.float32)
         with closing(engine.compute(self.plan, self.volume, tiles, lambda _: None)) as parts:
             read = partial(blend, self.plan.grid, dict(zip(tiles, parts, strict=True)))
         for quantity, sums in enumerate(chunk):

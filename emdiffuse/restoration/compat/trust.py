@@ -58,7 +58,8 @@ class SampledTrust:
 
     def plan_for(self, slices: range) -> Plan:
         """Return the plan with the verdicts on some slices; the others are treated like the nearest."""
-        plan, sampler = self.plan, self.plan.sampler
+        plan = self.plan
+        sampler = self.plan.sampler
         by_model = self.description.corrects_slices and self.description.revision > 0
         if not (plan.denoising_step or by_model):
             return plan

@@ -86,7 +86,8 @@ def match_brightness(
     matched = slices[0].new_empty((len(slices), *slices[0].shape))
     means = (before.cells[0] + after.cells[0]) / 2
     to_pixels = partial(upsample, size=CELL, sides=before.sides, device=matched.device)
-    mean, contrast = to_pixels(means), torch.lerp(before.contrast, after.contrast, 0.5)
+    mean = to_pixels(means)
+    contrast = torch.lerp(before.contrast, after.contrast, 0.5)
 
     def correction(own: Brightness) -> tuple[Tensor, Tensor]:
         return _firm_threshold(to_pixels(means - own.cells[0])), _firm_threshold(contrast - own.contrast)
@@ -129,5 +130,6 @@ def local_brightness(
     weight = np.maximum(sums[0], 1e-6)
     mean = sums[1] / weight
     contrast = np.sqrt(np.maximum(sums[2] / weight - mean**2, MIN_CONTRAST**2))
-    sides, cells = among_cells(origin, shape), np.stack([mean, contrast], dtype=np.float32)
+    sides = among_cells(origin, shape)
+    cells = np.stack([mean, contrast], dtype=np.float32)
     return Brightness(cells, sides, upsample(cells[1], CELL, sides, device).log_())

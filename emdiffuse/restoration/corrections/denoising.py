@@ -74,7 +74,8 @@ def restore_with_neighbours(
     """
     restored, average, _ = fuse_tensors(model, stack, sampler.ensemble)
     restored = keep_texture(stack[0], restored, bound)
-    deviation, in_full = torch.zeros_like(restored), sampler.but(strength=1.0)
+    deviation = torch.zeros_like(restored)
+    in_full = sampler.but(strength=1.0)
     if model.description.draws_residuals:
         restored, deviation = _run(model, average, in_full, white, restored)
     elif sampler.draws:

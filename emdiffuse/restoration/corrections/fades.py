@@ -37,10 +37,13 @@ class Fades(NamedTuple):
 
     def mixed(self, slices: Sequence[int]) -> Tensor:
         """Return which pixels between some input slices are computed from unrounded results."""
-        mixed, cpu = torch.tensor(False), torch.device("cpu")
-        if (weights := pixel_weights(self.empty, slices, cpu)) is not None:
+        mixed = torch.tensor(False)
+        cpu = torch.device("cpu")
+        weights = pixel_weights(self.empty, slices, cpu)
+        if weights is not None:
             mixed = mixed | (weights != 1)
-        if (weights := pixel_weights(self.border, slices, cpu)) is not None:
+        weights = pixel_weights(self.border, slices, cpu)
+        if weights is not None:
             mixed = mixed | ((weights > 0) & (weights < 1))
         return mixed
 

@@ -113,13 +113,18 @@ class _Assembly:
     """The outputs within `sides` (y, x). Methods take a range `zs` of output slices, and work in place."""
 
     def __init__(self, plan: Plan, volume: Volume, read_sums: ReadSums, sides: Box) -> None:
-        self.plan, self.volume, self.read_sums, self.sides = plan, volume, read_sums, sides
+        self.plan = plan
+        self.volume = volume
+        self.read_sums = read_sums
+        self.sides = sides
         self.grid = plan.grid.z
-        self.passthrough, self.fades = Passthrough(plan, volume, sides), Fades.of(plan, volume, sides)
+        self.passthrough = Passthrough(plan, volume, sides)
+        self.fades = Fades.of(plan, volume, sides)
 
     def output(self, name: str, zs: slice) -> NDArray[Any]:
         """Return slices of the output called `name`."""
-        plan, dtype = self.plan, self.volume.array.dtype
+        plan = self.plan
+        dtype = self.volume.array.dtype
         if name == "uncertainty":
             return self.evened(self.uncertainty, zs).clamp_(min=0).cpu().numpy()
         values = self.evened(self.restored, zs)
@@ -190,7 +195,8 @@ class _Assembly:
     def _finish_evened(self, values: Tensor, zs: slice) -> None:
         """Round the real slices, which `evened` has interpolated, and copy their annotations."""
         for z, image in zip(_indices(zs), values, strict=True):
-            if (real := self.grid.real(z)) is not None:
+            real = self.grid.real(z)
+            if real is not None:
                 rounded(image, self.volume.array.dtype)
                 if annotations := self.volume.annotations:
                     _copy_where(image, self._slice(self.volume, real), annotations.mask(real, *self.sides))
@@ -214,7 +220,8 @@ class _Assembly:
         values = self._estimate(padded)
         correction = torch.zeros_like(values)
         for z, (first, weights) in thick_slices(self.grid, zs).items():
-            if not (consistency := self.plan.consistency(z)):
+            consistency = self.plan.consistency(z)
+            if not consistency:
                 continue
             window = slice(first - padded.start, first - padded.start + len(weights))
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
@@ -232,7 +239,8 @@ class _Assembly:
     ) -> Iterator[tuple[Sequence[int], slice, Tensor]]:
         """Yield the `_gaps` that a fade changes, and the weight of their own values."""
         for slices, gap in self._gaps(zs):
-            if (weights := pixel_weights(fade, slices, like.device)) is not None:
+            weights = pixel_weights(fade, slices, like.device)
+            if weights is not None:
                 yield slices, gap, weights
 
     def _fallbacks(self, slices: Sequence[int], generated: range, like: Tensor) -> Tensor:
@@ -271,7 +279,8 @@ class _Assembly:
 
     def _copy_real_slices(self, values: Tensor, zs: slice, source: Volume) -> None:
         for z, image in zip(_indices(zs), values, strict=True):
-            if (real := self.grid.real(z)) is None:
+            real = self.grid.real(z)
+            if real is None:
                 continue
             if self.plan.replaces(real):
                 _copy_where(image, *Passthrough(self.plan, source, self.sides, denoised=True).at([real]))

@@ -117,7 +117,8 @@ def _lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
 
 def pyramid(plan: Plan) -> None:
     """Add the coarsest levels and the metadata to the stitched volume of a plan."""
-    pyramids, summaries = pyramids_of(plan), Summaries(plan, open_input(plan))
+    pyramids = pyramids_of(plan)
+    summaries = Summaries(plan, open_input(plan))
     for leftover in _leftovers(plan.restored):
         leftover.unlink(missing_ok=True)
     try:
@@ -211,7 +212,8 @@ class Summaries:
         self.plan = plan
         self.volume = volume
         self.block = BLOCK * plan.scale
-        self.marks_empty, self.has_scores = plan.sampler.empty != "restore", "uncertainty" in plan.outputs
+        self.marks_empty = plan.sampler.empty != "restore"
+        self.has_scores = "uncertainty" in plan.outputs
         part = (SHARD[0], SHARD[1] * self.block, SHARD[2] * self.block)
         whole = tuple(slice(0, n) for n in plan.shape)
         self.parts = dict(cells_in(whole, part, plan.shape)) if self.marks_empty or self.has_scores else {}
@@ -290,7 +292,8 @@ class Summaries:
 
     def _histograms(self, box: Box) -> NDArray[np.int64]:
         """Return the histogram of the uncertainty of each slice of a box, (z, bin)."""
-        array, zs = Array(self.plan.restored / "uncertainty" / "0"), range(box[0].start, box[0].stop)
+        array = Array(self.plan.restored / "uncertainty" / "0")
+        zs = range(box[0].start, box[0].stop)
         spans = self.plan.intensity.at(zs).span.astype(np.float32)
         counts = np.zeros((len(zs), BINS), np.int64)
         for piece in self._pieces(box):

@@ -36,7 +36,8 @@ def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] 
         return
     (plan.restored / METADATA).unlink(missing_ok=True)
     for loss in lost:
-        name, level = loss.node.parent.name, loss.node.name
+        name = loss.node.parent.name
+        level = loss.node.name
         if level.isdigit():
             plan.forget("stitch")
             loss.file.unlink(missing_ok=True)

@@ -39,7 +39,8 @@ def completion(plan: Plan, window: float) -> Completion:
         work = work_of_blocks(plan)
     if len(written) < np.count_nonzero(work):
         since = max(now - window, (plan.folder / "plan.json").stat().st_mtime)
-        done, total = float(sum(work[index] for index in written)), float(work.sum())
+        done = float(sum(work[index] for index in written))
+        total = float(work.sum())
         recent = float(sum(work[index] for index, mtime in written.items() if mtime > since))
         left = (total - done) * max(now - since, 1.0) / recent if recent else None
         return Completion("restore", done / total, left, recent > 0)

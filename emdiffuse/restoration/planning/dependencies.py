@@ -85,7 +85,8 @@ def context_of(plan: Plan, volume: Volume, slab: range) -> range:
 
 def _settings(plan: Plan, volume: Volume) -> dict[str, Any]:
     """Return all that holds for every slab, under the names by which a message calls it."""
-    facts, grid = plan.facts, plan.grid.z
+    facts = plan.facts
+    grid = plan.grid.z
     calibration = plan.calibration.scale if plan.calibration else None
     field_of_view = [volume.array.shape[1:], volume.facts.valid]
     kind_of_input = [facts.kind, facts.display.frames, volume.array.dtype.name, volume.intensity.invert]
@@ -108,7 +109,8 @@ def _settings(plan: Plan, volume: Volume) -> dict[str, Any]:
 
 def _input_digests(plan: Plan, volume: Volume) -> list[str]:
     """Return a digest of each input slice and of all that the plan knows about it."""
-    grid, tissue = plan.grid.z, volume.tissue_mask
+    grid = plan.grid.z
+    tissue = volume.tissue_mask
     missing = set(plan.missing)
     bounding_gaps = set(grid.good) if isinstance(grid, SliceGrid) else set()
     transforms = _transform_digests(volume)

@@ -80,7 +80,8 @@ def tiles_at_once(grid: BlockGrid, description: Description, memory: int) -> int
 
 def memory_mb(grid: BlockGrid, quantities: int, description: Description) -> dict[str, int]:
     """Return the memory in MB that a worker of each stage needs, for a number of quantities per voxel."""
-    shard, voxels = prod(map(min, SHARD, grid.volume)), prod(grid.volume)
+    shard = prod(map(min, SHARD, grid.volume))
+    voxels = prod(grid.volume)
     blocks = 4 * 4 * quantities * prod(grid.chunk)  # of a tile store: summed, waiting, written and encoded
     caches = 2 * min(CACHE_BYTES, 4 * grid.z.slices * prod(grid.volume[1:]))  # of cells, and of whole slices
     copies = 2 if grid.z.thick or quantities > 1 else 1  # of float32, beside the result and its encoding

@@ -70,7 +70,8 @@ def restoration_step(grid: SliceGrid | ImageStack, sides: Sequence[int], scale: 
 def _knots(grid: SliceGrid) -> list[float]:
     """Return the positions in the output of the real slices, of the borders between them, and of the ends."""
     centres, radii = np.array([(grid.centre(z), grid.window_of(z) / 2) for z in range(grid.slices)], float).T
-    begins, ends = centres - radii, centres + radii
+    begins = centres - radii
+    ends = centres + radii
     borders = np.r_[begins[0], (ends[:-1] + begins[1:]) / 2]
     return [*np.column_stack([borders, centres]).ravel().tolist(), float(ends[-1])]
 

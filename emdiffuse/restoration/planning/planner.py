@@ -98,7 +98,8 @@ def make_plan(
     """
     inputs = [path for path in (dataset, model, calibration, denoiser) if path is not None]
     require_free(out, inputs, overwrite=None)
-    volume, description = masked(open_volume(dataset), tissue_mask), read_description(model)
+    volume = masked(open_volume(dataset), tissue_mask)
+    description = read_description(model)
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
     memory = None if temporary else Memory(out.parent, earlier=out.parent)

@@ -77,7 +77,8 @@ def _in_mask(
     volume: Volume, tissue: TissueMask, slices: Sequence[int], side: int, count: int
 ) -> list[Window]:
     """Return windows within a mask, of the largest size that fits often enough."""
-    marked, windows = tissue.profile(0), list[Window]()
+    marked = tissue.profile(0)
+    windows = list[Window]()
     spread = spread_positions([z for z in slices if marked[z]], count)
     while len(windows) < count and side >= SMALLEST:
         placed = (_placed(tissue, z, volume.valid, side, share) for z, (share, _) in spread)

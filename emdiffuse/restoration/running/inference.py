@@ -111,7 +111,8 @@ class Inference:
 
         `on_progress` is called after each network evaluation, with the number of tiles that it advanced.
         """
-        stopped, calls = threading.Event(), self.model.description.calls(self.plan.sampler)
+        stopped = threading.Event()
+        calls = self.model.description.calls(self.plan.sampler)
 
         def compute(inputs: list[Inputs]) -> list[Part]:
             counts = repeat(len(inputs), calls)  # evaluations of a denoiser are not part of the total
@@ -157,7 +158,8 @@ class Inference:
 
     def _generate(self, inputs: Sequence[Inputs]) -> list[Quantities]:
         """Return the generated slices of each tile of a batch."""
-        plan, grid = self.plan, self.grid.z
+        plan = self.plan
+        grid = self.grid.z
         if plan.images and plan.denoising.neighbours:
             return [self._with_neighbours(self.model, each, each.tile.gap) for each in inputs]
         if not grid.generated(inputs[0].tile.gap):
@@ -212,7 +214,9 @@ class Inference:
 
     def _predict(self, inputs: Sequence[Inputs], batch: Batch) -> list[Tensor]:
         """Return the plan's quantities (N, D, H, W) as the network gives them; none if it is not needed."""
-        plan, grid, sampler = self.plan, self.grid.z, self.plan.sampler
+        plan = self.plan
+        grid = self.grid.z
+        sampler = self.plan.sampler
         tiles = [each.tile for each in inputs]
         only_interpolated = not plan.blended and all(plan.interpolates(tile.gap) for tile in tiles)
         if only_interpolated and not (sampler.draws or sampler.uncertainty):
@@ -257,7 +261,8 @@ class Inference:
         gap = inputs.tile.gap
         pieces = []
         for z in grid.restored(gap):
-            if (real := grid.real(z)) is not None:
+            real = grid.real(z)
+            if real is not None:
                 pieces.append(self._real_slice(inputs, real))
             elif z == grid.generated(gap).start:
                 pieces.append(generated)
@@ -378,7 +383,8 @@ class Inference:
             self.recent.get(("cells", n, origin), partial(cell_means, self._measured, n, origin, self._shape))
             for n in reference_slices(z, self.plan.slices)
         ]
-        if not (excess := flicker(self.volume, means)).any():
+        excess = flicker(self.volume, means)
+        if not excess.any():
             return pixels
         return pixels - upsample(excess, CELL, among_cells(origin, self._shape), pixels.device)
 
@@ -390,7 +396,8 @@ class Inference:
         """Return a slice as the network sees it, denoised as far as the plan says, and the error of that."""
         image = inputs.images[z]
         plan = self.plan
-        if not (share := plan.denoised_share(z)):
+        share = plan.denoised_share(z)
+        if not share:
             return [image, image.new_zeros(()).expand_as(image)]
 
         def denoise() -> Quantities:
@@ -472,7 +479,8 @@ def on_threads(
 @lru_cache(4)
 def _pool(process: int, count: int) -> ThreadPoolExecutor:
     """Return threads of this process in each of which PyTorch uses one core."""
-    pool, barrier = ThreadPoolExecutor(count, "tiles"), threading.Barrier(count)
+    pool = ThreadPoolExecutor(count, "tiles")
+    barrier = threading.Barrier(count)
 
     def begin() -> None:
         torch.get_num_threads()  # a thread's first call sets its number to the common one

@@ -61,7 +61,8 @@ def noise_field(
     field = np.empty(shape, np.float32)
     zs, ys, xs = (slice(start, start + n) for start, n in zip(origin, shape, strict=True))
     for (cy, cx), cell in cells_in((ys, xs), (NOISE_CELL, NOISE_CELL), (ys.stop, xs.stop)):
-        cells, part = _cells(seed, sample, step, range(zs.start, zs.stop), cy, cx), intersect(cell, (ys, xs))
+        cells = _cells(seed, sample, step, range(zs.start, zs.stop), cy, cx)
+        part = intersect(cell, (ys, xs))
         field[:, *relative_to(part, (ys, xs))] = cells[:, *relative_to(part, cell)]
     return field
 
@@ -182,7 +183,8 @@ def philox(counters: tuple[Tensor, ...], key: tuple[int, int]) -> Tensor:
 
 def _product(x: Tensor, factor: Tensor, f0: Tensor, f1: Tensor) -> tuple[Tensor, Tensor]:
     """Return the high and low word of an unsigned 64-bit product; f0 and f1 are the factor's halves."""
-    x0, x1 = x & _LOW, x >> 32 & _LOW
+    x0 = x & _LOW
+    x1 = x >> 32 & _LOW
     first = x1 * f0 + (x0 * f0 >> 32 & _LOW)
     second = x0 * f1 + (first & _LOW)
     return x1 * f1 + (first >> 32 & _LOW) + (second >> 32 & _LOW), x * factor

@@ -102,7 +102,8 @@ class RestoredVolume:
 
     def read(self, name: str, box: Box, on_progress: OnProgress = lambda tiles: None) -> NDArray[np.generic]:
         """Compute a box of an output, in parts whose tiles fit into the cache."""
-        if (axis := self._axis_to_split(box)) is not None:
+        axis = self._axis_to_split(box)
+        if axis is not None:
             middle = (box[axis].start + box[axis].stop) // 2
             halves = [slice(box[axis].start, middle), slice(middle, box[axis].stop)]
             pieces = [self.read(name, (*box[:axis], half, *box[axis + 1 :]), on_progress) for half in halves]
@@ -165,7 +166,8 @@ class RestoredVolume:
         scaling = plan.intensity.at(range(box[0].start, box[0].stop))
         values = cast_to(from_unit(_interpolate(plan, volume, box), scaling), volume.array.dtype)
         for z, image in enumerate(values, box[0].start):
-            if (real := z if is_denoising(plan) else plan.grid.z.real(z)) is not None:
+            real = z if is_denoising(plan) else plan.grid.z.real(z)
+            if real is not None:
                 image[:] = volume.array[(slice(real, real + 1), *box[1:])][0]
         return values
 
@@ -246,7 +248,8 @@ def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:
     """Return the interpolation to which the network would add detail, in network units."""
     grid = plan.grid.z
     total = np.zeros(shape_of(box), np.float32)
-    corner, shape = (box[1].start, box[2].start), (total.shape[1], total.shape[2])
+    corner = (box[1].start, box[2].start)
+    shape = (total.shape[1], total.shape[2])
     for z, image in enumerate(total, box[0].start):
         if isinstance(grid, ImageStack):
             image[:] = read_image(volume, z, corner, shape, plan.scale)[0]

@@ -130,7 +130,8 @@ class Region:
 
     def _assembled(self, name: str, index: Index, parts: dict[Tile, Part]) -> NDArray[Any]:
         """Return a shard of the output called `name`, or the one value of its blank canvas."""
-        if (value := self._canvas[index]) is not None:
+        value = self._canvas[index]
+        if value is not None:
             return np.zeros((), np.float32) if name == "uncertainty" else np.asarray(value)
         read_sums = partial(blend, self.plan.grid, parts)
         return assemble(self.plan, self.volume, read_sums, name, self.shards.box(index))

@@ -58,7 +58,8 @@ class Shards:
         array = self._array
         zs = self.grid.z
         expected = expected_tiles(self.plan)
-        rows, columns = _overlaps(self.grid.y, array.chunk[1]), _overlaps(self.grid.x, array.chunk[2])
+        rows = _overlaps(self.grid.y, array.chunk[1])
+        columns = _overlaps(self.grid.x, array.chunk[2])
         shares = []
         for side in (self.box((n, 0, 0))[0] for n in range(array.grid[0])):
             gaps = expected[zs.gap_of(side.start) : zs.gap_of(side.stop - 1) + 1]
@@ -76,7 +77,8 @@ class Shards:
         require_worker(worker, workers)
         indices = np.indices(self._array.grid, np.int32).reshape(3, -1).T  # arrays, as there may be millions
         indices = indices[np.lexsort(region_of(indices.T)[::-1])]
-        work, voxels = self.work[*indices.T], self._voxels[*indices.T]
+        work = self.work[*indices.T]
+        voxels = self._voxels[*indices.T]
         owners = np.where(work > 0, _owners(work, workers), _owners(voxels * (work == 0), workers))
         return list(map(tuple, indices[owners == worker].tolist()))
 

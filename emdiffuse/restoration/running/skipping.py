@@ -54,7 +54,8 @@ def is_computed(plan: Plan, volume: Volume, tile: Tile) -> bool:
     if volume.tissue_mask and not is_near_tissue(plan, volume.tissue_mask, slices, sides):
         return False
     pixels = in_input_pixels(plan, sides)
-    if (value := _common_value(volume, slices, pixels)) is None:
+    value = _common_value(volume, slices, pixels)
+    if value is None:
         return True
     if _is_padding(value, plan, volume, slices, pixels):
         return False

@@ -69,13 +69,19 @@ class _Worker:
     """The worker with a `number` (counted from 1) among `count` workers; `volume` is the plan's input."""
 
     def __init__(self, plan: Plan, volume: Volume, engine: Engine, number: int, count: int) -> None:
-        self.plan, self.volume, self.engine, self.number, self.count = plan, volume, engine, number, count
-        self.shards, self.strips = Shards(plan), Strips(plan, volume)
+        self.plan = plan
+        self.volume = volume
+        self.engine = engine
+        self.number = number
+        self.count = count
+        self.shards = Shards(plan)
+        self.strips = Strips(plan, volume)
         self.label = "restoring" if count == 1 else f"restoring, worker {number} of {count}"
 
     def run(self, known: Mapping[Tile, Part]) -> None:
         """Restore the worker's share; `known` tiles are reused."""
-        assigned, every = self.shards.owned(self.number, self.count), self.shards.owned(1, 1)
+        assigned = self.shards.owned(self.number, self.count)
+        every = self.shards.owned(1, 1)
         if has_tile_store(self.plan) and not all(map(self.shards.written, every)):
             store = TileStore(self.plan, self.volume)
             store.restore(self.engine, self.number, self.count, self.label)
@@ -93,7 +99,8 @@ class _Worker:
             logger.info("%s: no shard is left to write", self.label)
             return
         work = {index: 1 + float(self.shards.work[index]) for index in assigned}  # 1, in case all are blank
-        left, total = sum(work[index] for index in pending), len(assigned)
+        left = sum(work[index] for index in pending)
+        total = len(assigned)
         done = min(round(total * (1 - left / sum(work.values()))), total - 1)
         tracker = Progress(total, self.label, "shard", done)
 

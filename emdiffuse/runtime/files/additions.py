@@ -242,7 +242,8 @@ def refusal(addition: Path, folder: Path, overwrite: bool | None) -> OutputError
 
 def _add_attributes(node: Path, values: dict[str, Any]) -> None:
     for file in (node / KEPT, *(node / name for name in _ATTRIBUTE_FILES)):
-        if not (content := _read_json(file)):
+        content = _read_json(file)
+        if not content:
             continue
         if file.name == ".zattrs":
             content = values | content

@@ -42,7 +42,8 @@ def remove_leftovers(folder: Path, name: str | None = None) -> None:
     """Remove what killed processes left in a folder: of all outputs, or of the one called `name`."""
     pattern = re.compile(rf"\.{'.+' if name is None else re.escape(name)}\.partial-([0-9a-f]{{8,20}})")
     for path in folder.iterdir():
-        if (match := pattern.fullmatch(path.name)) and not path.is_symlink():
+        match = pattern.fullmatch(path.name)
+        if match and not path.is_symlink():
             with contextlib.suppress(OSError):
                 if _has_ended(match[1]) or _is_abandoned(path):
                     remove(path)
@@ -59,7 +60,8 @@ def _machine() -> str:
 
 def _has_ended(token: str) -> bool:
     """Return whether the writer that a token names is known to have ended."""
-    machine, process = token[:6], token[12:]
+    machine = token[:6]
+    process = token[12:]
     if machine != _machine() or not process:
         return False
     if int(process, 16) == os.getpid():

@@ -46,7 +46,8 @@ def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:
     containers: dict[Path, Path] = {}
     for name in inputs:
         path = Path(name)
-        if (input_id := _file_id(path)) is None:
+        input_id = _file_id(path)
+        if input_id is None:
             continue
         if input_id == output_id:
             raise OutputError(f"{output}: this is the input {path}; choose another output")

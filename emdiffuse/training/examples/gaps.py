@@ -91,14 +91,16 @@ def _rotated_block(
 
 def _toned(block: Block, random: np.random.Generator) -> Block:
     """Apply a random monotonic tone curve, and sometimes invert the contrast."""
-    bend, ripple = random.uniform(-0.25, 0.25), random.uniform(-0.15, 0.15)
+    bend = random.uniform(-0.25, 0.25)
+    ripple = random.uniform(-0.15, 0.15)
     block = block + bend * (np.minimum(block**2, 1.5) - 0.3) + ripple * np.sin(3 * block)
     return -block if random.random() < 0.1 else block
 
 
 def _grain(shape: tuple[int, int, int], random: np.random.Generator) -> Block:
     """Return fine isotropic texture of unit variance, which interpolation takes out of a rotated block."""
-    grain, share = random.standard_normal(np.add(shape, 1), np.float32), np.float32(random.random())
+    grain = random.standard_normal(np.add(shape, 1), np.float32)
+    share = np.float32(random.random())
     for _ in range(3):
         grain = np.moveaxis(grain[1:] + share * grain[:-1], 0, -1)
     return grain / grain.std()

@@ -121,8 +121,10 @@ class Scans:
 
     def lattice(self) -> Pair:
         """Return clearly visible fringes or a lattice: learning faint ones makes them appear in noise."""
-        level, noise_filter = self.between(5, 25), self.noise_filter()
-        period, angle = self.between(2.3, 9), self.random.uniform(0, np.pi)
+        level = self.between(5, 25)
+        noise_filter = self.noise_filter()
+        period = self.between(2.3, 9)
+        angle = self.random.uniform(0, np.pi)
         count = self.random.choice([1, 1, 2, 2, 3])
         bend = self.between(0.3, 4) * self.chance(0.5)
         y, x = (axis + bend * self.smooth_field(20) for axis in np.indices(self.clean.shape))
@@ -181,14 +183,18 @@ class Scans:
 
     def field_filter(self) -> Image:
         """Return the amplitude spectrum of a field of unit variance: that of the patch, or a power law."""
-        fy, fx, side = self.fy, self.fx, self.side
+        fy = self.fy
+        fx = self.fx
+        side = self.side
         if self.chance(0.5):
             power = np.abs(_spectrum(self.clean)).ravel() ** 2 + 1e-3
             rings = np.rint(np.hypot(*np.meshgrid(*[fftfreq(side)] * 2)) * side).astype(int).ravel()
             profile = gaussian_filter(np.log(np.bincount(rings, power) / np.bincount(rings)), 1.5)
             return _normalised(np.exp(np.interp(np.hypot(fy, fx) * side, range(len(profile)), profile) / 2))
-        angle, stretch = self.random.uniform(0, np.pi), self.between(1, 1.5)
-        along, across = fx * np.cos(angle) + fy * np.sin(angle), fy * np.cos(angle) - fx * np.sin(angle)
+        angle = self.random.uniform(0, np.pi)
+        stretch = self.between(1, 1.5)
+        along = fx * np.cos(angle) + fy * np.sin(angle)
+        across = fy * np.cos(angle) - fx * np.sin(angle)
         frequency = np.hypot(along * stretch, across)
         return _normalised(np.hypot(frequency, self.between(0.01, 0.12)) ** -self.random.uniform(0.9, 2.4))
 
