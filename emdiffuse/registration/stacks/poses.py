@@ -48,7 +48,8 @@ EDGE_STEP = 5.0
 ROTATION_GAIN = 1.1
 """Factor by which a rotation must raise the significance."""
 NEAR, FAR_PENALTY = 12, 1.3
-"""Peaks within 1/NEAR of the side are preferred; others must be higher by the penalty factor."""
+"""Peaks within 1/NEAR of the side are preferred; others, and those at any angle, must be higher by this
+factor."""
 PATIENCE = 4
 """Number of slices in a row without a strong match, after which the angles are no longer searched."""
 OVERLAP = 4
@@ -237,7 +238,9 @@ def _first_match(moving: _Thumbnail, recent: list[_Linked], may_search: bool) ->
         is_weak = pose.significance < ROTATION_SIGNIFICANCE
         if is_weak and may_search and number < 2:
             searched = _searched_pose(reference.thumbnail, moving)
-            if _is_confirmed(searched, moving, reference, recent):
+            # A round or symmetrical structure matches about equally well in several orientations.
+            is_better = searched.significance > FAR_PENALTY * pose.significance
+            if is_better and _is_confirmed(searched, moving, reference, recent):
                 return reference, searched
         if pose.significance >= SHIFT_SIGNIFICANCE:
             return reference, pose
