@@ -29,7 +29,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Sequence
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -50,6 +50,7 @@ from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.progress import logger, progress
+from emdiffuse.runtime.threads import Memo
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import link
 from emdiffuse.stores.provenance import Link, made_by
@@ -212,22 +213,26 @@ class _Fields:
     def __init__(self, array: Voxels, box: Box) -> None:
         self.array = array
         self.box = box
-        self.pixels = lru_cache(3)(self._pixels)
-        self.image = lru_cache(3)(self._image)
-        self.spectra = lru_cache(3)(self._spectra)
-        self.surfaces = lru_cache(2)(self._surfaces)
+        self._pixels: Memo[NDArray[Any]] = Memo(3)
+        self._images: Memo[NDArray[np.float32]] = Memo(3)
+        self._spectra: Memo[Spectrum] = Memo(3)
+        self._surfaces: Memo[NDArray[np.float32]] = Memo(2)
 
-    def _pixels(self, z: int) -> NDArray[Any]:
-        return np.asarray(self.array[(slice(z, z + 1), *self.box)][0])
+    def pixels(self, z: int) -> NDArray[Any]:
+        """Return the field of a slice as it is stored."""
+        return self._pixels.get(z, lambda: np.asarray(self.array[(slice(z, z + 1), *self.box)][0]))
 
-    def _image(self, z: int) -> NDArray[np.float32]:
-        return without_padding_edge(self.pixels(z))
+    def image(self, z: int) -> NDArray[np.float32]:
+        """Return the field of a slice without the edge of its padding."""
+        return self._images.get(z, lambda: without_padding_edge(self.pixels(z)))
 
-    def _spectra(self, z: int) -> Spectrum:
-        return patch_spectra(self.image(z))
+    def spectra(self, z: int) -> Spectrum:
+        """Return the spectra of the patches of a slice."""
+        return self._spectra.get(z, lambda: patch_spectra(self.image(z)))
 
-    def _surfaces(self, z: int) -> NDArray[np.float32]:
-        return correlate_patches(self.spectra(z), self.spectra(z + 1))
+    def surfaces(self, z: int) -> NDArray[np.float32]:
+        """Return the correlation of each patch of a slice with that of the next one."""
+        return self._surfaces.get(z, lambda: correlate_patches(self.spectra(z), self.spectra(z + 1)))
 
     def is_uniform(self, z: int) -> bool:
         """Return whether a slice has one value, apart from its padding."""
