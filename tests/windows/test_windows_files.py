@@ -55,11 +55,13 @@ def test_sources_may_have_drive_letters_and_backslashes(folder):
 )
 def test_enhance_reads_and_writes_on_a_share(folder):
     share = Path(os.environ["EMDIFFUSE_SHARE"], f"emdiffuse-{uuid.uuid4().hex}")
+    # This comes first, because importing PyTorch keeps the frames of its callers, and so their open files.
+    expected = np.squeeze(emdiffuse.restore("scan.tif"))
     shutil.copytree(folder, share)
     try:
         assert run("enhance", share / "scan.tif", share / "clean.ome.zarr") == 0
         restored = emdiffuse.open(share / "clean.ome.zarr")
-        np.testing.assert_array_equal(np.squeeze(restored), np.squeeze(emdiffuse.restore("scan.tif")))
+        np.testing.assert_array_equal(np.squeeze(restored), expected)
         assert emdiffuse.open(share / "sca?.tif").shape[-1] == 64
     finally:
         shutil.rmtree(share)
