@@ -259,7 +259,8 @@ def _chance_trend(motion: Motion, tissue: TissueLimits) -> Values:
     """
     path = _integrate(motion)
     depth = len(path)
-    has_doubtful_steps = (motion.step_errors[0, :-1] > tissue.slope).any()
+    # Patches disagree where an outline moves through the tissue, and its slope must not count as jitter.
+    has_doubtful_steps = (motion.step_errors[0, :-1] > tissue.slope / 2).any()
     if depth < 3 or has_doubtful_steps:
         return np.zeros_like(path)
     zs = np.arange(depth) - (depth - 1) / 2
