@@ -133,7 +133,7 @@ def test_slices_that_are_not_corrected_keep_their_voxels(
     stored = tifffile.imread(tmp_path / "out.tif")
     np.testing.assert_array_equal(lazy, stored)
     np.testing.assert_array_equal(stored[::2], values)
-    assert (stored[1] == 190).all() and "empty regions, such as resin" in caplog.text
+    assert (stored[1] == 190).all() and "empty regions such as resin" in caplog.text
     assert "0, 1, 7; kept as they are" in caplog.text and "left out" not in caplog.text
 
 

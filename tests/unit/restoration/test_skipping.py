@@ -205,7 +205,7 @@ def test_restored_voxels_fade_out_without_a_step(tmp_path):
 
     def brighter(inference, inputs):
         step = 120 / plan.intensity.span
-        return [inference._windowed(tile, [images[zs[0]][None] + step]) for tile, zs, images, _ in inputs]
+        return [inference._windowed(tile, [images[zs[0]][None] + step]) for tile, zs, images, *_ in inputs]
 
     with mock.patch.object(Inference, "restore", brighter):
         restore(read_plan(tmp_path / "plan.json"), 1, 1)
