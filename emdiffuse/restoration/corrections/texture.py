@@ -23,9 +23,8 @@ from typing import NamedTuple
 import numpy as np
 import torch
 import torch.nn.functional as F
+from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
-from scipy.fft import dct
-from scipy.ndimage import minimum_filter
 from torch import Tensor
 
 from emdiffuse.core.networks.mean import binomial
@@ -84,7 +83,8 @@ def noise_bound(powers: Tensor) -> NoiseBound | None:
     if not has_noise.any():
         return None
     has_noise &= level > QUIET * np.quantile(level[has_noise], 0.75)
-    usable = minimum_filter(has_noise, 3, mode="nearest")
+    surroundings = sliding_window_view(np.pad(has_noise, 1, mode="edge"), (3, 3))
+    usable = surroundings.all((2, 3))
     if not usable.any():
         return None
     cells = pooled(powers).numpy()[:, usable]
@@ -150,8 +150,10 @@ def _band_gains(frequency: NDArray[np.float64]) -> Floats:
 @torch.inference_mode(False)  # they outlive the call
 def _cell_filters(device: torch.device) -> tuple[Tensor, Tensor]:
     """Return the matrix of the cosine transform, and the weight of each coefficient in each band."""
-    transform = dct(np.eye(CELL, dtype=np.float32), axis=0, norm="ortho")
     along_axis = np.arange(CELL) / CELL
+    # written out, so that a worker need not load SciPy
+    cosines = np.cos(np.pi * np.outer(along_axis, np.arange(CELL) + 0.5))
+    transform = (cosines / np.linalg.norm(cosines, axis=1, keepdims=True)).astype(np.float32)
     weights = _band_gains(np.hypot(along_axis[:, None], along_axis).ravel()).T ** 2
     return upload(transform, device), upload(np.ascontiguousarray(weights / weights.sum(0)), device)
 
