@@ -114,7 +114,7 @@ def _is_judged_by_denoising(volume: Volume, settings: Enhancement) -> bool:
     model = read_description(settings.model)
     if _has_gaps(volume):
         is_users_own = shipped_version(settings.model) is None
-        if is_users_own and model.helps_in_narrow_gaps:  # whoever names a trained network wants it tested
+        if is_users_own and model.helps_in_narrow_gaps:  # the user has asked about this network
             return False
     elif not settings.denoiser:
         return False

@@ -12,7 +12,7 @@ Conventions
 * The finest band gives the local *level* of the noise, which varies with the brightness. The *colour* of the
   noise, its spectrum relative to that level, is taken to be the same everywhere.
 
-Texture with the colour of the noise cannot be told from it, nor can texture that leaves no plain region.
+Texture is still erased if it has the colour of the noise, or if it leaves no plain region.
 """
 
 from __future__ import annotations
