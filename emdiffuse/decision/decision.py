@@ -48,7 +48,7 @@ from emdiffuse.stores.survey import Survey
 DENOISER = model_folder("emdiffuse-n")
 FILLER = model_folder("vemdiffuse")
 FARTHEST = 8
-"""Largest distance, in pixels, at which noisy slices are denoised together before their gaps are filled."""
+"""Largest distance, in pixels, at which earlier models denoise slices together before they fill the gaps."""
 
 
 class DefaultModels(NamedTuple):
@@ -173,7 +173,9 @@ def _denoise_before_filling(
         has_own_denoiser = filler.corrects_slices or filler.noise
         return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
 
-    neighbours = _uses_neighbours(request, denoiser, are_close=survey.factor <= FARTHEST)
+    # Even distant neighbours show what the noise is like.
+    are_close = filler.corrections.denoises_gradually or survey.factor <= FARTHEST
+    neighbours = _uses_neighbours(request, denoiser, are_close)
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
     mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
     if sampler.denoise_first or mainly_denoises:

@@ -208,6 +208,11 @@ class Description(Record):
         """Whether a denoiser's map is higher in a missing slice; it is since denoisers keep texture."""
         return self.keeps_texture
 
+    @property
+    def handles_resampled_noise(self) -> bool:
+        """Whether the student steps in where the denoiser of images fails; it does since texture is kept."""
+        return self.keeps_texture
+
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
         """Return whether the result follows thick slices less, the noisier they are."""
         return self.corrects_slices or (denoising_step and self.corrections.denoises_gradually)

@@ -18,16 +18,35 @@ from emdiffuse.models.neighbours.networks import NEAREST
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
 LEAST_GAIN = 0.03
-"""Expected gain in dB below which a slice is denoised alone."""
+"""Expected gain in dB below which a slice may be denoised alone."""
+LEAST_REMOVED = 0.75
+"""Power that the denoiser of images must remove, relative to the student. It usually reaches 0.85 or more."""
 EXCESS = (2.5, 4.0)
 """Local power of the removed part, relative to that of noise, from which it is put back, and in full."""
 
 
-def fuse_by_student(wiener: WienerFilter, denoise: Operator, student: Operator) -> Fusion[Tensor]:
-    """Denoise the first slice of a stack, given its filter, a denoiser of images and the student."""
+def fuse_by_student(
+    wiener: WienerFilter, denoise: Operator, student: Operator, doubts_denoiser: bool = True
+) -> Fusion[Tensor]:
+    """Denoise the first slice of a stack, given its filter, a denoiser of images and the student.
+
+    The denoiser of images takes noise for tissue if an alignment has resampled it, and then loses up to 9 dB.
+    With `doubts_denoiser`, its result is therefore dropped if it removes much less than the student.
+    """
+    if wiener.gain >= LEAST_GAIN:
+        return _by_student(wiener, student)
     image = wiener.image
-    if wiener.gain < LEAST_GAIN:
-        return Fusion(denoise(image), image, 0.0)
+    alone = Fusion(denoise(image), image, 0.0)
+    has_neighbours = len(wiener.slices) > 1
+    if not (doubts_denoiser and has_neighbours):
+        return alone
+    together = _by_student(wiener, student)
+    has_failed = (image - alone.denoised).var() < LEAST_REMOVED * (image - together.denoised).var()
+    return together if has_failed else alone
+
+
+def _by_student(wiener: WienerFilter, student: Operator) -> Fusion[Tensor]:
+    image = wiener.image
     linear, average, context = linear_draft(wiener)
     denoised = linear - student(context)
     denoised += periodic_part((image - denoised)[None, None], (average - denoised)[None, None])[0, 0]

@@ -59,7 +59,8 @@ def fuse_tensors(model: RestorationModel, stack: Tensor, ensemble: int = 1) -> F
     wiener_filter = wiener_filter_of(model.description)
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-        return fuse_by_student(wiener_filter(stack), denoise_image, student)
+        doubts_denoiser = model.description.handles_resampled_noise
+        return fuse_by_student(wiener_filter(stack), denoise_image, student, doubts_denoiser)
     alone = denoise_image(stack[0])
     refiner = partial(estimate_error, model, "refiner")
     return fuse_by_refiner(wiener_filter(stack, alone), alone, denoise_image, refiner)

@@ -21,6 +21,7 @@ from emdiffuse.core.networks.mean import PlainBlock
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.imaging.warping import identity, resample
 from emdiffuse.models.description import WEIGHTS_FILE, training_sources, weights_hash
 from emdiffuse.models.filters import blur
 from emdiffuse.models.importing import import_model, imported_version
@@ -199,6 +200,18 @@ def test_student_keeps_structure_that_its_network_removes():
 
     denoised = fuse_by_student(WienerFilter(stack), pytest.fail, erase).denoised
     assert abs((denoised - stack[0])[42:46, 42:46].mean()) < 12
+
+
+@pytest.mark.parametrize("factor", [6, 12])
+def test_distant_sections_are_denoised_after_an_alignment_has_resampled_them(factor):
+    def moved(images):
+        return np.stack([resample(image, identity(image.shape) + 0.5) for image in images])
+
+    truth = TISSUE[:60:15].astype(np.float32)
+    scan = moved(truth + np.random.default_rng(0).normal(0, 25, truth.shape))
+    options = {"instrument": "fib-sem", "align": False, "voxel_size": (10 * factor, 10, 10)}
+    restored = np.asarray(emdiffuse.restore(scan, **options))[::factor]
+    assert min(map(gain, restored, scan, moved(truth))) > 6
 
 
 def test_student_needs_no_denoiser_and_reports_its_evaluations(monkeypatch):
