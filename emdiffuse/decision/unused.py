@@ -32,9 +32,11 @@ def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
     default_align = request.instrument.align if request.instrument else False
 
     if not decision.fills_gaps:
+        # Voxels that are nearly cubic keep their grid, which the user need not foresee.
+        is_nearly_cubic = survey.factor > 1 and not request.model_named
         yield from _given(
             f"{name_of(decision.model)} fills no gaps between slices; vemdiffuse does",
-            thickness=request.thickness != default_thickness,
+            thickness=request.thickness != default_thickness and not is_nearly_cubic,
             positions=reading.positions,
             even=request.sampler.even,
         )
