@@ -45,6 +45,10 @@ MIN_INVERTED_PEAK, MIN_RESCALED_PEAK = 5.0, 8.5
 MAX_COARSE_CORRELATION = -0.2
 """Correlation of the coarse structure that confirms a change of polarity. Periodic detail, such as cristae,
 also gives a negative peak when it moves by half a period."""
+MIN_LEAP = 1.5
+"""Standard deviations of a slice by which its median must leap to suggest an inversion without a peak."""
+PLAIN_LEAP = 20.0
+"""Multiple of the coarse contrast from which a leap needs no confirmation, as there is no tissue to spoil."""
 MIN_IMPROVEMENT = 1.6
 """Factor by which inverting or rescaling a slice must raise its peak."""
 CHANGE_PENALTY = 12.5
@@ -114,7 +118,12 @@ def find_odd_slices(
     incomparable = {z for kind, zs in unusable.items() if kind != "repeated" for z in zs}
     inverted: Slices = ()
     if heights:
-        inverted = _inverted([z for z in slices if z not in incomparable], heights, reread, cuts)
+        zs = [z for z in slices if z not in incomparable]
+        opposite = _opposite_in_resin(zs, slices, heights, reread)
+        inverted = _inverted([z for z in zs if z not in opposite], heights, reread, cuts)
+        inverted = tuple(
+            sorted([*inverted, *(z for z, before in opposite.items() if before not in inverted)])
+        )
     return OddSlices(inverted, {kind: zs for kind, zs in unusable.items() if zs}, unmatched)
 
 
@@ -205,6 +214,31 @@ def _weak_links(zs: Sequence[int], heights: Heights) -> list[Pair]:
         return []
     typical = links[len(links) * 2 // 3][0]
     return [pair for height, pair in links if height < WEAK_PEAK * typical]
+
+
+def _opposite_in_resin(
+    zs: Sequence[int], slices: Mapping[int, Comparison], heights: Heights, reread: Reread
+) -> dict[int, int]:
+    """Return the single slices whose polarity only their brightness reveals, each with its predecessor.
+
+    Where a specimen begins, there is too little tissue for a peak. But resin is far from the middle of the
+    grey scale, so the median of an inverted slice leaps, and any outline of the specimen is inverted too.
+    """
+    opposite = {}
+    for before, z, after in zip(zs, zs[1:], zs[2:], strict=False):
+        leaps = [slices[z].median - slices[n].median for n in (before, after)]
+        least = MIN_LEAP * max(slices[n].deviation for n in (before, z, after))
+        leaps_and_returns = min(leaps) > least or max(leaps) < -least
+        matches = any(heights.get(pair, (0.0,))[0] > SIGNIFICANCE for pair in ((before, z), (z, after)))
+        if matches or not leaps_and_returns:
+            continue
+        correlations = [coarse_correlation(reread(z), reread(n), in_place=True) for n in (before, after)]
+        plain = min(map(abs, leaps)) / PLAIN_LEAP
+        is_plain = {n: reread(n).coarse_deviation < plain for n in (before, z, after)}
+        in_plain_resin = is_plain[z] and (is_plain[before] or is_plain[after])
+        if in_plain_resin or np.mean(correlations) < MAX_COARSE_CORRELATION:
+            opposite[z] = before
+    return opposite
 
 
 def _inverted(zs: Sequence[int], heights: Heights, reread: Reread, cuts: Collection[int]) -> Slices:

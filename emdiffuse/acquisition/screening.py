@@ -48,8 +48,10 @@ STRETCH = 32
 """Slices whose comparisons are remembered together."""
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
-NEARLY_FULL_SCALE = 0.25
-"""Difference from a full scale that is taken for an error of measurement, relative to the contrast."""
+NEARLY_FULL_SCALE = (0.05, 0.25)
+"""Limits of the difference from a full scale that is taken for flicker, relative to the contrast."""
+FLICKER_MULTIPLE, FLICKER_REACH = 3, 8
+"""Within these limits, it is this multiple of the flicker of so many slices on each side."""
 EXPLAINED = 0.2
 """Fraction of a slice that a mask must mark to explain why it is blurred or unlike its neighbours."""
 DESCRIPTIONS = {
@@ -264,8 +266,17 @@ def _inversion_level(
     if source.dtype.kind == "f":
         return level
     full_scale = float(FULL_SCALES[np.abs(FULL_SCALES - level).argmin()])
-    tolerance = NEARLY_FULL_SCALE * max(contrasts) + float(np.ptp(levels)) / 2
+    limits = np.multiply(NEARLY_FULL_SCALE, max(contrasts))
+    tolerance = np.clip(FLICKER_MULTIPLE * _flicker(medians, run), *limits) + np.ptp(levels) / 2
     return full_scale if abs(level - full_scale) <= tolerance else float(round(level))
+
+
+def _flicker(medians: Mapping[int, float], run: Sequence[int]) -> float:
+    """Return the usual second difference of the medians beside a run of slices; infinite if it is unknown."""
+    zs = range(run[0] - FLICKER_REACH, run[-1] + FLICKER_REACH + 1)
+    levels = [np.nan if z in run else medians.get(z, np.nan) for z in zs]
+    bends = np.abs(np.diff(levels, 2))
+    return float(np.nanmedian(bends)) if np.isfinite(bends).any() else np.inf
 
 
 def _cells(thumbnail: Image) -> Cells:

@@ -39,14 +39,26 @@ class Features(NamedTuple):
     extent: float
     thumbnail: Image
     padding: Mask
+    median: float
+
+    @property
+    def deviation(self) -> float:
+        """The standard deviation of the thumbnail without its padding."""
+        return float(np.std(self.thumbnail, dtype=np.float64, where=~self.padding))
+
+    @property
+    def coarse_deviation(self) -> float:
+        """That of its coarse structure, which hardly includes noise."""
+        return float(np.std(smoothed(self.thumbnail, COARSE), dtype=np.float64, where=~self.padding))
 
 
 def features_of(thumbnail: Image) -> Features:
     """Compute the features of a thumbnail (y, x)."""
     padding = _padding(thumbnail)
+    median = float(np.median(thumbnail[~padding]))
     if padding.any():
         # Its edge is the same in every slice, and must not make them look alike.
-        thumbnail = np.where(padding, 0, thumbnail - np.median(thumbnail[~padding]))
+        thumbnail = np.where(padding, 0, thumbnail - median)
         weight = (~padding).astype(np.float32)
         fine, broad = (weight * smoothed(thumbnail, s) / (smoothed(weight, s) + 1e-6) for s in BAND)
     else:
@@ -55,9 +67,8 @@ def features_of(thumbnail: Image) -> Features:
     spread = 1.5 * float(np.median(np.abs(texture[~padding]))) or 1.0
     texture = np.clip(texture, -3 * spread, 3 * spread) / spread  # holes and folds must not dominate
     extent = float(np.sqrt(1 - padding.mean()))
-    return Features(
-        texture, spectrum_of(texture, taper=0.5), _cell_contrasts(fine, padding), extent, thumbnail, padding
-    )
+    spectrum = spectrum_of(texture, taper=0.5)
+    return Features(texture, spectrum, _cell_contrasts(fine, padding), extent, thumbnail, padding, median)
 
 
 def _padding(thumbnail: Image) -> Mask:
@@ -83,12 +94,15 @@ class Comparison(NamedTuple):
     """A slice's cell contrasts, and its peak heights and difference relative to the preceding slices.
 
     `margin_change` is the area by which its padding differs from the slice before, relative to its tissue.
+    `median` and `deviation` (the standard deviation) are those of its intensities, without the padding.
     """
 
     contrast: NDArray[np.float64]
     heights: dict[Pair, tuple[float, float]]
     differences: dict[Pair, float]
     margin_change: float = 0.0
+    median: float = 0.0
+    deviation: float = np.inf
 
 
 class Comparer:
@@ -102,6 +116,7 @@ class Comparer:
         compared = Comparison(current.contrast, {}, {})
         if current.extent * min(current.texture.shape) < 2 * MIN_CELL or not current.contrast.any():
             return compared
+        compared = compared._replace(median=current.median, deviation=current.deviation)
         for earlier_z, earlier in self._recent:
             surface = z_scores(earlier.spectrum, current.spectrum, max(earlier.extent, current.extent))
             compared.heights[earlier_z, z] = peak_heights(surface)
@@ -143,8 +158,10 @@ def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike) -> float:
     return float(a @ b) / (float(np.linalg.norm(a) * np.linalg.norm(b)) + 1e-12)
 
 
-def coarse_correlation(first: Features, second: Features) -> float:
-    """Return the correlation of two slices' coarse structure, at the shift where one looks inverted."""
-    shift = integer_peak(-z_scores(first.spectrum, second.spectrum, max(first.extent, second.extent)))
+def coarse_correlation(first: Features, second: Features, in_place: bool = False) -> float:
+    """Return the correlation of two slices' coarse structure, in place or where one looks inverted."""
+    shift = np.zeros(2, np.int64)
+    if not in_place:
+        shift = integer_peak(-z_scores(first.spectrum, second.spectrum, max(first.extent, second.extent)))
     fixed, moving = (smoothed(features.thumbnail, COARSE) for features in (first, second))
     return overlap_correlation(fixed - fixed.mean(), moving - moving.mean(), shift)

@@ -107,6 +107,32 @@ def test_resin_at_an_end_of_the_stack_is_kept(intact, tmp_path, caplog, order, n
     assert "left out" not in caplog.text and "does not continue" not in caplog.text
 
 
+@pytest.mark.parametrize("z", [1, 3, 4])
+def test_inverted_slice_is_found_where_the_specimen_begins(specimen, z):
+    tissue = specimen[:60:6, :128, :128]
+    depth, _, x = np.indices(tissue.shape)
+    stack = np.where(x < 25 * (depth - 2.5), tissue, 200.0)
+    stack[z] = 255 - stack[z]
+    stack += np.random.default_rng(0).normal(0, 8, stack.shape)
+    assert screening.classify(ArraySource(stack))[0].inverted == (z,)
+
+
+def test_section_that_is_much_brighter_and_rotated_is_not_inverted(specimen):
+    stack = specimen[:40:4].astype(np.float32)
+    stack[5] = np.rot90(stack[5]) + 100
+    assert screening.classify(ArraySource(stack))[0].inverted == ()
+
+
+@pytest.mark.parametrize("level", [65535, 65650])
+def test_full_scale_is_preferred_only_if_it_explains_an_inverted_slice(specimen, level):
+    intact = specimen[:10].astype(np.uint16) * 30 + 29000
+    stack = intact.copy()
+    stack[4] = level - intact[4].astype(int)
+    corrected = screening.screened(ArraySource(stack)).read(4, 5)[0]
+    error = np.mean(corrected - intact[4].astype(float))
+    assert error == 0 if level == 65535 else abs(error) < 30
+
+
 def test_runs_of_zero_counts_are_no_padding(specimen):
     dose = (specimen[:40:4] / specimen.mean()) ** 5
     counts = np.random.default_rng(0).poisson(0.2 * dose).astype(np.uint8)
