@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import codecs
 import contextlib
+import os
 import re
 from itertools import product
 from pathlib import Path
@@ -75,8 +76,10 @@ def sidecar_metadata(file: Path, columns: int, rows: int) -> VendorMetadata:
     texts = []
     for suffix, infix in product(SIDECAR_SUFFIXES, ("", f"-{extension}")):
         for name in (f"{infix}{suffix}", f"{infix}{suffix}".upper()):
-            with contextlib.suppress(OSError):
-                texts.append(decode_text(Path(f"{stem}{name}").read_bytes()))
+            # Most images have none, and a stack has thousands of images, so failing must be cheap.
+            if os.access(stem + name, os.R_OK):
+                with contextlib.suppress(OSError):
+                    texts.append(decode_text(Path(stem + name).read_bytes()))
     return _parse_properties("\n".join(texts), columns, rows)
 
 

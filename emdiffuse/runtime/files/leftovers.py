@@ -41,9 +41,10 @@ def temporary_name(name: str) -> Iterator[str]:
 def remove_leftovers(folder: Path, name: str | None = None) -> None:
     """Remove what killed processes left in a folder: of all outputs, or of the one called `name`."""
     pattern = re.compile(rf"\.{'.+' if name is None else re.escape(name)}\.partial-([0-9a-f]{{8,20}})")
-    for path in folder.iterdir():
-        match = pattern.fullmatch(path.name)
-        if match and not path.is_symlink():
+    # Names are matched before paths are made, since this runs for each of the many records in a folder.
+    for match in filter(None, map(pattern.fullmatch, os.listdir(folder))):  # noqa: PTH208
+        path = folder / match[0]
+        if not path.is_symlink():
             with contextlib.suppress(OSError):
                 if _has_ended(match[1]) or _is_abandoned(path):
                     remove(path)
