@@ -172,14 +172,14 @@ class Alignment(Section):
         "`shift`, `rigid`, `affine` and `elastic` align the slices of a volume, and name the most flexible "
         "transform that a slice may get. `warp` follows the optical flow if the anisotropy factor is at "
         "most 2, and otherwise equals `elastic`. `if-needed` equals `elastic` around the slices that a "
-        "quick check finds displaced, and leaves the others.",
+        "quick check finds displaced by more than `tolerance`, and leaves the others.",
     )
     tolerance: float = Field(
         1.0,
         gt=0,
         description="The largest displacement, in pixels, at which the slices of an isotropic volume count "
-        "as aligned. At an anisotropy factor R, a slice may jump by `tolerance` x sqrt(R), and the tissue "
-        "may drift by `tolerance` x R per slice.",
+        "as aligned. At an anisotropy factor R, `check` lets a slice jump by `tolerance` x sqrt(R), and "
+        "the tissue drift by `tolerance` x R per slice.",
     )
     weights: PathText = Field(
         "shipped",

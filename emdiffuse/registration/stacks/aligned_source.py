@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import cells_in, intersect, relative_to
+from emdiffuse.imaging.fill import RUN, fill
 from emdiffuse.imaging.warping import TAPS, Image, Map, binned, resample, warp
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import EDGE_MARGIN
@@ -102,18 +103,36 @@ class Aligned(SourceView):
         """Read the part of a slice that positions (2, y, x) in binned pixels need; also return its corner."""
         size = np.array(self.transforms.size) // binning
         stored = self.transforms.order[z]
-        low = np.clip(np.floor(positions.min((1, 2))) - TAPS, 0, size - 1).astype(int)
-        high = np.clip(np.ceil(positions.max((1, 2))) + TAPS + 1, low + 1, size).astype(int)
+        reach = TAPS + RUN  # of the interpolation, and of the search for padding
+        low = np.clip(np.floor(positions.min((1, 2))) - reach, 0, size - 1).astype(int)
+        high = np.clip(np.ceil(positions.max((1, 2))) + reach + 1, low + 1, size).astype(int)
         values = self._source.read(stored, stored + 1, *map(slice, low * binning, high * binning))[0]
         return values, low[:, None, None].astype(np.float32)
 
 
 def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
-    """Sample an image at positions (2, ...) by Lanczos interpolation, in its type; whole shifts are exact."""
-    has_mask = values.dtype.kind == "f" and np.isnan(values).any()
-    if not has_mask:
-        return cast_to(resample(values, positions), values.dtype)
+    """Sample an image at positions (2, ...) by Lanczos interpolation, in its type; whole shifts are exact.
+
+    Masked pixels and padding of zeros do not mix with the tissue. A pixel that touches them joins them.
+    """
     masked = np.isnan(values)
-    touches_mask = warp(masked.astype(np.float32), positions, cubic=False) > 0
-    known_weight = np.where(touches_mask, np.float32(np.nan), 1 - resample(masked, positions))
-    return (resample(np.where(masked, 0, values), positions) / known_weight).astype(np.float32)
+    padding = _padding(values)
+    unknown = masked | padding
+    if not unknown.any():
+        return cast_to(resample(values, positions), values.dtype)
+    touches_unknown = _touches(unknown, positions)
+    known_weight = np.where(touches_unknown, np.float32(1), 1 - resample(unknown, positions))
+    image = resample(np.where(unknown, 0, values), positions) / known_weight
+    image[touches_unknown] = 0
+    if masked.any():
+        image[_touches(masked, positions)] = np.nan
+    return cast_to(image, values.dtype)
+
+
+def _padding(values: NDArray[Any]) -> NDArray[np.bool_]:
+    zeros = np.asarray(values == 0)
+    return zeros & fill(values) if zeros.any() else zeros
+
+
+def _touches(mask: NDArray[np.bool_], positions: Map) -> NDArray[np.bool_]:
+    return warp(mask.astype(np.float32), positions, cubic=False) > 0

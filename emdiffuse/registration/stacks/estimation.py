@@ -61,6 +61,9 @@ ANY_ANGLE = 45.0
 """Spread of the angles between neighbours, in degrees, above which sections have no common orientation."""
 TURN_STEP = np.deg2rad(0.5)
 """Precision of the axes of the measurements; with a finer one, shifts would depend on distant rotations."""
+JITTER_STEP = 1 / 32
+"""Precision of the displacements in pixels, which is that of the resampling. A changed slice moves distant
+ones by much less, so that they keep their transforms."""
 NOTABLE_ANGLE = 5.0
 """Rotations above this many degrees are reported."""
 BRIDGE_GAIN = 1.5
@@ -183,7 +186,8 @@ def _estimate(
         trajectory = Trajectory(trajectory.jumps * allowed, trajectory.jitter * allowed)
     jitter = transforms_of(trajectory.jitter, np.zeros(depth, np.bool_), size, PatchGrid(size).extent)
     displaced = _near(_exceeding(jitter, tolerance), depth)
-    trajectory = replace(trajectory, jitter=trajectory.jitter * displaced[:, None])
+    rounded = np.rint(trajectory.jitter / JITTER_STEP) * JITTER_STEP
+    trajectory = replace(trajectory, jitter=rounded * displaced[:, None])
 
     transforms = _transforms(found, size, trajectory.displacements)
     transforms = replace(transforms, order=_confirmed_order(transforms.order, trajectory))

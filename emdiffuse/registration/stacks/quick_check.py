@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import hypot
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -63,7 +64,9 @@ def _judged(source: Source, spacing: float, tolerance: float, journal: Journal) 
     report = judge(measured, (spacing, 1.0, 1.0), tolerance, 0.0 if source.evenly_spaced else spacing)
     suspects = None
     if report["conclusive"] and report["drift"]["pixels"] <= report["limits"]["drift"]:
+        # The verdict allows for tissue that bends. In doubt, the alignment tells that from jitter.
+        displaced = [z for z, offset in measured.jitter.items() if hypot(*offset) > tolerance]
         # Slices that look unrelated may only be displaced by more than the check can see.
-        suspects = [*report["exceeding"], *measured.unrelated]
+        suspects = [*displaced, *measured.unrelated]
     needs_alignment = not report["aligned"]
     return Verdict(report["conclusion"], needs_alignment, report["conclusive"], measured.unrelated, suspects)

@@ -1,11 +1,13 @@
 """Displaced slices are moved back; tissue, and stacks that are aligned, stay as they are."""
 
 import json
+from dataclasses import replace
 
 import numpy as np
 import pytest
 import tifffile
 from helpers import write_volume
+from scipy.ndimage import shift
 
 from emdiffuse.config import Alignment
 from emdiffuse.readers import open_source
@@ -150,6 +152,28 @@ def test_any_region_of_a_bent_slice_equals_the_whole(specimen, monkeypatch, dtyp
     monkeypatch.setattr("emdiffuse.registration.stacks.aligned_source.TILE", 50)
     for y, x in (np.s_[:, :], np.s_[40:77, 99:100], np.s_[9:60, 170:], np.s_[7:7, :]):
         np.testing.assert_array_equal(stack.read(0, 1, y, x), whole[:, y, x], strict=True)
+
+
+@pytest.mark.parametrize("dtype", [np.uint16, np.float32])
+def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype):
+    tissue = specimen[:2, :64, :64].astype(dtype) + 30000
+    source = ArraySource(np.pad(tissue, ((0, 0), (0, 0), (0, 5))))
+    still = Transforms.still(2, (64, 69))
+    matrices = np.stack([matrix_of((64, 69), (0.4, 0.3), degrees) for degrees in (0, 1)])
+    stack = Aligned(source, replace(still, matrices=matrices))
+    whole = stack.read(0, 2)
+    assert np.all((whole == 0) | (abs(whole - tissue.mean()) < 200))
+    assert whole[:, :, :60].all() and not whole[:, :, 66:].any()
+    assert np.array_equal(stack.read(0, 2, slice(30, 32), slice(60, 64)), whole[:, 30:32, 60:64])
+
+
+def test_jitter_of_a_pixel_is_corrected_if_needed(specimen):
+    moves = 0.7 * (-1) ** np.arange(12)
+    values = np.stack([shift(specimen[3 * z], (0, move), mode="nearest") for z, move in enumerate(moves)])
+    assert not check_stack(ArraySource(values), 3).needs_alignment  # tissue may bend as much at this spacing
+    _, alignment = aligned(ArraySource(values), 3, "if-needed")
+    remaining = alignment.transforms.matrices[:, 0, 2] - moves
+    assert np.abs(np.diff(remaining, 2)).max() < 0.5
 
 
 def test_area_outside_a_moved_slice_is_empty(tmp_path, specimen):
