@@ -46,6 +46,7 @@ from emdiffuse.registration.stacks.trajectory import (
     RIGID,
     ROTATION,
     SHIFTS,
+    STRETCH,
     TissueLimits,
     Trajectory,
     Values,
@@ -62,8 +63,7 @@ ANY_ANGLE = 45.0
 TURN_STEP = np.deg2rad(0.5)
 """Precision of the axes of the measurements; with a finer one, shifts would depend on distant rotations."""
 JITTER_STEP = 1 / 32
-"""Precision of the displacements in pixels, which is that of the resampling. A changed slice moves distant
-ones by much less, so that they keep their transforms."""
+"""Precision of the resampling, in pixels."""
 NOTABLE_ANGLE = 5.0
 """Rotations above this many degrees are reported."""
 BRIDGE_GAIN = 1.5
@@ -186,8 +186,7 @@ def _estimate(
         trajectory = Trajectory(trajectory.jumps * allowed, trajectory.jitter * allowed)
     jitter = transforms_of(trajectory.jitter, np.zeros(depth, np.bool_), size, PatchGrid(size).extent)
     displaced = _near(_exceeding(jitter, tolerance), depth)
-    rounded = np.rint(trajectory.jitter / JITTER_STEP) * JITTER_STEP
-    trajectory = replace(trajectory, jitter=rounded * displaced[:, None])
+    trajectory = replace(trajectory, jitter=_rounded(trajectory.jitter) * displaced[:, None])
 
     transforms = _transforms(found, size, trajectory.displacements)
     transforms = replace(transforms, order=_confirmed_order(transforms.order, trajectory))
@@ -213,6 +212,13 @@ def _trajectory(found: StackMotion, size: tuple[int, int], tissue: TissueLimits)
     turned = replace(shifts, offsets=_turned(shifts.offsets, turns), steps=_turned(shifts.steps, turns))
     shifted = solve_trajectory(turned, tissue)
     return Trajectory(np.hstack([shifted.jumps, others.jumps]), np.hstack([shifted.jitter, others.jitter]))
+
+
+def _rounded(jitter: Values) -> Values:
+    """Round the jitter of a long stack, so that a changed slice leaves most transforms as they are."""
+    if len(jitter) <= 2 * STRETCH:  # all of a short stack is near any change
+        return jitter
+    return np.rint(jitter / JITTER_STEP) * JITTER_STEP
 
 
 def _turns(found: StackMotion, size: tuple[int, int], rotations: Values) -> Values:
