@@ -272,6 +272,7 @@ def canonical_source(
     images: bool,
     reading: Reading,
     override: bool = False,
+    states_shape: bool = True,
 ) -> tuple[Source, tuple[float, float, float]]:
     """Return a source as the pipeline sees it (upright, with square pixels), and its voxel size.
 
@@ -283,9 +284,8 @@ def canonical_source(
     slices = upright(slices)
     if reading.data_bar == "auto":
         slices.look_for_data_bar()
-    depth, height, width = slices.shape
-    count = plural(depth, "image" if images else "slice")
-    logger.info("%s: found %s of %d x %d pixels, %s", slices.name, count, height, width, slices.dtype.name)
+    if states_shape:
+        _log_shape(slices, images)
     if slices.dtype != slices.stored:
         logger.info("%s: %s is stored as %s, with unchanged values", slices.name, slices.stored, slices.dtype)
     size = agreed_voxel_size(slices, voxel_size, override, images, not reading.square_pixels)
@@ -299,6 +299,12 @@ def canonical_source(
             "images set `images: true`"
         )
     return slices, size
+
+
+def _log_shape(slices: Source, images: bool) -> None:
+    depth, height, width = slices.shape
+    count = plural(depth, "image" if images else "slice")
+    logger.info("%s: found %s of %d x %d pixels, %s", slices.name, count, height, width, slices.dtype.name)
 
 
 def sized_placement(source: Source, size: Sequence[float], images: bool, reading: Reading) -> Placement:

@@ -116,14 +116,8 @@ def find_odd_slices(
         unmatched += tuple(z for z in odd.unmatched if z in own)
         heights |= {pair: peaks for pair, peaks in part_heights.items() if pair[1] in own}
     incomparable = {z for kind, zs in unusable.items() if kind != "repeated" for z in zs}
-    inverted: Slices = ()
-    if heights:
-        zs = [z for z in slices if z not in incomparable]
-        opposite = _opposite_in_resin(zs, slices, heights, reread)
-        inverted = _inverted([z for z in zs if z not in opposite], heights, reread, cuts)
-        inverted = tuple(
-            sorted([*inverted, *(z for z, before in opposite.items() if before not in inverted)])
-        )
+    comparable = {z: compared for z, compared in slices.items() if z not in incomparable}
+    inverted = _inverted(comparable, heights, reread, cuts) if heights else ()
     return OddSlices(inverted, {kind: zs for kind, zs in unusable.items() if zs}, unmatched)
 
 
@@ -216,14 +210,23 @@ def _weak_links(zs: Sequence[int], heights: Heights) -> list[Pair]:
     return [pair for height, pair in links if height < WEAK_PEAK * typical]
 
 
-def _opposite_in_resin(
-    zs: Sequence[int], slices: Mapping[int, Comparison], heights: Heights, reread: Reread
-) -> dict[int, int]:
+def _inverted(
+    slices: Mapping[int, Comparison], heights: Heights, reread: Reread, cuts: Collection[int]
+) -> Slices:
+    """Return the slices whose polarity differs from that of the majority."""
+    opposite = _opposite_in_resin(slices, heights, reread)
+    runs = _inverted_runs([z for z in slices if z not in opposite], heights, reread, cuts)
+    singles = [z for z, predecessor in opposite.items() if predecessor not in runs]
+    return tuple(sorted([*runs, *singles]))
+
+
+def _opposite_in_resin(slices: Mapping[int, Comparison], heights: Heights, reread: Reread) -> dict[int, int]:
     """Return the single slices whose polarity only their brightness reveals, each with its predecessor.
 
     Where a specimen begins, there is too little tissue for a peak. But resin is far from the middle of the
     grey scale, so the median of an inverted slice leaps, and any outline of the specimen is inverted too.
     """
+    zs = list(slices)
     opposite = {}
     for before, z, after in zip(zs, zs[1:], zs[2:], strict=False):
         leaps = [slices[z].median - slices[n].median for n in (before, after)]
@@ -241,8 +244,8 @@ def _opposite_in_resin(
     return opposite
 
 
-def _inverted(zs: Sequence[int], heights: Heights, reread: Reread, cuts: Collection[int]) -> Slices:
-    """Return the slices whose polarity differs from that of the majority."""
+def _inverted_runs(zs: Sequence[int], heights: Heights, reread: Reread, cuts: Collection[int]) -> Slices:
+    """Return the slices that negative peaks set apart from the majority."""
     flips = [
         pair
         for pair, (same, opposite) in heights.items()

@@ -158,7 +158,7 @@ def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike) -> float:
     return float(a @ b) / (float(np.linalg.norm(a) * np.linalg.norm(b)) + 1e-12)
 
 
-def coarse_correlation(first: Features, second: Features, in_place: bool = False) -> float:
+def coarse_correlation(first: Features, second: Features, *, in_place: bool = False) -> float:
     """Return the correlation of two slices' coarse structure, in place or where one looks inverted."""
     shift = np.zeros(2, np.int64)
     if not in_place:

@@ -1,7 +1,8 @@
 """The options that several commands share, and the records that they become."""
 
+from fractions import Fraction
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, TypedDict
 
 import typer
 
@@ -197,6 +198,20 @@ NetworkPrecision = Annotated[
 ]
 
 
+class InputFields(TypedDict):
+    """The fields of `Enhancement` that every command with a model and an input sets."""
+
+    factor: Fraction | None
+    voxel_size: tuple[float, float, float] | None
+    instrument: Instrument | None
+    thickness: float
+    reading: Reading
+    repair: bool
+    override: bool
+    tissue_mask: str | None
+    device: str
+
+
 @with_options(reading=reading_options)
 def input_options(
     *,
@@ -209,8 +224,8 @@ def input_options(
     override: Override = False,
     tissue_mask: TissueMask = None,
     device: Device = "auto",
-) -> dict[str, Any]:
-    """Return the fields of `Enhancement` that every command with a model and an input sets."""
+) -> InputFields:
+    """Return what the options say about the input."""
     return {
         "factor": None if factor is None else parse_factor(factor),
         "voxel_size": None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size"),
@@ -231,7 +246,7 @@ def enhancement_options(
     model: Model = Path("emdiffuse-n"),
     denoiser: Denoiser = None,
     sampler: Sampler,
-    fields: dict[str, Any],
+    fields: InputFields,
     even: Even = False,
     align: Align = False,
     frames: Frames = False,
@@ -240,8 +255,18 @@ def enhancement_options(
 ) -> "Enhancement":
     """Return the settings of `enhance`, `watch` and `check`."""
     tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
-    fields |= {"sampler": sampler, "align": align, "denoiser": denoiser, "tiling": tiling}
-    return _enhancement(context, model, even, frames, precision=str(precision), **fields)
+    return _enhancement(
+        context,
+        model,
+        even,
+        frames,
+        sampler=sampler,
+        align=align,
+        denoiser=denoiser,
+        tiling=tiling,
+        precision=str(precision),
+        **fields,
+    )
 
 
 @with_options(sampler=sampler_options, fields=input_options)
@@ -251,7 +276,7 @@ def viewing_options(
     model: ViewedModel = None,
     denoiser: Denoiser = None,
     sampler: Sampler,
-    fields: dict[str, Any],
+    fields: InputFields,
     uncertainty: Annotated[
         bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=RESTORING)
     ] = False,
@@ -271,13 +296,15 @@ def viewing_options(
         even = model is not None and thin and read_description(model).fills_gaps
     if uncertainty and sampler.samples == 1:
         sampler = sampler.but(uncertainty=True)
-    fields |= {"sampler": sampler, "align": align, "denoiser": denoiser}
-    return _enhancement(context, model or denoiser or Path(), even, frames, **fields)
+    folder = model or denoiser or Path()
+    return _enhancement(
+        context, folder, even, frames, sampler=sampler, align=align, denoiser=denoiser, **fields
+    )
 
 
 @with_options(fields=input_options)
 def volume_options(
-    context: typer.Context, *, model: StartingModel = Path("vemdiffuse"), fields: dict[str, Any]
+    context: typer.Context, *, model: StartingModel = Path("vemdiffuse"), fields: InputFields
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
     return _enhancement(context, model, even=False, frames=False, **fields)

@@ -5,7 +5,7 @@
 * `revisions` says which corrections the models of each revision have.
 * `unrecorded` knows the defaults of folders that do not record their settings, and results without a stamp.
 * `noisy_sample` decides for earlier models whether all slices are denoised.
-* `checks`, `trainings` and `adaptations` translate the records of these names.
+* `checks`, `training_states` and `adaptations` translate the records of these names.
 * `run_folders` protects the results in a workflow folder that lack a kept copy or a provenance.
 
 Changes of file formats are in `config.migrations`, and the old ways of restoring in `restoration.compat`.

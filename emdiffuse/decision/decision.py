@@ -93,7 +93,8 @@ def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None
 def needs_filling(survey: Survey) -> bool:
     """Return whether an input has gaps between its slices."""
     lacks_slices = survey.missing and survey.factor >= 1
-    return survey.stack and (has_gaps(survey.factor) or survey.uneven or lacks_slices)
+    is_incomplete = has_gaps(survey.factor) or survey.uneven or lacks_slices
+    return survey.stack and is_incomplete
 
 
 def default_model(survey: Survey) -> Path:

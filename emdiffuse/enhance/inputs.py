@@ -119,7 +119,7 @@ class OpenedInput:
 
         journal, saved = alignment_records(self.work, source, self.size, reading)
         if self._is_converted_first:
-            source, _ = canonical_source(source, self.size, False, reading, override=True)
+            source, _ = canonical_source(source, self.size, False, reading, override=True, states_shape=False)
             if not (self.lazy and is_screened_in_parts(source)):
                 source = screened(source, method != IF_NEEDED, journal)
         z, _, x = self.source_size

@@ -293,10 +293,11 @@ class Procedure:
         denoising = self.facts.denoising
         all_replaced = denoising is not None and denoising.replaced == grid.slices
         is_interpolated = estimator in (CUBIC, BLENDED)
+        follows_thick_slices = grid.thick and not (is_interpolated or all_replaced)
         adjusted = "The new slices were adjusted so that their average"
         if sampler.consistent:
             yield f"{adjusted} equals the measured slice."
-        elif sampler.consistent is None and grid.thick and not (is_interpolated or all_replaced):
+        elif sampler.consistent is None and follows_thick_slices:
             yield f"{adjusted} matches the measured slice to within its noise."
         if sampler.even and grid.real(0) is not None:
             yield "For an even texture, each measured slice was interpolated from the new ones beside it."

@@ -268,7 +268,8 @@ class RestoreWidget(qt.QWidget):
         instrument_chooses_model = bool(options.instrument and self._preselected)
         # a scale without a unit still tells the ratio
         lacks_ratio = spacing_of(layer) == 1
-        if is_half_entered or (lacks_ratio and (fills_gaps or instrument_chooses_model)):
+        needs_ratio = fills_gaps or instrument_chooses_model
+        if is_half_entered or (needs_ratio and lacks_ratio):
             return "Enter the pixel size and the slice spacing."
         return ""
 

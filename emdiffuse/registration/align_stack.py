@@ -69,7 +69,8 @@ def align_stack(
     input_stamp = stamp(path, out, kind="alignment")
     outputs = [*([] if transforms_only else [out]), transforms_file, figure]
     for written in outputs:
-        if not overwrite and (names_its_input(written) or (written == out and not transforms_only)):
+        is_the_stack = written == out and not transforms_only
+        if not overwrite and (names_its_input(written) or is_the_stack):
             require_replaceable(written, input_stamp)
     spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
     stack, alignment = aligned(source, spacing, options.method, options.tolerance, options.transforms)

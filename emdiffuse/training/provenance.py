@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.model_versions import announce, version_used
-from emdiffuse.compat.trainings import links_as_begun
+from emdiffuse.compat.training_states import links_as_begun
 from emdiffuse.compat.unrecorded import start_of_checkpoint
 from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS

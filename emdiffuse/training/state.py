@@ -17,7 +17,7 @@ from typing import Any, Literal
 import torch
 from torch import nn
 
-from emdiffuse.compat.trainings import current_state
+from emdiffuse.compat.training_states import current_state
 from emdiffuse.config import Model, Network
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.registry import PLUGIN, import_plugins

@@ -225,7 +225,8 @@ def _real_slices(item: Restoration, view: View) -> Iterator[str]:
     if step := view.facts.denoising:
         share = "all" if step.slices == view.grid.slices else step.slices
         yield f"Before that, {step.model} denoised {share} of its slices."
-    if item.real_slices or (step and step.replaced) or view.grid.real(0) is None:
+    were_replaced = step is not None and step.replaced
+    if item.real_slices or were_replaced or view.grid.real(0) is None:
         return
     if item.sampler.even:
         yield "Real slices have the texture of the generated ones (sampler.even)."

@@ -394,6 +394,8 @@ def _draw(measured: MeasuredAlignment, report: dict[str, Any], path: Path) -> No
     for panel in axes:
         panel.grid(color="0.9", linewidth=0.6)
         panel.spines[["top", "right"]].set_visible(False)
-    verdict = ("aligned" if report["conclusive"] else "not judged") if report["aligned"] else "NOT aligned"
+    verdict = "aligned" if report["aligned"] else "NOT aligned"
+    if not report["conclusive"]:
+        verdict = "not judged"
     figure.suptitle(f"{report['dataset']}: {verdict}")
     save_figure(figure, path)

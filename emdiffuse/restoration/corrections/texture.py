@@ -32,8 +32,10 @@ from emdiffuse.models.devices import upload
 
 CELL = 16
 """Side of the cells in which spectra are measured, in pixels. Each is pooled with the cells around it."""
-CENTRES, SPACING = (0.2, 0.4, 0.6, 0.8), 0.2
-"""Centres of the bands, and the distance between them, as fractions of the Nyquist frequency."""
+CENTRES = (0.2, 0.4, 0.6, 0.8)
+"""Centres of the bands, as fractions of the Nyquist frequency."""
+SPACING = 0.2
+"""Distance between these centres."""
 PLAIN = 0.07
 """Fraction of the cells that is taken to show only noise, in each band."""
 QUIET = 0.15

@@ -169,6 +169,7 @@ def prepare(
     trust = None
     if grid.thick and not cubic and description.weighs_thick_slices(bool(settings.denoiser)):
         trust = judges_of(description).trust(volume, sampler)
+    own_denoiser = description.denoiser if denoised else None
     plan = Plan(
         input=dataset,
         model=model,
@@ -183,7 +184,7 @@ def prepare(
         reliable=settings.reliable,
         restored_by=link,
         facts=facts,
-        denoiser=str(denoiser) if denoiser else description.denoiser if denoised else None,
+        denoiser=str(denoiser) if denoiser else own_denoiser,
         denoising=denoising or denoising_in_keys(sampler, task.volumetric, has_denoiser=denoiser is not None),
         denoised=denoised or 1.0,
         trust=trust,
@@ -282,7 +283,8 @@ def _facts(
     estimator = description.estimator(sampler) + neighbours
     if cubic:
         estimator = BLENDED if description.helps_in_narrow_gaps else CUBIC
-    only_cubic = estimator == CUBIC and not (sampler.draws or sampler.uncertainty or has_wide_gaps(grid))
+    needs_network = sampler.draws or sampler.uncertainty or has_wide_gaps(grid)
+    only_cubic = estimator == CUBIC and not needs_network
     return RestoredFacts(
         dataset=settings.dataset,
         made=provenance,

@@ -15,7 +15,8 @@ def complete_sampler(settings: Restoration, description: Description, denoised: 
     sampler = settings.sampler
     replaced = bool(settings.denoiser and sampler.denoise_first) or (denoised and sampler.even)
     cleaned = replaced or denoised or description.weighs_thick_slices(bool(settings.denoiser))
-    if cleaned and sampler.empty is None and description.native and not sampler.draws:
+    gives_mean = description.native and not sampler.draws
+    if cleaned and gives_mean and sampler.empty is None:
         sampler = sampler.but(empty="mark")  # interpolated resin would stay noisy
     sampler = description.resolve(sampler)
     weighed = thick and description.weighs_thick_slices(bool(settings.denoiser))
