@@ -45,8 +45,10 @@ ANGLE_STEP = 6.0
 """Step between the angles that are searched, in degrees."""
 EDGE_STEP = 5.0
 """Distance by which a step of the rotation moves the edge of a thumbnail, in its pixels."""
-ROTATION_GAIN = 1.1
-"""Factor by which a rotation must raise the significance."""
+ROTATION_GAIN = 1.3
+"""Factor by which a rotation must raise the significance. Swirling tissue gains up to about 1.25."""
+LEAST_ROTATED = 7.15
+"""Significance that a rotation must reach in any case."""
 NEAR, FAR_PENALTY = 12, 1.3
 """Peaks within 1/NEAR of the side are preferred; others, and those at any angle, must be higher by this
 factor."""
@@ -170,7 +172,7 @@ def _nearby_pose(fixed: _Thumbnail, moving: _Thumbnail) -> Pose:
     """Return the pose of a slice that is not mirrored, and not rotated far."""
     unrotated = fixed.match(moving)
     rotated = _climb(fixed, moving, unrotated)
-    needed = ROTATION_GAIN * max(unrotated.significance, SHIFT_SIGNIFICANCE)
+    needed = max(ROTATION_GAIN * unrotated.significance, LEAST_ROTATED)
     return rotated if rotated.significance > needed else unrotated
 
 

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import tifffile
 
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import poses
@@ -18,3 +19,10 @@ def test_slice_is_mirrored_only_if_that_matches_clearly_better(monkeypatch, unmi
     values = np.random.default_rng(0).random((3, 32, 32), np.float32)
     stack = Aligned(ArraySource(values), Transforms.still(3, (32, 32)))
     assert link_slices(stack, range(3))[2].pose.mirrored == is_mirrored
+
+
+def test_swirling_tissue_is_not_taken_for_a_rotated_section(real_data):
+    volume = tifffile.imread(real_data / "medulla_training1_250.tif")
+    sections = volume[159:167, 63:213, 75:225].reshape(2, 4, 150, 150).mean(1, np.float32)
+    stack = Aligned(ArraySource(sections), Transforms.still(2, (150, 150)))
+    assert link_slices(stack, range(2))[1].pose.angle == 0
