@@ -115,7 +115,9 @@ class Transforms:
         """Return a slice's displacement in pixels on a regular grid, (2, count, count)."""
         rows, columns = (np.linspace(0, n - 1, count) for n in self.size)
         positions = np.stack(np.meshgrid(rows, columns, indexing="ij"))
-        points = positions + bend_at(self.bends[z], self.size, positions)
+        points = positions
+        if self.bends[z].any():
+            points = positions + bend_at(self.bends[z], self.size, positions)
         return np.asarray(mapped(self.matrices[z], points.astype(np.float32)) - positions, np.float64)
 
     def extended(self, corner: tuple[int, int], size: tuple[int, int]) -> Transforms:

@@ -19,8 +19,10 @@ from emdiffuse.models.neighbours.wiener import WienerFilter
 
 LEAST_GAIN = 0.03
 """Expected gain in dB below which a slice may be denoised alone."""
+USUALLY_REMOVED = 0.63
+"""Share of the power of the noise from which the denoiser of images has certainly recognised it."""
 LEAST_REMOVED = 0.75
-"""Power that the denoiser of images must remove, relative to the student. It usually reaches 0.85 or more."""
+"""Power that it must otherwise remove, relative to the student. It usually reaches 0.85 or more."""
 EXCESS = (2.5, 4.0)
 """Local power of the removed part, relative to that of noise, from which it is put back, and in full."""
 
@@ -37,11 +39,12 @@ def fuse_by_student(
         return _by_student(wiener, student)
     image = wiener.image
     alone = Fusion(denoise(image), image, 0.0)
+    removed = (image - alone.denoised).var()
     has_neighbours = len(wiener.slices) > 1
-    if not (doubts_denoiser and has_neighbours):
+    if not (doubts_denoiser and has_neighbours) or removed > USUALLY_REMOVED * wiener.level**2:
         return alone
     together = _by_student(wiener, student)
-    has_failed = (image - alone.denoised).var() < LEAST_REMOVED * (image - together.denoised).var()
+    has_failed = removed < LEAST_REMOVED * (image - together.denoised).var()
     return together if has_failed else alone
 
 

@@ -62,8 +62,8 @@ ANY_ANGLE = 45.0
 """Spread of the angles between neighbours, in degrees, above which sections have no common orientation."""
 TURN_STEP = np.deg2rad(0.5)
 """Precision of the axes of the measurements; with a finer one, shifts would depend on distant rotations."""
-JITTER_STEP = 1 / 32
-"""Precision of the resampling, in pixels."""
+JITTER_STEP = 1 / 8
+"""Precision of the jitter in a long stack, in pixels. It adds an error of 0.04 pixels (RMS)."""
 NOTABLE_ANGLE = 5.0
 """Rotations above this many degrees are reported."""
 BRIDGE_GAIN = 1.5
