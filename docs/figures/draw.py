@@ -1,11 +1,12 @@
 """Draw the figures of the documentation with the shipped models.
 
-    python docs/figures/draw.py sections image neighbours texture uncertainty check view napari
+    python docs/figures/draw.py sections image neighbours texture uncertainty check report view napari
 
 Each figure is written beside this file. Measured pixels of other people's data are never shown: the figures
 use the files of `emdiffuse samples`, except for `sections`, `texture` and `uncertainty`, which show only what
 was computed from real data. For these, set EMDIFFUSE_DATA to the folder of `config/pretrained/README.md`.
-`view` needs Chromium and Playwright, and `napari` a screen, such as that of `xvfb-run`.
+`report` needs the result of `make demo`. It and `view` need Chromium and Playwright, and `napari` needs a
+screen, such as that of `xvfb-run`.
 """
 
 from __future__ import annotations
@@ -154,6 +155,22 @@ def draw_check() -> None:
         shutil.copy(name, HERE)
 
 
+def draw_report() -> None:
+    """Take a screenshot of the demo's report, without the measured pixels of the islet."""
+    from playwright.sync_api import sync_playwright
+
+    hide = """images => images.forEach(image => {
+        image.style.visibility = "hidden";
+        image.nextElementSibling.textContent += " (left out of this figure)";
+    })"""
+    with sync_playwright() as driver:
+        browser = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
+        page = browser.new_page(viewport={"width": 1280, "height": 1128})
+        page.goto((HERE.parents[1] / "results" / "report.html").as_uri())
+        page.locator("img.truth[alt^=islet]").evaluate_all(hide)
+        page.screenshot(path=HERE / "report.png")
+
+
 def draw_view() -> None:
     """Take a screenshot of the viewer in a browser."""
     from playwright.sync_api import sync_playwright
@@ -209,6 +226,7 @@ if __name__ == "__main__":
         "texture": draw_texture,
         "uncertainty": draw_uncertainty,
         "check": draw_check,
+        "report": draw_report,
         "view": draw_view,
         "napari": draw_napari,
     }
