@@ -24,6 +24,10 @@ RIDGE = 1e-6
 """Fraction of the variances that is added to them, so that covariances can be inverted."""
 FINE = np.add.outer(CENTRES, CENTRES).ravel() > 1.1
 """The bands in which noise outweighs tissue."""
+LEVELLING = 0.75
+"""Largest fall of a recorded spectrum towards the finest band, relative to that towards the band before."""
+SPILL = 0.15
+"""Damping of the second finest band by Lanczos interpolation, relative to that of the finest, in dB."""
 FEATURES, DENOISER_FEATURES = 9, 2
 """Numbers of features that come from the covariance, and from a denoiser."""
 TINY = 1e-20
@@ -63,6 +67,23 @@ class StackCovariance:
         """Return the first slice, and the neighbours that were not interpolated."""
         return _unmixed(covariance)
 
+    def as_recorded(self, power: Floats) -> Floats:
+        """Return a power spectrum (band,) as it was before any alignment damped its finest bands.
+
+        A recorded spectrum levels off towards the Nyquist frequency. One that falls ever faster would pass
+        for that of coarse noise, and the slice would be smoothed too much.
+        """
+        grid = power.reshape(len(CENTRES), len(CENTRES)).copy()
+        for rows in (grid, grid.T):
+            # The columns are those in which noise is strong, without the other axis's damped one.
+            middle, fine, finest = np.log(rows[-3:, -3:-1]).mean(1)
+            lowest = fine + LEVELLING * min(fine - middle, 0)
+            # The band that predicts the finest one was damped too.
+            damping = max(lowest - finest, 0) / (1 - (1 + LEVELLING) * SPILL)
+            rows[-1] *= np.exp(damping)
+            rows[-2] *= np.exp(SPILL * damping)
+        return grid.ravel()
+
     def shared(self, image: Tensor | Floats) -> Floats:
         """Return the covariances (band, n) of an image with the slices."""
         return self.bands.covariance(self.bands.spectra(as_tensor(image)[None]), self.spectra)
@@ -76,11 +97,12 @@ class StackCovariance:
         """
         power = self.covariance[:, 0, 0]
         unpredictable = 1 / self.precision[:, 0, 0]
+        spectrum = self.as_recorded(unpredictable)
         correlation = _correlation(self.covariance)
         eigenvalues = np.linalg.eigvalsh(correlation) * (power / unpredictable)[:, None]
         ranked = np.sort(np.hstack([np.zeros((len(power), 3)), np.abs(correlation[:, 0, 1:])]))
         features = [
-            np.log(unpredictable / _quantiles(np.sort(unpredictable), [0.5])),
+            np.log(spectrum / _quantiles(np.sort(spectrum), [0.5])),
             np.log(power / unpredictable),
             *2 * np.log(_quantiles(eigenvalues.T, [0, 0.2, 0.5])),
             *2 * ranked[:, -3:].T,

@@ -7,8 +7,16 @@ from emdiffuse.models.neighbours.bands import Floats
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
 
-class FirstWienerFilter(WienerFilter):
-    """The filter of revision 0, which takes interpolated neighbours for measured ones."""
+class SecondWienerFilter(WienerFilter):
+    """The filter that takes resampled noise for coarse noise."""
+
+    def as_recorded(self, power: Floats) -> Floats:
+        """Return the spectrum as it is."""
+        return power
+
+
+class FirstWienerFilter(SecondWienerFilter):
+    """The filter of revision 0, which also takes interpolated neighbours for measured ones."""
 
     def measured_slices(self, covariance: Floats) -> list[int]:
         """Return all slices."""
@@ -17,4 +25,6 @@ class FirstWienerFilter(WienerFilter):
 
 def wiener_filter_of(description: Description) -> type[WienerFilter]:
     """Return the filter that keeps the voxels of a denoiser as they have always been."""
-    return FirstWienerFilter if description.revision == 0 else WienerFilter
+    if description.revision == 0:
+        return FirstWienerFilter
+    return WienerFilter if description.handles_resampled_noise else SecondWienerFilter

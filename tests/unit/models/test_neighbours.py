@@ -28,6 +28,7 @@ from emdiffuse.models.importing import import_model, imported_version
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.bands import CENTRES, Bands, as_tensor
 from emdiffuse.models.neighbours.fusion import draft
+from emdiffuse.models.neighbours.revisions import SecondWienerFilter
 from emdiffuse.models.neighbours.student import fuse_by_student, linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.denoising import denoise, fuse, fuse_tensors, posterior_mean
@@ -212,6 +213,15 @@ def test_distant_sections_are_denoised_after_an_alignment_has_resampled_them(fac
     options = {"instrument": "fib-sem", "align": False, "voxel_size": (10 * factor, 10, 10)}
     restored = np.asarray(emdiffuse.restore(scan, **options))[::factor]
     assert min(map(gain, restored, scan, moved(truth))) > 6
+
+
+def test_noise_that_an_alignment_has_damped_is_not_overestimated(real_data):
+    truth = tifffile.imread(real_data / "more/hemibrain_8nm_92x128x128.tif")[[6, 4, 8, 2, 10, 0, 12]]
+    scan = truth + np.random.default_rng(0).normal(0, 0.3 * truth.std(), truth.shape)
+    moved = np.stack([resample(image, identity(image.shape) + 0.5) for image in scan])
+    recorded = WienerFilter(scan).level
+    assert WienerFilter(moved).level < recorded < SecondWienerFilter(moved).level
+    assert SecondWienerFilter(scan).level == pytest.approx(recorded, rel=0.01)
 
 
 def test_student_needs_no_denoiser_and_reports_its_evaluations(monkeypatch):
