@@ -215,9 +215,18 @@ def _inverted(
 ) -> Slices:
     """Return the slices whose polarity differs from that of the majority."""
     opposite = _opposite_in_resin(slices, heights, reread)
-    runs = _inverted_runs([z for z in slices if z not in opposite], heights, reread, cuts)
+    specimen = _specimen(heights, cuts)
+    zs = [z for z in slices if z in specimen and z not in opposite]
+    runs = _inverted_runs(zs, heights, reread, cuts)
     singles = [z for z, predecessor in opposite.items() if predecessor not in runs]
     return tuple(sorted([*runs, *singles]))
+
+
+def _specimen(heights: Heights, cuts: Collection[int]) -> range:
+    """Return the slices without the resin at either end, which must not count towards a majority."""
+    matching = [z for pair, peaks in heights.items() if max(peaks) > MIN_INVERTED_PEAK for z in pair]
+    ends = [*matching, *cuts]
+    return range(min(ends), max(ends) + 1) if ends else range(0)
 
 
 def _opposite_in_resin(slices: Mapping[int, Comparison], heights: Heights, reread: Reread) -> dict[int, int]:

@@ -254,14 +254,18 @@ def _inversion_level(
     """
     if not neighbours:
         return 0.0
-    levels = []
+    of_tissue = []
+    of_medians = []
     contrasts = []
     for neighbour in neighbours:
         end = run[0] if neighbour < run[0] else run[-1]
         normal = _thumbnail(source, region, neighbour)
         change = change_between(_cells(normal), _cells(-_thumbnail(source, region, end)))
-        levels.append(change.before - change.after if change else medians[neighbour] + medians[end])
+        if change:
+            of_tissue.append(change.before - change.after)
+        of_medians.append(medians[neighbour] + medians[end])
         contrasts.append(float(np.std(normal, where=~fill(normal))))
+    levels = of_tissue or of_medians  # a median also follows the content, as at the specimen's surface
     level = float(np.mean(levels))
     if source.dtype.kind == "f":
         return level

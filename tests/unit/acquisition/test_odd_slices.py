@@ -117,6 +117,16 @@ def test_inverted_slice_is_found_where_the_specimen_begins(specimen, z):
     assert screening.classify(ArraySource(stack))[0].inverted == (z,)
 
 
+def test_first_slice_below_the_surface_is_inverted_back_to_the_brightness_of_the_tissue(specimen):
+    stack = specimen[:20:2, :128, :128].astype(np.float32)
+    stack[:3] = stack[3, :, :90] = 200
+    stack += np.random.default_rng(0).normal(0, 3, stack.shape)
+    intact = stack[4].copy()
+    stack[4] = 255 - intact
+    corrected = screening.screened(ArraySource(stack)).read(4, 5)[0]
+    assert abs(np.mean(corrected - intact)) < 3
+
+
 def test_section_that_is_much_brighter_and_rotated_is_not_inverted(specimen):
     stack = specimen[:40:4].astype(np.float32)
     stack[5] = np.rot90(stack[5]) + 100
