@@ -201,7 +201,7 @@ class Description(Record):
     @property
     def marks_filled_in(self) -> bool:
         """Whether the map is higher where damage was filled in; see `corrections.filled_in`."""
-        return self.corrections.marks_filled_in and self.fills_gaps
+        return self.corrections.marks_filled_in if self.fills_gaps else self.keeps_texture
 
     @property
     def marks_missing_slices(self) -> bool:
@@ -210,7 +210,7 @@ class Description(Record):
 
     @property
     def handles_resampled_noise(self) -> bool:
-        """Whether the student steps in where the denoiser of images fails; it does since texture is kept."""
+        """Whether a denoiser recognises noise that an alignment has damped; it does since it keeps texture."""
         return self.keeps_texture
 
     def weighs_thick_slices(self, denoising_step: bool) -> bool:

@@ -6,8 +6,8 @@
 * Thick slices are generated over their whole thickness. The result is corrected towards one that averages to
   the measured slices (`Plan.consistency`); this happens after blending, so tile borders do not show.
 * Outside a tissue mask, the result fades to a cheap estimate, and the uncertainty to 0 (`tissue_border`).
-* The uncertainty is float32. In real slices it is 0, unless another model restored them. The interval of a
-  real slice is the slice itself.
+* The uncertainty is float32. In real slices it is 0, unless another model restored them or damage was filled
+  in. The interval of a real slice is the slice itself.
 * A voxel has the same bits in every box. Therefore only elementwise operations are used, each rounded on its
   own, and sums have a fixed order. float32 holds every stored type exactly.
 """

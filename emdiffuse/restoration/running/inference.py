@@ -161,7 +161,7 @@ class Inference:
         plan = self.plan
         grid = self.grid.z
         if plan.images and plan.denoising.neighbours:
-            return [self._with_neighbours(self.model, each, each.tile.gap) for each in inputs]
+            return [self._slice_of_stack(each) for each in inputs]
         if not grid.generated(inputs[0].tile.gap):
             return [[] for _ in inputs]
         conditions, matches = zip(*map(self._matched, inputs), strict=True)
@@ -180,6 +180,12 @@ class Inference:
                 values[1] = values[1].hypot(linear_interpolation(errors[None], single.positions)[0])
             results.append(values)
         return results
+
+    def _slice_of_stack(self, inputs: Inputs) -> Quantities:
+        """Return the tile of a slice that is denoised with its neighbours, and the uncertainty of that."""
+        z = inputs.tile.gap
+        image, error = self._with_neighbours(self.model, inputs, z)
+        return [image, self._with_filling_error(error, inputs, z)]
 
     def _corrected(self, tile: Tile, batch: Batch, predicted: Quantities) -> Quantities:
         """Return the prediction for one tile with its surfaces, and with its share of interpolation."""
@@ -273,7 +279,7 @@ class Inference:
         sampler = self.plan.sampler
         if not self.plan.replaces(z):
             image = self._denoised(inputs, z)[0][None]  # the assembly copies the measured slice over it
-            return [image, torch.zeros_like(image)]
+            return [image, self._with_filling_error(torch.zeros_like(image), inputs, z)]
         if sampler.draws and not self._denoiser.description.mean_only:
             image, error = self._with_neighbours(self._denoiser, inputs, z)
         else:
@@ -283,15 +289,17 @@ class Inference:
             measured = inputs.images[z][None]
             error = at_strength(error, measured - image, share, sampler.uncertainty)
             image = torch.lerp(measured, image, share)
-        if self._marks_filled_in:
-            error = error.hypot(self._filling_error(inputs, z))
-        return [image, error]
+        return [image, self._with_filling_error(error, inputs, z)]
+
+    def _with_filling_error(self, error: Tensor, inputs: Inputs, z: int) -> Tensor:
+        return error.hypot(self._filling_error(inputs, z)) if self._marks_filled_in else error
 
     def _filling_error(self, inputs: Inputs, z: int) -> Tensor:
         """Return the error of what was filled in of a slice; 0 unless the tile has both its neighbours."""
         image = inputs.images[z]
-        earlier = [n for n in inputs.slices if n < z]
-        later = [n for n in inputs.slices if n > z]
+        nearby = self._stack(z) if self.plan.images else inputs.slices
+        earlier = [n for n in nearby if n < z]
+        later = [n for n in nearby if n > z]
         if not (earlier and later):
             return torch.zeros_like(image)
         return filling_error(inputs.images[max(earlier)], image, inputs.images[min(later)])

@@ -43,8 +43,11 @@ def test_noise_of_resin_is_removed_where_empty_regions_are_only_interpolated():
     assert np.std(restored[:2]) < 0.4 * noise
 
 
-def test_map_is_higher_where_damage_was_filled_in(tmp_path):
-    slices = noisy(sections()[:5, :64, :64], 12)
+@pytest.mark.parametrize(
+    ("factor", "noise"), [(2, 12), (2, 3), (1, 12)], ids=["noisy", "slices kept", "only denoised"]
+)
+def test_map_is_higher_where_damage_was_filled_in(tmp_path, factor, noise):
+    slices = noisy(sections()[:5, :64, :64], noise)
     damage = np.zeros(slices.shape, np.uint8)
     damage[2, 20:40] = 1
     for name, values in (("stack", slices), ("damage", damage)):
@@ -52,12 +55,12 @@ def test_map_is_higher_where_damage_was_filled_in(tmp_path):
     restored = emdiffuse.restore(
         tmp_path / "stack.tif",
         instrument="fib-sem",
-        factor=2,
+        factor=factor,
         damage_mask=str(tmp_path / "damage.tif"),
         uncertainty=True,
     )
-    spread = np.asarray(restored.uncertainty)[:, 20:40]
-    assert spread[4].mean() > 1.3 * spread[[2, 6]].mean()
+    spread = np.asarray(restored.uncertainty)[::factor, 20:40]
+    assert spread[2].mean() > 1.3 * spread[[1, 3]].mean()
 
 
 def test_map_of_a_denoised_stack_is_higher_in_a_missing_slice():
