@@ -50,7 +50,7 @@ FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
 NEARLY_FULL_SCALE = (0.05, 0.25)
 """Limits of the difference from a full scale that is taken for flicker, relative to the contrast."""
-FLICKER_MULTIPLE, FLICKER_REACH = 3, 8
+FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
 """Within these limits, it is this multiple of the flicker of so many slices on each side."""
 EXPLAINED = 0.2
 """Fraction of a slice that a mask must mark to explain why it is blurred or unlike its neighbours."""
