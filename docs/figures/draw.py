@@ -1,10 +1,12 @@
 """Draw the figures of the documentation with the shipped models.
 
-    python docs/figures/draw.py sections image neighbours texture uncertainty check report view napari
+    python docs/figures/draw.py sections long-stack image neighbours texture uncertainty
+    python docs/figures/draw.py check report view napari
 
 Each figure is written beside this file. Measured pixels of other people's data are never shown: the figures
-use the files of `emdiffuse samples`, except for `sections`, `texture` and `uncertainty`, which show only what
-was computed from real data. For these, set EMDIFFUSE_DATA to the folder of `config/pretrained/README.md`.
+use the files of `emdiffuse samples`, except for `sections`, `long-stack`, `texture` and `uncertainty`, which
+show only what was computed from real data. For these, set EMDIFFUSE_DATA to the folder of
+`config/pretrained/README.md`.
 `report` needs the result of `make demo`. It and `view` need Chromium and Playwright, and `napari` needs a
 screen, such as that of `xvfb-run`.
 """
@@ -24,7 +26,7 @@ import numpy as np
 import tifffile
 from matplotlib.figure import Figure
 from numpy.typing import NDArray
-from scipy.ndimage import gaussian_filter
+from scipy.ndimage import gaussian_filter, shift
 
 import emdiffuse
 from emdiffuse.acquisition.samples import write_samples
@@ -42,6 +44,10 @@ CORTEX_CREDIT = (
     "Computed from data of Kasthuri et al., Cell 162:648, 2015 (ODC-By 1.0)."
 )
 MUSSEL_CREDIT = "Mussel tissue, SEM, transposed. Computed from data of github.com/HeracleBT/vEMstitch (CC0)."
+MEDULLA_CREDIT = (
+    "Simulated sections of 30 nm with jitter, flicker and noise; z points down. "
+    "Computed from Drosophila medulla of Janelia FlyEM (CC BY)."
+)
 NEARBY = 8
 """Standard deviation, in pixels, of the neighbourhood that uncertainty and error are averaged over."""
 Image = NDArray[np.floating]
@@ -85,6 +91,36 @@ def draw_sections() -> None:
         axis.set_title("")
     figure.supxlabel(CORTEX_CREDIT, fontsize=8)
     figure.savefig(HERE / "sections.png")
+
+
+def long_stack() -> Image:
+    """Return 400 displaced and noisy sections of medulla, which begin in resin."""
+    random = np.random.default_rng(0)
+    medulla = tifffile.imread(DATA / "more/medulla_validation_far_250.tif").astype(np.float32)
+    tissue = np.pad(medulla, ((0, 1200 - len(medulla)), (0, 0), (0, 0)), "reflect")
+    z, _, x = np.ogrid[:1200, :1, :250]
+    resin = np.percentile(medulla, 95)
+    specimen = np.where(z > 25 + 0.15 * x, tissue, resin)
+    sections = []
+    for section in specimen.reshape(400, 3, 250, 250).mean(1):
+        displaced = shift(section, random.normal(0, 3, 2), mode="nearest")[13:-13, 13:-13]
+        sections.append(displaced + random.normal(0, 4) + random.normal(0, 10, displaced.shape))
+    return np.array(sections, np.float32)
+
+
+def draw_long_stack() -> None:
+    """Draw side views of both ends of a long stack, interpolated as it is and restored."""
+    sections = long_stack()
+    size = (3 * SAMPLE_PIXEL, SAMPLE_PIXEL, SAMPLE_PIXEL)
+    linear = emdiffuse.restore(sections, "linear", voxel_size=size, thickness=1)
+    restored = emdiffuse.restore(sections, instrument="serial-sections", voxel_size=size)
+    rows = []
+    for name, zs in (("First 45 sections", slice(0, 135)), ("Last 45 sections", slice(-135, None))):
+        smoothed = gaussian_filter(linear[zs, 104:121], (0, 0.8, 0.8))[:, 8]
+        rows.append({f"{name}, smoothed interpolation": smoothed, f"{name}, emdiffuse": restored[zs, 112]})
+    figure = panels(rows, SAMPLE_PIXEL)
+    figure.supxlabel(MEDULLA_CREDIT, fontsize=8)
+    figure.savefig(HERE / "long-stack.png")
 
 
 def draw_image() -> None:
@@ -221,6 +257,7 @@ def draw_napari() -> None:
 if __name__ == "__main__":
     figures = {
         "sections": draw_sections,
+        "long-stack": draw_long_stack,
         "image": draw_image,
         "neighbours": draw_neighbours,
         "texture": draw_texture,

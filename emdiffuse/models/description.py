@@ -210,7 +210,7 @@ class Description(Record):
 
     @property
     def handles_resampled_noise(self) -> bool:
-        """Whether a denoiser recognises noise that an alignment has damped; it does since it keeps texture."""
+        """Whether a denoiser recognises noise that an alignment has damped; all that keep texture do."""
         return self.keeps_texture
 
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
