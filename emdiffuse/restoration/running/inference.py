@@ -74,8 +74,8 @@ GPU_THREADS = (3, 8)
 """Fewest and most threads that read and write for a GPU."""
 SHARE = 0.5
 """Fraction of the memory that tiles may use together."""
-NETWORK_SHARE_THIN, NETWORK_SHARE_THICK = 2 / 3, 1 / 2
-"""Weight of the network in a gap that is `Plan.blended`, between thin slices and between thick ones."""
+NETWORK_SHARE = 2 / 3
+"""Weight of the network in a gap that is `Plan.blended`."""
 Quantities = list[Tensor]
 """Restored slices (D, H, W), and perhaps their standard deviation."""
 Item = TypeVar("Item")
@@ -195,8 +195,7 @@ class Inference:
         if self.plan.interpolates(tile.gap):
             spline = cubic_interpolation(batch)[0]
             if restored is not None and self.plan.blended:
-                share = NETWORK_SHARE_THICK if self.grid.z.thick else NETWORK_SHARE_THIN
-                restored = torch.lerp(spline, restored, share)
+                restored = torch.lerp(spline, restored, NETWORK_SHARE)
             else:
                 restored = spline
         assert restored is not None
