@@ -135,22 +135,23 @@ def tissue_noise_ratio(stack: NDArray[Any], tissue: NDArray[np.bool_]) -> float 
 
 
 @cache
-def _band_masks() -> list[NDArray[np.bool_]]:
-    """Return the coefficients (y, x) of a block in each of `BANDS`, and the finest along y and along x."""
+def _band_weights() -> NDArray[np.float64]:
+    """Return weights (coefficient, band) that average each of `BANDS`, and the finest along y and along x."""
     along_y, along_x = np.indices((BLOCK, BLOCK)) / BLOCK
     frequency = np.hypot(along_y, along_x)
     rings = [(low < frequency) & (frequency <= high) for low, high in BANDS]
-    return [*rings, along_y > FINEST, along_x > FINEST]
+    masks = np.stack([*rings, along_y > FINEST, along_x > FINEST], -1).reshape(BLOCK**2, -1)
+    return np.asarray(masks / masks.sum(0))
 
 
 def _band_powers(spectra: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the median power of spectra (block, y, x) in each of `_band_masks`."""
-    power = spectra**2
-    return np.asarray(np.median([power[:, mask].mean(1) for mask in _band_masks()], 1))
+    """Return the median power of spectra (block, y, x) in each band of `_band_weights`."""
+    power = spectra.reshape(len(spectra), -1) ** 2
+    return np.asarray(np.median(power @ _band_weights(), 0))
 
 
 def _band_covariances(first: NDArray[np.float64], second: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the covariance of two sets of spectra in each of `_band_masks`, from median powers."""
+    """Return the covariance of two sets of spectra in each of these bands, from median powers."""
     return (_band_powers(first) + _band_powers(second) - _band_powers(first - second)) / 2
 
 

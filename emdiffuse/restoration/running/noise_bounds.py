@@ -25,16 +25,23 @@ REMEMBERED = 1024
 
 
 class NoiseBounds:
-    """The bounds of one input, in network units. It remembers the blocks that several tiles share."""
+    """The bounds of one input, in network units. It remembers what several tiles share."""
 
     def __init__(self) -> None:
         self._blocks: Memo[Tensor] = Memo(REMEMBERED)
+        self._bounds: Memo[NoiseBound | None] = Memo(REMEMBERED)
 
     def around(self, volume: Volume, z: int, sides: Box) -> NoiseBound | None:
         """Return the bound for some rows and columns of a slice."""
         rows, columns = map(_blocks_around, sides, volume.array.shape[1:])
         if not (rows and columns):
             return None
+        key = (z, rows[0].start, columns[0].start)
+        return self._bounds.get(key, partial(self._of_blocks, volume, z, rows, columns))
+
+    def _of_blocks(
+        self, volume: Volume, z: int, rows: list[slice], columns: list[slice]
+    ) -> NoiseBound | None:
         strips = []
         for y in rows:
             strips.append(torch.cat([self.powers(volume, z, y, x) for x in columns], 2))
