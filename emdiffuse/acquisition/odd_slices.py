@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import groupby, pairwise, product, starmap
 from typing import Any
 
@@ -333,24 +334,14 @@ def _magnified(
     zs: Sequence[int], heights: Heights, noise: float, reread: Reread, cuts: Collection[int]
 ) -> Slices:
     """Return the slices whose magnification differs from that of the majority."""
-
-    def height(pair: Pair, scale: float) -> float:
-        larger, smaller = (reread(z) for z in (pair if scale < 1 else pair[::-1]))
-        shrunk = spectrum_of(_shrunk(larger.texture, min(scale, 1 / scale)), taper=0.5)
-        return max(
-            noise, *peak_heights(z_scores(shrunk, smaller.spectrum, max(larger.extent, smaller.extent)))
-        )
-
+    height = partial(_rescaled_height, reread, noise)
     unscaled = {pair: max(heights[pair]) for pair in pairwise(zs) if pair in heights}
     weak = _weak_links(zs, heights)
-    if not weak:
+    scale = _best_scale({pair: unscaled[pair] for pair in weak[:MAX_SEARCHES]}, height)
+    if scale is None:
         return ()
-    _, scale, best = max((height(p, s) - unscaled[p], s, p) for p, s in product(weak[:MAX_SEARCHES], SCALES))
-    for step in (0.025, 0.0125):
-        scale = max(scale * np.exp([-step, 0, step]), key=lambda candidate: height(best, candidate))
-    gain = (height(best, scale) ** 2 - unscaled[best] ** 2) / 2
-    if gain < CHANGE_PENALTY or abs(np.log(scale)) < MIN_LOG_SCALE:
-        return ()
+
+    # The odd slices may be the larger ones or the smaller ones, so both labellings are tried.
     if_larger = {pair: (max(peaks), 0.0, 0.0) for pair, peaks in heights.items()}
     for pair in heights:
         if any(abs(pair[0] - first) <= CONTEXT for first, _ in weak):
@@ -368,6 +359,28 @@ def _magnified(
         return any(max(rescaled) > max(least, MIN_IMPROVEMENT * same) for same, *rescaled in peaks)
 
     return _confirmed_runs(zs, magnified, cuts, confirmed)
+
+
+def _rescaled_height(reread: Reread, noise: float, pair: Pair, scale: float) -> float:
+    """Return the peak height of two slices after the larger one was shrunk; it is at least the `noise`."""
+    larger, smaller = map(reread, pair if scale < 1 else pair[::-1])
+    shrunk = spectrum_of(_shrunk(larger.texture, min(scale, 1 / scale)), taper=0.5)
+    surface = z_scores(shrunk, smaller.spectrum, max(larger.extent, smaller.extent))
+    return max(noise, *peak_heights(surface))
+
+
+def _best_scale(unscaled: Mapping[Pair, float], height: Callable[[Pair, float], float]) -> float | None:
+    """Return the scale that raises the peak of any of some pairs most; None if no scale clearly does."""
+    if not unscaled:
+        return None
+    trials = product(unscaled, SCALES)
+    _, scale, best = max((height(pair, each) - unscaled[pair], each, pair) for pair, each in trials)
+    for step in (0.025, 0.0125):
+        scale = max(scale * np.exp([-step, 0, step]), key=partial(height, best))
+    gain = (height(best, scale) ** 2 - unscaled[best] ** 2) / 2
+    if gain < CHANGE_PENALTY or abs(np.log(scale)) < MIN_LOG_SCALE:
+        return None
+    return float(scale)
 
 
 def _shows_resin(features: Features) -> bool:

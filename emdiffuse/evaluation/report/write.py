@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import jinja2
 
@@ -55,17 +56,10 @@ def write_report(
     with suppress(*NOT_WRITABLE):
         keep_metadata(config, results)
     aligned = alignments(config, results)
-    histories = {
-        name: read_json(experiments / name / "best" / "metrics.json")
-        for name in models_of(config)
-        if not config.models[name].weights
-    }
-    runs = {name: entry for name, entry in histories.items() if entry}
+    runs = _training_runs(config, experiments)
     tested = gains_on_test_data(config, results)
     trained = [training(config, experiments, name, entry, tested[name]) for name, entry in runs.items()]
-    embedded = sum(len(entry["image"] or "") for entry in aligned)
-    embedded += sum(len(entry["batch"] or "") for entry in trained)
-    budget = max(IMAGE_BUDGET - embedded, MIN_RESTORATION_BUDGET) * 3 // 4
+    budget = _bytes_left([entry["image"] for entry in aligned] + [entry["batch"] for entry in trained])
     origins = [origin_of(name, config.models[name], experiments / name / "best", runs[name]) for name in runs]
     restorations = gather(config, results, budget, tested)
     evaluations = [item["result"] for item in restorations if "best" in item["result"]]
@@ -115,7 +109,21 @@ def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path
     """Keep the excerpts that a report of the finished restorations would, without writing it."""
     shown = tuple(item for item in finished if has_stores(config, item, results))
     config = config.but(restorations=shown)
-    gather(config, results, IMAGE_BUDGET * 3 // 4, tested={})
+    gather(config, results, _bytes_left([]), tested={})
+
+
+def _training_runs(config: Config, experiments: Path) -> dict[str, Any]:
+    """Return the metrics of each model that the project has trained."""
+    trained = [name for name in models_of(config) if not config.models[name].weights]
+    histories = {name: read_json(experiments / name / "best" / "metrics.json") for name in trained}
+    return {name: history for name, history in histories.items() if history}
+
+
+def _bytes_left(embedded: Sequence[str | None]) -> int:
+    """Return how many bytes the pictures of the restorations may have, beside those that are `embedded`."""
+    used = sum(len(picture) for picture in embedded if picture)
+    characters = max(IMAGE_BUDGET - used, MIN_RESTORATION_BUDGET)
+    return characters * 3 // 4  # Base64 needs four characters for three bytes.
 
 
 @cache

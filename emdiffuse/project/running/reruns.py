@@ -109,6 +109,10 @@ class Reruns:
         # The first verdict stands: Snakemake asks again once it has chained unrelated jobs into groups.
         unchanged: dict[tuple[str, ...], bool] = {}
 
+        def lacks_a_result(job: Any) -> bool:
+            may_be_deleted = self.original_name(job.name) in INTERMEDIATE
+            return not may_be_deleted and not all(map(os.path.exists, job.output))
+
         def is_unchanged(dag: Any, job: Any) -> bool:
             """Return whether a job would make what it has made before."""
             key = (job.name, *job.output)
@@ -116,7 +120,7 @@ class Reruns:
                 unchanged[key] = (
                     self._is_left_to_judge(job)
                     and not _is_forced(dag, job)
-                    and (self.original_name(job.name) in INTERMEDIATE or all(map(os.path.exists, job.output)))
+                    and not lacks_a_result(job)
                     and all(is_unchanged(dag, earlier) for earlier in dag.job_dependencies(job))
                     and not judged(job).judge()
                 )

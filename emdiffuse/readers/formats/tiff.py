@@ -160,13 +160,7 @@ def _level(location: Location, file: _OpenFile, number: int, level: int, detecto
     planes = prod(lengths[: len(lengths) - keyframe.ndim])
     array: Voxels
     if len(series.pages) == 1 and planes > 1:  # as ImageJ stores a large stack
-        stored = series.dtype.newbyteorder(tif.byteorder)
-        pixels = MappedArray(location.file, lengths, stored, series.dataoffset or 0)
-        if series.dataoffset is None or pixels.available < pixels.needed:
-            raise Reason("the file is truncated; copy or export it again")
-        if transform.orientation != 1 or transform.palette is not None:
-            raise Reason("a rotated or indexed stack with a single directory; save it again")
-        array = LazyVoxels(tuple(lengths), dtype, lambda part: transform.apply(pixels[part]))
+        array = _contiguous(location, tif, series, transform, dtype)
         block = None
     else:
         letters = "".join(names[len(names) - keyframe.ndim :])
@@ -191,6 +185,19 @@ def _level(location: Location, file: _OpenFile, number: int, level: int, detecto
     axes = axes_of(tif, names, number, level, location.file, transform.orientation)
     bar = vendor_metadata(keyframe, location.file).bar if transform.orientation == 1 else 0
     return Level(array, axes, block, shown=transform, bar=bar or 0)
+
+
+def _contiguous(
+    location: Location, tif: Any, series: Any, transform: PixelTransform, dtype: np.dtype[Any]
+) -> Voxels:
+    """Return the planes of a series that follow each other in the file, behind a single directory."""
+    stored = series.dtype.newbyteorder(tif.byteorder)
+    pixels = MappedArray(location.file, list(series.shape), stored, series.dataoffset or 0)
+    if series.dataoffset is None or pixels.available < pixels.needed:
+        raise Reason("the file is truncated; copy or export it again")
+    if transform.orientation != 1 or transform.palette is not None:
+        raise Reason("a rotated or indexed stack with a single directory; save it again")
+    return LazyVoxels(tuple(series.shape), dtype, lambda part: transform.apply(pixels[part]))
 
 
 def _are_sections(all_series: Sequence[Any]) -> bool:

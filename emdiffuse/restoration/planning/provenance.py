@@ -13,13 +13,17 @@ def complete_sampler(settings: Restoration, description: Description, denoised: 
     `consistent` stays open for thick slices that the model corrects; see `corrections.trust`.
     """
     sampler = settings.sampler
-    replaced = bool(settings.denoiser and sampler.denoise_first) or (denoised and sampler.even)
-    cleaned = replaced or denoised or description.weighs_thick_slices(bool(settings.denoiser))
+    has_denoising_step = bool(settings.denoiser)
+    replaced_by_step = has_denoising_step and sampler.denoise_first
+    replaced_by_evening = denoised and sampler.even
+    replaced = replaced_by_step or replaced_by_evening
+    weighs_slices = description.weighs_thick_slices(has_denoising_step)
+    cleaned = replaced or denoised or weighs_slices
     gives_mean = description.native and not sampler.draws
     if cleaned and gives_mean and sampler.empty is None:
         sampler = sampler.but(empty="mark")  # interpolated resin would stay noisy
     sampler = description.resolve(sampler)
-    weighed = thick and description.weighs_thick_slices(bool(settings.denoiser))
+    weighed = thick and weighs_slices
     if sampler.consistent is None and not weighed:
         # matching the measured slices brings their noise back
         sampler = sampler.but(consistent=thick and not replaced)
