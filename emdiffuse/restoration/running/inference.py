@@ -206,7 +206,7 @@ class Inference:
         # the variance head knows the errors of denoising if it sees what was removed
         if self.plan.sampler.uncertainty and self.plan.denoiser and not self._shows_removed:
             yield torch.stack([self._denoised(inputs, z)[1] for z in inputs.slices])
-        if self._marks_filled_in:
+        if self._marks_filled_in and not self.plan.images:
             yield torch.stack([self._filling_error(inputs, z) for z in inputs.slices])
 
     def _batch_of(self, tiles: Sequence[Tile], conditions: Sequence[Tensor]) -> Batch:
