@@ -42,6 +42,8 @@ QUIET = 0.15
 """Level, relative to the upper quartile, below which a cell is a hole or padding, with another noise."""
 EXCESS = (1.4, 1.6)
 """Power of the removed part, relative to the bound, from which texture is put back, and in full."""
+STEEP = 3.0
+"""Ratio of the second band to the third above which an image may have been enlarged."""
 MARGIN = 8
 """Pixels by which an image is mirrored before it is split into bands."""
 TINY = 1e-12
@@ -100,8 +102,12 @@ def _share_of_noise(spectrum: Floats) -> Floats:
     """Return how much of the spectrum of the plainest cells can be noise.
 
     Even these cells may show tissue, mainly in the coarse bands. But the spectrum of noise levels off
-    towards them, so it rises by no larger a factor than it did from the band before.
+    towards them, so it rises by no larger a factor than it did from the band before. That does not hold
+    for the noise of an enlarged image, which lies in the coarse bands alone.
     """
+    is_enlarged = spectrum[1] > STEEP * spectrum[2]
+    if is_enlarged:
+        return np.ones_like(spectrum)
     noise = spectrum.copy()
     for band in reversed(range(len(noise) - 2)):
         rise = max(noise[band + 1] / noise[band + 2], 1)

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 import torch
-from scipy.ndimage import gaussian_filter, rotate
+from scipy.ndimage import gaussian_filter, rotate, zoom
 
 import emdiffuse
 from emdiffuse.restoration.corrections.texture import band_powers, keep_texture, noise_bound
@@ -95,6 +95,18 @@ def test_noise_is_not_put_back(kind):
     scan = noise.nan_to_num()  # as a network sees it
     result = keep_texture(scan, torch.zeros_like(scan), bound)
     assert float(result.square().mean()) <= 0.005 * float(scan.square().mean())
+
+
+@pytest.mark.parametrize(("factor", "order"), [(3, 0), (3, 1), (4, 3)])
+def test_noise_of_an_enlarged_image_is_not_put_back(factor, order):
+    random = np.random.default_rng(0)
+    tissue = 128 + 25 * np.tanh(3 * grain(random, (64, 64), 4))
+    noisy = tissue + random.normal(0, 12, tissue.shape)
+    truth, scan = (
+        zoom(image, factor, order=order, grid_mode=True, mode="reflect") for image in (tissue, noisy)
+    )
+    before, after = (np.std(emdiffuse.restore(np.rint(scan), model) - truth) for model in (OLD, NEW))
+    assert after < 1.02 * before
 
 
 def test_check_names_and_shows_texture_that_was_erased(tmp_path):
