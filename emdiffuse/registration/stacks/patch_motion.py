@@ -51,6 +51,9 @@ SLAB = 16
 FLAT = 1e-6
 CHANCE = 0.3
 """Correlation that the noise of resin or of a ruined slice reaches somewhere in a search area."""
+RAMP, OUTLINE_CHANGE = 0.3, 0.5
+"""Share of an area's variance that is a ramp, and change of its mean relative to its contrast, above which
+the outline of the specimen passes through it."""
 MIN_MATCHES = 8
 """Number of patches that must match by more than chance; in a small field, half of all are enough."""
 MIN_ERROR = 0.03
@@ -220,8 +223,9 @@ def _match_slices(stack: Aligned, patches: PatchGrid) -> tuple[_Matches, Values]
             if earlier is None or current is None:
                 continue
             shifts, heights = earlier.find_in(current)
-            # The edge of the padding does not move with the tissue.
+            # Neither the edge of the padding nor the outline of the specimen moves with the tissue.
             heights[earlier.in_padding | current.in_padding] = 0
+            heights[earlier.crossed_by_outline(current)] = 0
             if heights.any():
                 similarity[k - 1, z - k] = np.median(heights[heights != 0])
             motions[k - 1, z - k] = shifts * patches.binning
@@ -255,7 +259,10 @@ class _Patches:
         sides = np.concatenate([areas[:, [0, -1]], areas.swapaxes(1, 2)[:, [0, -1]]], axis=1)
         self.in_padding = (np.ptp(sides, axis=2) == 0).any(1)
         side = areas.shape[1] - 2 * SEARCH_RADIUS
+        self.means = areas.mean((1, 2))
+        self.contrasts = areas.std((1, 2))
         areas = _standardised(areas)
+        self.is_ramp = _share_of_ramp(areas) > RAMP
         self.shape = (scipy.fft.next_fast_len(areas.shape[1], real=True),) * 2
         patches = _standardised(areas[:, SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS])
         self.areas, self.patches = (scipy.fft.rfft2(each, self.shape) for each in (areas, patches))
@@ -263,6 +270,14 @@ class _Patches:
         windows = np.tri(*shifts, side - 1, np.float32) - np.tri(*shifts, -1, np.float32)
         energy = windows @ areas**2 @ windows.T - (windows @ areas @ windows.T / side) ** 2
         self.norms = np.sqrt(np.where(energy > FLAT, energy, np.inf))
+
+    def crossed_by_outline(self, later: _Patches) -> NDArray[np.bool_]:
+        """Return which areas are mainly an edge, and become much brighter or darker as it passes."""
+        is_edge = self.is_ramp | later.is_ramp
+        changes = later.means - self.means
+        flicker = np.median(changes if is_edge.all() else changes[~is_edge])
+        contrasts = np.maximum(self.contrasts, later.contrasts)
+        return np.asarray(is_edge & (np.abs(changes - flicker) > OUTLINE_CHANGE * contrasts))
 
     def find_in(self, later: _Patches) -> tuple[Values, Values]:
         """Return the shifts (patches, 2) of the patches in a later slice, and their peak correlations."""
@@ -277,6 +292,16 @@ def _standardised(images: NDArray[np.float32]) -> NDArray[np.float32]:
     centred -= centred.mean((1, 2), keepdims=True)
     norms = np.sqrt(np.einsum("nyx,nyx->n", centred, centred, dtype=np.float64)).astype(np.float32)
     return np.asarray(centred / np.where(norms > 0, norms, np.inf)[:, None, None])
+
+
+def _share_of_ramp(areas: NDArray[np.float32]) -> NDArray[np.float32]:
+    """Return the share of the variance of standardised square areas that a linear ramp explains."""
+    side = areas.shape[1]
+    ramp = np.linspace(-1, 1, side, dtype=np.float32)
+    ramp /= np.sqrt(side * np.sum(ramp**2))
+    along_y = (areas.sum(2) * ramp).sum(1)
+    along_x = (areas.sum(1) * ramp).sum(1)
+    return np.asarray(along_y**2 + along_x**2)
 
 
 def _patch_offsets(steps: _Matches) -> _Matches:

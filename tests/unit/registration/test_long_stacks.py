@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import tifffile
 from scipy.ndimage import rotate
 
 from emdiffuse.readers.arrays import ArraySource
@@ -63,6 +64,24 @@ def test_surface_of_the_specimen_moves_no_slice(specimen, tilt):
     values = 230 + share * (specimen[:28:2] - 230.0) + np.random.default_rng(0).normal(0, 4, share.shape)
     transforms = estimate(ArraySource(values.astype(np.float32)), 2, "rigid").transforms
     assert not any(map(transforms.moves, range(len(values))))
+
+
+def test_displaced_sections_do_not_follow_the_surface_of_the_specimen(real_data):
+    medulla = tifffile.imread(real_data / "medulla_training1_250.tif")[:40, :184, :184].astype(np.float32)
+    z, y, x = np.ogrid[:40, :184, :184]
+    share = np.clip(0.5 + (z + 4 - 0.1 * x - 0.05 * y) / 3, 0, 1)
+    resin = medulla.mean() + 2 * medulla.std()
+    sections = (resin + share * (medulla - resin)).reshape(10, 4, 184, 184).mean(1)
+    errors = []
+    for seed in range(6):
+        random = np.random.default_rng(seed)
+        shifts = random.integers(-4, 5, (10, 2))
+        displaced = np.stack([np.roll(sections[n], shifts[n], (0, 1)) for n in range(10)])
+        values = displaced[:, 20:-20, 20:-20] + random.normal(0, 5, (10, 144, 144))
+        transforms = estimate(ArraySource(values.astype(np.float32)), 4).transforms
+        moves = np.array([transforms.displacement(n).mean((1, 2)) for n in range(10)])
+        errors.append(np.hypot(*(moves - shifts)[3:].std(0)))
+    assert np.mean(errors) < 1.35  # of 3.6 pixels; patches on the surface would leave 1.55
 
 
 def test_field_of_a_single_patch_is_left_as_it_is(specimen):
