@@ -72,7 +72,8 @@ def write_raw(raw: Path) -> None:
     """Write two volumes, two fields and four pairs of the simulated specimen."""
     pairs = raw / "pairs/cell_1/noise_level_1"
     pairs.mkdir(parents=True)
-    files = {raw / "iso.tif": tissue((16, 48, 48), 1), raw / "test.tif": tissue((9, 48, 48), 2)}
+    # The result of `test` has four shards, so that one of two workers finishes some of them.
+    files = {raw / "iso.tif": tissue((16, 48, 48), 1), raw / "test.tif": tissue((199, 32, 32), 2)}
     for seed, prefix in enumerate(("", "held_"), 3):
         clean = tissue((1, 128, 128), seed)[0]
         files |= {raw / f"{prefix}clean.tif": clean, raw / f"{prefix}noisy.tif": with_noise(clean, 10, seed)}
@@ -143,7 +144,7 @@ AFTERWARDS = (
         "0",
     ],
 )
-ADAPT = ["adapt", "raw/test.tif", "--model", "experiments/gap2/best", "--voxel-size", "20,10,10"]
+ADAPT = ["adapt", "raw/iso.tif", "--model", "experiments/gap2/best", "--voxel-size", "20,10,10"]
 ADAPT += ["--minutes", "0.5", "--out", "adapted"]
 
 

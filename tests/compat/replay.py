@@ -133,6 +133,8 @@ class Kit:
         before = chunks(Path("results"))
         removed = {}
         for kept in Path("results").rglob(".*.kept"):
+            if "held_out" in kept.parts:  # images inside a patch store are not outputs of a job
+                continue
             file = kept.with_name(kept.name[1:].removesuffix(".kept"))
             removed[file] = file.read_bytes()
             file.unlink()

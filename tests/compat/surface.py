@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import typer
+from pydantic import BaseModel
 
 from emdiffuse.cli import app
 from emdiffuse.config import json_schema
@@ -90,6 +91,16 @@ def _keys(schema: dict[str, Any]) -> Iterator[tuple[str, Any]]:
             yield f"{title}.{key}", "required" if required else facts.get("default")
 
 
+def _default_of(parameter: inspect.Parameter) -> str:
+    """Describe the default of a parameter; a section of settings may get further keys."""
+    default = parameter.default
+    if default is parameter.empty:
+        return "required"
+    if isinstance(default, BaseModel):
+        return f"{type(default).__name__} with {default.model_dump_json(exclude_defaults=True)}"
+    return re.sub(r" at 0x\w+", "", repr(default))
+
+
 def _signature(name: str) -> dict[str, str] | None:
     """Return the parameters of a function or class with their defaults; None for another value."""
     module, _, attribute = name.rpartition(".")
@@ -101,9 +112,7 @@ def _signature(name: str) -> dict[str, str] | None:
     except ValueError:
         return None
     return {
-        parameter.name: "required"
-        if parameter.default is parameter.empty
-        else re.sub(r" at 0x\w+", "", repr(parameter.default))
+        parameter.name: _default_of(parameter)
         for parameter in parameters
         if parameter.kind not in (parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL)
     }
