@@ -115,6 +115,26 @@ class Motion:
             step_errors[k - 1, -k:] = np.inf
         return Motion(self.offsets[:, window], offset_errors, self.steps[:, window], step_errors)
 
+    def bridged(self) -> Motion:
+        """Return the motion with offsets beside missing slices, which lie on a line between their neighbours.
+
+        Without them, little would hold the slices on the two sides of a gap together.
+        """
+        steps = self.steps[0].copy()
+        errors = self.step_errors[0].copy()
+        for k in range(2, MAX_LAG + 1):
+            for z in np.flatnonzero(np.isfinite(self.step_errors[k - 1, :, 0])):
+                gap = slice(z, z + k)
+                if np.isinf(errors[gap, 0]).all():
+                    steps[gap] = self.steps[k - 1, z] / k
+                    errors[gap] = self.step_errors[k - 1, z] / k
+        offsets = self.offsets.copy()
+        offset_errors = self.offset_errors.copy()
+        is_unknown = np.isinf(offset_errors[0, 1:])
+        np.copyto(offsets[0, 1:], (steps[:-1] - steps[1:]) / 2, where=is_unknown)
+        np.copyto(offset_errors[0, 1:], np.hypot(errors[:-1], errors[1:]) / 2, where=is_unknown)
+        return Motion(offsets, offset_errors, self.steps, self.step_errors)
+
     def of_modes(self, modes: slice) -> Motion:
         """Return the measurements of some modes."""
         return Motion(*(values[..., modes] for values in vars(self).values()))
@@ -146,7 +166,7 @@ def solve_trajectory(motion: Motion, tissue: TissueLimits, rigid: slice = RIGID)
     jitter = np.zeros((depth, count))
     for window, weights in _overlapping_windows(depth):
         remaining = motion.within(window).plus(-jumps[window].cumsum(0))
-        fitted = _jitter(remaining, tissue)
+        fitted = _jitter(remaining.bridged(), tissue)
         fitted[:, rigid] += _chance_trend(remaining.of_modes(rigid), tissue)
         jitter[window] += weights[:, None] * fitted
     return Trajectory(jumps, jitter)

@@ -119,6 +119,16 @@ def test_jump_across_many_missing_slices_is_known_from_the_coarse_path():
     assert np.ptp(np.delete(solved(path, missing=missing) - path, missing)) < 1.5
 
 
+@pytest.mark.parametrize("missing", [[4], [4, 5], [2, 4]])
+def test_slices_on_the_two_sides_of_a_gap_are_brought_together(missing):
+    jitter = np.random.default_rng(0).normal(0, 3, (10, 200))
+    motion = measured(jitter, missing=missing)
+    motion.offset_errors[1:] = np.inf  # tissue changes too much to be followed across five slices
+    errors = solve_trajectory(motion, TISSUE).displacements - jitter
+    across_gap = errors[missing[-1] + 1] - errors[3]
+    assert across_gap.std() < 0.5 * jitter.std()
+
+
 def test_sections_at_any_angle_follow_each_other():
     path = np.random.default_rng(0).uniform(-300, 300, (200, 1))
     trajectory = solve_trajectory(measured(path), replace(TISSUE, scatter=80))
