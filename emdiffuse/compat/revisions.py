@@ -12,12 +12,14 @@ class Corrections:
     * denoises_gradually: each slice's own noise decides how much of its denoising enters the result.
     * keeps_surfaces: the network is kept from evening out a large structure; see `corrections.surfaces`.
     * marks_filled_in: the map is higher where damage was filled in; see `corrections.filled_in`.
+    * transposes_scans: slices that were scanned along columns are transposed; see `running.views`.
     * matched_ranges, denoises_empty, finds_far_padding: see these fields of `Plan`.
     """
 
     denoises_gradually: bool = True
     keeps_surfaces: bool = True
     marks_filled_in: bool = True
+    transposes_scans: bool = True
     matched_ranges: bool = True
     denoises_empty: bool = True
     finds_far_padding: bool = True
@@ -27,6 +29,7 @@ BEFORE_REVISION_2 = Corrections(
     denoises_gradually=False,
     keeps_surfaces=False,
     marks_filled_in=False,
+    transposes_scans=False,
     matched_ranges=False,
     denoises_empty=False,
     finds_far_padding=False,

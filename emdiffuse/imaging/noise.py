@@ -33,6 +33,8 @@ as noise, because an interpolated or resampled slice shares its noise too."""
 GRAINY, GRAIN_WEIGHT = 3.0, 1.5
 """Ratio of the middle band's amplitude to the finest band's at which it counts in full, and its largest
 weight. Clean tissue has a ratio of 1 to 2.3, and the coarse grain of a real block face 7."""
+ACROSS_SCAN = 1.5
+"""Ratio of the finest detail across the scan lines to that along them, from which they are recognised."""
 FEWEST_BLOCKS = 4
 """Number of blocks of tissue below which featureless regions are measured too."""
 TINY = 1e-30
@@ -84,6 +86,16 @@ def directional_noise_ratios(images: Iterable[NDArray[Any]]) -> NDArray[np.float
     parts = (part / part.std() for part in _parts(images) if min(part.shape) > ORDER and part.std() > 0)
     ratios = [[np.median(np.abs(np.diff(part, ORDER, axis))) for axis in (0, 1)] for part in parts]
     return np.asarray(np.reshape(ratios, (-1, 2)) / (0.6745 * 70**0.5))
+
+
+def is_scanned_along_columns(image: NDArray[np.float32]) -> bool:
+    """Return whether the finest detail of an image (y, x), mostly noise, is clearly smoother along y."""
+    if min(image.shape) <= ORDER:
+        return False
+    # every fourth line is enough
+    along_y = np.abs(np.diff(image[:, ::4], ORDER, axis=0)).mean()
+    along_x = np.abs(np.diff(image[::4], ORDER, axis=1)).mean()
+    return bool(along_x > ACROSS_SCAN * along_y)
 
 
 def _parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:

@@ -213,6 +213,13 @@ class Description(Record):
         """Whether a denoiser recognises noise that an alignment has damped; all that keep texture do."""
         return self.keeps_texture
 
+    @property
+    def prefers_scans_along_rows(self) -> bool:
+        """Whether slices that were scanned along columns are transposed; a lab's denoiser knows its own."""
+        if self.fills_gaps:
+            return self.corrections.transposes_scans and self.corrects_slices
+        return self.keeps_texture and self.input_noise is None
+
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
         """Return whether the result follows thick slices less, the noisier they are."""
         return self.corrects_slices or (denoising_step and self.corrections.denoises_gradually)

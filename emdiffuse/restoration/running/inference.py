@@ -29,12 +29,13 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
 from emdiffuse.core.boxes import Box, relative_to, shape_of
 from emdiffuse.core.process import after_each_evaluation
-from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS, SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile, support
+from emdiffuse.imaging.noise import is_scanned_along_columns
 from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import upsample
-from emdiffuse.models.inference import RestorationModel, at_strength
+from emdiffuse.models.inference import RestorationModel, WhiteNoise, at_strength
 from emdiffuse.models.networks.precision import arithmetic
 from emdiffuse.restoration.corrections.brightness import (
     Brightness,
@@ -64,6 +65,7 @@ from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.conditions import read_image, stack_slices, stand_ins, trusted_around
 from emdiffuse.restoration.running.noise import device_noise, noise_field
 from emdiffuse.restoration.running.noise_bounds import NoiseBounds
+from emdiffuse.restoration.running.views import View, restore_in_views
 from emdiffuse.runtime.machine import memory
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.runtime.threads import Memo, in_order, thread_count
@@ -86,7 +88,8 @@ class Inputs(NamedTuple):
     """What is read for a tile: the numbers of its input slices, and their brightness if it is matched.
 
     `images` (y, x) holds these slices, and those that they are denoised with. `bounds` holds the bounds of
-    the noise of those slices whose dense texture is kept.
+    the noise of those slices whose dense texture is kept. `along_columns` holds the slices that were
+    scanned along their columns.
     """
 
     tile: Tile
@@ -94,6 +97,7 @@ class Inputs(NamedTuple):
     images: dict[int, Tensor]
     brightness: list[Brightness]
     bounds: dict[int, NoiseBound | None]
+    along_columns: set[int]
 
 
 @dataclass(frozen=True)
@@ -228,27 +232,26 @@ class Inference:
             return []
         corners = [(grid.generated(tile.gap).start, *self._origin(tile)) for tile in tiles]
         white = partial(self._noise, corners, batch.shape[1])
-        signs = self._signs(tiles)
-        if signs is not None:
-            batch = batch._replace(condition=signs * batch.condition)
-        mean = None
-        if self.model.description.keeps_texture and self.model.description.gives_mean(sampler):
-            bounds = [each.bounds[each.tile.gap] for each in inputs]
-            mean = means_with_texture(self.model, batch, sampler.ensemble, bounds)
-        restored, deviation = self.model.restore(batch, sampler, white, mean)
-        if signs is not None:
-            restored = signs * restored
-        return [restored, deviation][: len(plan.quantities)]
 
-    def _signs(self, tiles: Sequence[Tile]) -> Tensor | None:
-        """Return -1 for the tiles that the network sees inverted and 1 for the others; None if none is."""
-        grid = self.grid.z
-        if not isinstance(grid, SliceGrid):
-            return None
-        inverted = [self.plan.inverts(grid.good[tile.gap]) for tile in tiles]
-        if not any(inverted):
-            return None
-        return self._upload(np.where(inverted, -1, 1).astype(np.float32))[:, None, None, None]
+        def restore(seen: Batch, noise: WhiteNoise) -> tuple[Tensor, Tensor]:
+            mean = None
+            if self.model.description.keeps_texture and self.model.description.gives_mean(sampler):
+                bounds = [each.bounds[each.tile.gap] for each in inputs]
+                mean = means_with_texture(self.model, seen, sampler.ensemble, bounds)
+            return self.model.restore(seen, sampler, noise, mean)
+
+        views = [self._view_of(each) for each in inputs]
+        return list(restore_in_views(restore, batch, white, views))[: len(plan.quantities)]
+
+    def _view_of(self, inputs: Inputs) -> View:
+        """Return how the network sees a tile; for a gap, that depends on the slice before it."""
+        if self.plan.images:
+            return View(transposed=self._is_transposed(self.model, inputs, inputs.tile.gap))
+        z = inputs.slices[CONDITION_OFFSETS.index(0)]
+        return View(self.plan.inverts(z), self._is_transposed(self.model, inputs, z))
+
+    def _is_transposed(self, model: RestorationModel, inputs: Inputs, z: int) -> bool:
+        return z in inputs.along_columns and model.description.prefers_scans_along_rows
 
     def _between_neighbours(self, tile: Tile) -> Quantities:
         """Return a missing slice of a stack, interpolated between the nearest restored ones."""
@@ -357,9 +360,12 @@ class Inference:
         grid = self.grid.z
         origin = self._origin(tile)
 
-        def image(z: int) -> Tensor:
-            pixels = self._upload(read_image(volume, z, origin, self._shape, plan.scale)[0])
-            return self._without_flicker(pixels, z, origin) if plan.corrects(z) else pixels
+        def read_slice(z: int) -> tuple[Tensor, bool]:
+            (pixels,) = read_image(volume, z, origin, self._shape, plan.scale)
+            image = self._upload(pixels)
+            if plan.corrects(z):
+                image = self._without_flicker(image, z, origin)
+            return image, is_scanned_along_columns(pixels)
 
         def brightness(z: int) -> Brightness:
             return local_brightness(self._measured, z, origin, self._shape, self.model.working_device)
@@ -370,12 +376,14 @@ class Inference:
         elif plan.context:
             numbers = context_slices(tile.gap, plan.slices, volume.facts.missing)
         stacks = (self._stack(z) if plan.images or plan.denoised_share(z) else [z] for z in numbers)
-        images = {z: self.recent.get(("image", z, origin), partial(image, z)) for z in chain(*stacks)}
+        read = {z: self.recent.get(("image", z, origin), partial(read_slice, z)) for z in chain(*stacks)}
+        images = {z: image for z, (image, _) in read.items()}
+        along_columns = {z for z, (_, is_along_columns) in read.items() if is_along_columns}
         matched = numbers if plan.evened and not (plan.images or any(map(plan.corrects, numbers))) else []
         fields = [self.recent.get(("brightness", z, origin), partial(brightness, z)) for z in matched]
         if fields and self.model.description.keeps_surfaces and shows_surface(fields):
             fields = []
-        return Inputs(tile, numbers, images, fields, self._noise_bounds(tile, numbers))
+        return Inputs(tile, numbers, images, fields, self._noise_bounds(tile, numbers), along_columns)
 
     def _noise_bounds(self, tile: Tile, slices: Sequence[int]) -> dict[int, NoiseBound | None]:
         """Return the bounds of the noise of those slices that are denoised, if their texture is kept."""
@@ -408,10 +416,10 @@ class Inference:
             return [image, image.new_zeros(()).expand_as(image)]
 
         def denoise() -> Quantities:
-            stack = torch.stack([inputs.images[n] for n in self._stack(z)])
-            return denoise_in_part(
-                self._denoiser, stack, inputs.bounds.get(z), share, plan.sampler.uncertainty
-            )
+            view, stack = self._seen_by(self._denoiser, inputs, z)
+            bound = inputs.bounds.get(z)
+            quantities = denoise_in_part(self._denoiser, stack, bound, share, plan.sampler.uncertainty)
+            return [view.of_map(each) for each in quantities]
 
         return list(self.recent.get(("denoised", z, self._origin(inputs.tile), share), denoise))
 
@@ -432,10 +440,15 @@ class Inference:
         return condition, match
 
     def _with_neighbours(self, model: RestorationModel, inputs: Inputs, z: int) -> Quantities:
-        stack = torch.stack([inputs.images[n] for n in self._stack(z)])
-        white = partial(self._noise, [(z, *self._origin(inputs.tile))], 1)
+        view, stack = self._seen_by(model, inputs, z)
+        white = view.of_noise(partial(self._noise, [(z, *self._origin(inputs.tile))], 1))
         images = restore_with_neighbours(model, stack, inputs.bounds.get(z), self.plan.sampler, white)
-        return [image[None] for image in images]
+        return [view.of_map(image)[None] for image in images]
+
+    def _seen_by(self, denoiser: RestorationModel, inputs: Inputs, z: int) -> tuple[View, Tensor]:
+        """Return a denoiser's view of a slice, and in that view the slice and those it is denoised with."""
+        view = View(transposed=self._is_transposed(denoiser, inputs, z))
+        return view, view.of_image(torch.stack([inputs.images[n] for n in self._stack(z)]))
 
     def _windowed(self, tile: Tile, quantities: Sequence[Tensor]) -> Part:
         """Crop the quantities (D, H, W) of a tile to its support, and weight them with its window."""

@@ -1,0 +1,77 @@
+"""Slices that were scanned along their columns are restored as well as those scanned along their rows."""
+
+import numpy as np
+import pytest
+import torch
+from awkward import sections
+from scipy.ndimage import gaussian_filter1d
+
+import emdiffuse
+from emdiffuse.config import Sampler
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.imaging.noise import is_scanned_along_columns
+from emdiffuse.models.inference import shared_model
+from emdiffuse.restoration.running.views import View, restore_in_views
+
+
+def scanned_along_rows():
+    slices = sections()[8:, :64, :96]
+    noise = gaussian_filter1d(np.random.default_rng(0).normal(size=slices.shape), 0.6)
+    return (slices + 10 * noise / noise.std()).astype(np.float32)
+
+
+def in_both_directions(model, **options):
+    """Return the restoration of a scan along rows, and that of the transposed scan."""
+    slices = scanned_along_rows()
+    return (emdiffuse.restore(each, model, align=False, **options) for each in (slices, slices.mT.copy()))
+
+
+def difference(result, transposed):
+    return np.std(np.asarray(transposed).mT - np.asarray(result))
+
+
+def test_only_noise_that_is_correlated_along_columns_counts():
+    image = scanned_along_rows()[0]
+    white = np.random.default_rng(0).normal(size=(64, 64))
+    assert is_scanned_along_columns(image.T)
+    assert not any(map(is_scanned_along_columns, (image, white, np.zeros((64, 64)), image.T[:3])))
+
+
+@pytest.mark.parametrize(
+    ("model", "options"),
+    [
+        ("vemdiffuse", {"factor": 3, "instrument": "fib-sem"}),
+        ("vemdiffuse", {"factor": 3, "instrument": "sbf-sem"}),
+        ("emdiffuse-n", {"neighbours": True}),
+        ("emdiffuse-n", {"neighbours": False}),
+    ],
+)
+def test_transposed_scan_gives_the_transposed_result_and_map(model, options):
+    along_rows, along_columns = in_both_directions(model, uncertainty=True, **options)
+    assert difference(along_rows, along_columns) < 0.1
+    assert difference(along_rows.uncertainty, along_columns.uncertainty) < 0.1
+
+
+def test_earlier_versions_see_a_scan_as_it_is():
+    assert difference(*in_both_directions("vemdiffuse@5", factor=3, instrument="sbf-sem")) > 0.5
+
+
+@torch.inference_mode()
+def test_tiles_of_a_batch_each_keep_their_own_view():
+    model = shared_model(model_folder("vemdiffuse"), "cpu", "float32", "")
+    sampler = model.description.resolve(Sampler(samples=2, steps=2))
+    views = [View(), View(transposed=True), View(inverted=True)]
+    condition = torch.tensor(scanned_along_rows()[:4, :32, :64] / 128 - 1).expand(3, -1, -1, -1)
+    batch = Batch.of_gaps(condition, torch.tensor([0.5]), 2.0)
+    noise = torch.randn(batch.shape, generator=torch.Generator().manual_seed(0))
+
+    def network(seen, white):
+        return model.restore(seen, sampler, white)
+
+    def restore(views):
+        return torch.stack(restore_in_views(network, batch, lambda sample, step: noise, views), 1)
+
+    mixed = restore(views)
+    for n, view in enumerate(views):
+        assert torch.equal(mixed[n], restore([view] * 3)[n])
