@@ -64,6 +64,8 @@ MOVING_MARGIN, MAX_PARTLY_EMPTY = 6.0, 0.6
 """Multiple of the usual change of the margins that a slice may lose in addition, and the most in all."""
 REPEAT_RATIO = 1 / 3
 """A slice is a repeat if its difference to the preceding one is below this fraction of the usual one."""
+SAME_DEPTH = 0.93
+"""A repeat also matches the slices beyond its twin at least so well, relative to that twin."""
 SCALES = np.exp(0.05 * np.delete(np.arange(-14, 15), 14))
 """Relative magnifications to try, from 0.5 to 2."""
 MIN_LOG_SCALE = 0.15
@@ -139,7 +141,8 @@ def _judge_part(
     # of the positive and the negative peak of a pair, one is always noise
     noise = 1.1 * float(np.median([min(peaks) for peaks in heights.values()]))
     heights = {pair: tuple(max(peak, noise) for peak in peaks) for pair, peaks in heights.items()}
-    unusable["repeated"] = _repeated({pair: differences[pair] for pair in neighbours}, contrasts)
+    unchanged = _unchanged({pair: differences[pair] for pair in neighbours}, contrasts)
+    unusable["repeated"] = tuple(z for z in unchanged if _is_at_same_depth(z, heights))
     unusable["magnified"] = _magnified(zs, heights, noise, reread, cuts)
     zs = [z for z in zs if z not in unusable["magnified"]]
     faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
@@ -182,11 +185,11 @@ def _empty(
     return {"blank": tuple(blank), "partly empty": tuple(partly_empty)}
 
 
-def _repeated(differences: Mapping[Pair, float], contrasts: Mapping[int, NDArray[np.float64]]) -> Slices:
-    """Return the slices that show the same block face as the preceding one."""
+def _unchanged(differences: Mapping[Pair, float], contrasts: Mapping[int, NDArray[np.float64]]) -> Slices:
+    """Return the slices that differ much less from the preceding one than is usual."""
     logs = np.log(np.maximum(list(differences.values()), 1e-6))
     contrast = np.array([min(contrasts[z].mean() for z in pair) for pair in differences])
-    repeated = []
+    unchanged = []
     for index, (_, z) in enumerate(differences):
         spans = slice(max(index - CONTEXT, 0), index), slice(index + 1, index + 1 + CONTEXT)
         # slices of resin differ by all of their noise, which says nothing about the tissue
@@ -198,8 +201,20 @@ def _repeated(differences: Mapping[Pair, float], contrasts: Mapping[int, NDArray
         usual = min(np.median(side) for side in (*sides, nearby) if len(side) > MAX_LAG or side is nearby)
         scatter = 1.5 * np.median(np.abs(nearby - np.median(nearby)))
         if logs[index] - usual < min(np.log(REPEAT_RATIO), -5 * scatter):
-            repeated.append(z)
-    return tuple(repeated)
+            unchanged.append(z)
+    return tuple(unchanged)
+
+
+def _is_at_same_depth(z: int, heights: Heights) -> bool:
+    """Return whether a slice and the preceding one each match the other's neighbour as well as that does.
+
+    That tells two scans of one block face from a thin cut, or from tissue that happens to change little.
+    """
+    sides = [((z - 2, z), (z - 2, z - 1)), ((z - 1, z + 1), (z, z + 1))]
+    measured = [(far, near) for far, near in sides if far in heights and near in heights]
+    farther = sum(max(heights[far]) for far, _ in measured)
+    nearer = sum(max(heights[near]) for _, near in measured)
+    return farther >= SAME_DEPTH * nearer
 
 
 def _weak_links(zs: Sequence[int], heights: Heights) -> list[Pair]:

@@ -3,6 +3,7 @@
 import cv2
 import numpy as np
 import pytest
+import simulated
 import tifffile
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -147,6 +148,14 @@ def test_runs_of_zero_counts_are_no_padding(specimen):
     dose = (specimen[:40:4] / specimen.mean()) ** 5
     counts = np.random.default_rng(0).poisson(0.2 * dose).astype(np.uint8)
     assert not screening.classify(ArraySource(counts))[0].unusable
+
+
+@pytest.mark.parametrize(("cut", "repeated"), [(0, (5,)), (1, ())])
+def test_thin_cut_is_not_taken_for_a_repeated_block_face(cut, repeated):
+    depths = np.cumsum([0, 3, 3, 3, 3, cut, 3, 3, 3, 3])
+    stack = simulated.tissue((30, 128, 128))[depths]
+    stack = stack + np.random.default_rng(0).normal(0, 2, stack.shape)
+    assert screening.classify(ArraySource(stack))[0].unusable.get("repeated", ()) == repeated
 
 
 def test_tissue_after_much_resin_is_not_repeated(intact):
