@@ -33,19 +33,30 @@ def fuse_by_student(
     """Denoise the first slice of a stack, given its filter, a denoiser of images and the student.
 
     The denoiser of images takes noise for tissue if an alignment has resampled it, and then loses up to 9 dB.
-    With `doubts_denoiser`, its result is therefore dropped if it removes much less than the student.
+    With `doubts_denoiser`, its result is therefore dropped if it removes much less than the student. The
+    same holds if it takes tissue for noise, as when chromatin fills the whole field.
     """
     if wiener.gain >= LEAST_GAIN:
         return _by_student(wiener, student)
     image = wiener.image
     alone = Fusion(denoise(image), image, 0.0)
-    removed = (image - alone.denoised).var()
     has_neighbours = len(wiener.slices) > 1
-    if not (doubts_denoiser and has_neighbours) or removed > USUALLY_REMOVED * wiener.level**2:
+    if not (doubts_denoiser and has_neighbours):
+        return alone
+    if _erases_tissue(wiener, image - alone.denoised):
+        return _by_student(wiener, student)
+    removed = (image - alone.denoised).var()
+    if removed > USUALLY_REMOVED * wiener.level**2:
         return alone
     together = _by_student(wiener, student)
     has_failed = removed < LEAST_REMOVED * (image - together.denoised).var()
     return together if has_failed else alone
+
+
+def _erases_tissue(wiener: WienerFilter, removed: Tensor) -> bool:
+    """Return whether a neighbour shares more of the removed part (y, x) than the slice has noise."""
+    shared = np.average(wiener.shared(removed), axis=0, weights=wiener.bands.sizes)
+    return bool(shared[1:].max() > wiener.level**2)
 
 
 def _by_student(wiener: WienerFilter, student: Operator) -> Fusion[Tensor]:

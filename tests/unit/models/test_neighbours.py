@@ -192,6 +192,16 @@ def test_lattice_keeps_its_contrast(model, slices):
     assert np.mean((fuse(model, stack).denoised - plain) * lattice) > 0.75 * np.mean(lattice**2)
 
 
+def test_chromatin_that_fills_a_nearly_clean_field_is_not_erased():
+    random = np.random.default_rng(0)
+    texture = gaussian_filter(random.normal(size=(14, 96, 96)), 1.5)[::2]
+    texture *= 9 / texture.std()
+    scan = (150 + texture + random.normal(0, 1, texture.shape)).astype(np.float32)
+    restored = np.asarray(emdiffuse.restore(scan, "emdiffuse-n", neighbours=True, align=False))
+    kept = np.mean((restored - 150) * texture, (1, 2)) / texture.var((1, 2))
+    assert kept.min() > 0.9
+
+
 def test_student_keeps_structure_that_its_network_removes():
     stack = as_tensor(noisy(TISSUE[[3, 2, 4, 1, 5, 0, 6]], 16))
     stack[0, 40:48, 40:48] -= 90
