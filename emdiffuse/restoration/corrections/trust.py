@@ -116,6 +116,7 @@ class SliceTrust:
         verdicts: dict[str, object] = {"inverted": for_all(inverted)}
         if plan.trust is not None and plan.sampler.consistent is None:
             verdicts["trust"] = for_all(map(self._trust, noise))
+            verdicts["weakened_by_trust"] = 0 < plan.sampler.strength < 1
         denoised = [self._denoised(each) for each in noise]
         if plan.denoising_step or any(denoised):
             verdicts["denoiser"] = plan.denoiser or self.description.denoiser

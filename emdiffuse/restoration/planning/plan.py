@@ -84,6 +84,7 @@ class Plan(Record):
     * denoising: which slices are denoised, and how; `read_plan` adds it to the plans of earlier versions.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
+    * weakened_by_trust: whether the trust alone applies `sampler.strength`, and not the denoiser as well.
     * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
     * cubic: whether gaps of less than two pixels get cubic interpolation.
@@ -117,6 +118,7 @@ class Plan(Record):
     denoised: PerSlice = added_field(1.0)
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
+    weakened_by_trust: bool = added_field(False)
     inverted: PerSlice = added_field(0.0)
     cubic: bool = added_field(False)
     matched_ranges: bool = added_field(False)
@@ -203,7 +205,8 @@ class Plan(Record):
 
     def denoised_share(self, z: int) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
-        return self.sampler.strength * _of_slice(self.denoised, z) if self.denoiser else 0.0
+        strength = 1.0 if self.weakened_by_trust else self.sampler.strength
+        return strength * _of_slice(self.denoised, z) if self.denoiser else 0.0
 
     def replaces(self, z: int) -> bool:
         """Return whether the result shows a slice denoised, in full or in part."""

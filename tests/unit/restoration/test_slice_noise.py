@@ -52,6 +52,18 @@ def test_noise_with_a_wide_grain_is_removed():
     assert plan.trust == 0 and plan.denoiser and plan.denoised == 1
 
 
+def test_strength_weakens_the_denoising_of_thick_slices_only_once():
+    clean = sections()[:4, :64, :64]
+    noise = np.random.default_rng(0).normal(0, 20, clean.shape)
+
+    def kept(strength):
+        restored = restore((clean + noise).astype(np.float32), instrument="sbf-sem", strength=strength)
+        slices = np.asarray(restored).reshape(4, SPACING, 64, 64).mean(1)
+        return np.mean((slices - clean) * noise) / noise.var()
+
+    assert kept(0.5) == pytest.approx((1 + kept(1)) / 2, abs=0.02)
+
+
 def test_detail_that_slices_share_counts_less_than_noise():
     random = np.random.default_rng(0)
     shared, separate = (sections()[:3] + random.normal(0, 8, (n, 192, 192)) for n in (1, 3))
