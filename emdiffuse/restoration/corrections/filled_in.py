@@ -2,7 +2,8 @@
 
 Such a part is smooth, so a network takes it for especially clean. It is recognised by lacking the grain that
 both neighbours have at the same place; no mask is needed, and it may have been cropped or aligned since. Its
-error is that of an interpolation, which grows with the difference between the neighbours.
+error is that of an interpolation, which grows with the difference between the neighbours, and with their
+noise.
 """
 
 from __future__ import annotations
@@ -22,16 +23,19 @@ SMOOTH = (0.3, 0.5)
 ERROR = 0.6
 """Error of an interpolated slice, relative to the difference between its neighbours. It is 0.5 if the tissue
 changes like a random walk, and 0.87 if the slices are unrelated."""
+NOISE_OF_MEAN = 8**-0.5
+"""Noise of the mean of two slices, relative to their grain, which is twice the noise of each."""
 TINY = 1e-6
 
 
 def filling_error(before: Tensor, image: Tensor, after: Tensor) -> Tensor:
     """Return the standard deviation (y, x) of an image where it was filled in, and 0 elsewhere."""
     grain = _grain(torch.stack([before, image, after]))
-    ratio = (grain[1] + TINY) / (torch.minimum(grain[0], grain[2]) + TINY)
+    of_neighbours = torch.minimum(grain[0], grain[2])
+    ratio = (grain[1] + TINY) / (of_neighbours + TINY)
     filled, measured = SMOOTH
     share = ((measured - ratio) / (measured - filled)).clamp(0, 1)
-    return share * interpolation_error(before, after)
+    return share * interpolation_error(before, after).hypot(NOISE_OF_MEAN * of_neighbours)
 
 
 def interpolation_error(before: Tensor, after: Tensor) -> Tensor:
