@@ -224,10 +224,11 @@ def test_existing_store_is_not_screened_again(damaged, tmp_path, monkeypatch, co
 
 
 def test_close_slices_are_not_repeats_if_their_positions_are_given(specimen, tmp_path):
-    zs = [0, 6, 12, 18, 19, 24, 30, 36]
-    path = saved(tmp_path, specimen[zs])
+    positions = [0, 60, 120, 180, 181, 240, 300, 360]
+    stack = specimen[[position // 10 for position in positions]]
+    path = saved(tmp_path, stack + np.random.default_rng(0).normal(0, 2, stack.shape))
     assert acquired(tmp_path, path).facts.missing == (4,)
-    assert acquired(tmp_path, path, positions=[10 * z for z in zs]).facts.missing == ()
+    assert acquired(tmp_path, path, positions=positions).facts.missing == ()
 
 
 def test_slices_that_cannot_be_excluded_are_refused(damaged, tmp_path):
