@@ -113,7 +113,12 @@ def make_plan(
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)
     if plan.facts.shown_inverted:
-        announce("the membranes are bright, so the network sees them inverted; the result keeps them bright")
+        announce(
+            "the membranes are bright in %d of %d slices, which the network therefore sees inverted; "
+            "the result keeps their contrast",
+            plan.facts.shown_inverted,
+            plan.slices,
+        )
     if not plan.facts.denoising:
         warn_if_noisy(volume, description, range(plan.slices))
     shards = prod(ceil(length / side) for length, side in zip(plan.shape, SHARD, strict=True))

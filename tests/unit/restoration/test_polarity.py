@@ -52,7 +52,8 @@ def test_each_part_of_a_stack_is_judged_by_itself_and_lazy_slices_equal_written_
     assert not any(map(plan.inverts, range(6))) and all(map(plan.inverts, range(10, 16)))
     with caplog.at_level("INFO", "emdiffuse"):
         restored.save(tmp_path / "out.ome.zarr")
-    assert "membranes are bright" in caplog.text
+    inverted = sum(map(plan.inverts, range(16)))
+    assert f"membranes are bright in {inverted} of 16 slices" in caplog.text
     written = emdiffuse.open(tmp_path / "out.ome.zarr")
     for z in (1, 19, 22, 25, 44):
         np.testing.assert_array_equal(restore(slices, odd_slices="keep")[z], written[z])
