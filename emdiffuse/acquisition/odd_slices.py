@@ -271,17 +271,20 @@ def _opposite_in_resin(slices: Mapping[int, Comparison], heights: Heights, rerea
 
 def _inverted_runs(zs: Sequence[int], heights: Heights, reread: Reread, cuts: Collection[int]) -> Slices:
     """Return the slices that negative peaks set apart from the majority."""
-    flips = [
-        pair
-        for pair, (same, opposite) in heights.items()
-        if opposite > max(MIN_INVERTED_PEAK, MIN_IMPROVEMENT * same)
-    ]
+    flips = [pair for pair, peaks in heights.items() if _looks_inverted(*peaks)]
 
     def is_flip(a: int, b: int) -> bool:
         spanning = (map(reread, pair) for pair in flips if pair[0] <= a and b <= pair[1])
         return any(coarse_correlation(*slices) < MAX_COARSE_CORRELATION for slices in spanning)
 
     return _confirmed_runs(zs, _most_likely(zs, heights)[1], cuts, lambda ends: all(starmap(is_flip, ends)))
+
+
+def _looks_inverted(same: float, opposite: float) -> bool:
+    """Return whether a negative peak is high, and clearly above any positive one that is more than chance."""
+    if same < MIN_INVERTED_PEAK:
+        return opposite > MIN_INVERTED_PEAK
+    return opposite > MIN_IMPROVEMENT * same
 
 
 def _confirmed_runs(

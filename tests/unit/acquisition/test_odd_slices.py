@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 import emdiffuse
 from emdiffuse.acquisition import on_demand, repair, screening
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.odd_slices import OddSlices
+from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
+from emdiffuse.acquisition.slice_comparison import Comparer, features_of
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_numbers import in_words, slice_numbers
 from emdiffuse.enhance.one_file import enhance
@@ -116,6 +117,19 @@ def test_inverted_slice_is_found_where_the_specimen_begins(specimen, z):
     stack[z] = 255 - stack[z]
     stack += np.random.default_rng(0).normal(0, 8, stack.shape)
     assert screening.classify(ArraySource(stack))[0].inverted == (z,)
+
+
+def test_chance_peak_does_not_hide_an_inverted_slice(specimen):
+    stack = specimen[:40:4].astype(np.float32)
+    stack[5] = 255 - stack[5]
+    features = [features_of(image) for image in stack]
+    comparer = Comparer()
+    compared = {z: comparer.compare(z, each) for z, each in enumerate(features)}
+    # the positive and the negative peak of thick, noisy slices
+    compared[5].heights[4, 5] = (4.7, 6.7)
+    for earlier, later in ((2, 5), (3, 5), (5, 7), (5, 8)):
+        compared[later].heights[earlier, later] = (3.0, 3.0)
+    assert find_odd_slices(compared, features.__getitem__).inverted == (5,)
 
 
 def test_first_slice_below_the_surface_is_inverted_back_to_the_brightness_of_the_tissue(specimen):
