@@ -65,7 +65,7 @@ MOVING_MARGIN, MAX_PARTLY_EMPTY = 6.0, 0.6
 REPEAT_RATIO = 1 / 3
 """A slice is a repeat if its difference to the preceding one is below this fraction of the usual one."""
 SAME_DEPTH = 0.93
-"""A repeat also matches the slices beyond its twin at least so well, relative to that twin."""
+"""Least ratio between the matches of the two scans of a repeated block face with a neighbouring slice."""
 SCALES = np.exp(0.05 * np.delete(np.arange(-14, 15), 14))
 """Relative magnifications to try, from 0.5 to 2."""
 MIN_LOG_SCALE = 0.15
@@ -206,9 +206,9 @@ def _unchanged(differences: Mapping[Pair, float], contrasts: Mapping[int, NDArra
 
 
 def _is_at_same_depth(z: int, heights: Heights) -> bool:
-    """Return whether a slice and the preceding one each match the other's neighbour as well as that does.
+    """Return whether a slice and the preceding one match the slices around them equally well.
 
-    That tells two scans of one block face from a thin cut, or from tissue that happens to change little.
+    Two scans of one block face do. After a thin cut, each of the two is closer to its own neighbour.
     """
     sides = [((z - 2, z), (z - 2, z - 1)), ((z - 1, z + 1), (z, z + 1))]
     measured = [(far, near) for far, near in sides if far in heights and near in heights]
