@@ -15,7 +15,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import groupby, pairwise, product, starmap
+from itertools import groupby, pairwise, product
+from math import hypot
 from typing import Any
 
 import cv2
@@ -46,6 +47,8 @@ MIN_INVERTED_PEAK, MIN_RESCALED_PEAK = 5.0, 8.5
 MAX_COARSE_CORRELATION = -0.2
 """Correlation of the coarse structure that confirms a change of polarity. Periodic detail, such as cristae,
 also gives a negative peak when it moves by half a period."""
+COARSE_HEIGHT = 7.0
+"""Peak height that a perfect correlation of the coarse structure is worth, where there is no peak."""
 MIN_LEAP = 1.5
 """Standard deviations of a slice by which its median must leap to suggest an inversion without a peak."""
 PLAIN_LEAP = 20.0
@@ -81,6 +84,7 @@ Reread = Callable[[int], Features]
 Heights = Mapping[Pair, tuple[float, ...]]
 """Peak heights of pairs of slices: [0] if both are of one kind, [1] if only the later one is odd, [-1] if
 only the earlier one is."""
+Correlations = Mapping[Pair, float]
 
 
 @dataclass(frozen=True)
@@ -230,10 +234,11 @@ def _inverted(
     slices: Mapping[int, Comparison], heights: Heights, reread: Reread, cuts: Collection[int]
 ) -> Slices:
     """Return the slices whose polarity differs from that of the majority."""
-    opposite = _opposite_in_resin(slices, heights, reread)
+    correlations = {pair: value for each in slices.values() for pair, value in each.correlations.items()}
+    opposite = _opposite_in_resin(slices, heights, correlations, reread)
     specimen = _specimen(heights, cuts)
     zs = [z for z in slices if z in specimen and z not in opposite]
-    runs = _inverted_runs(zs, heights, reread, cuts)
+    runs = _inverted_runs(zs, heights, correlations, reread, cuts)
     singles = [z for z, predecessor in opposite.items() if predecessor not in runs]
     return tuple(sorted([*runs, *singles]))
 
@@ -245,7 +250,9 @@ def _specimen(heights: Heights, cuts: Collection[int]) -> range:
     return range(min(ends), max(ends) + 1) if ends else range(0)
 
 
-def _opposite_in_resin(slices: Mapping[int, Comparison], heights: Heights, reread: Reread) -> dict[int, int]:
+def _opposite_in_resin(
+    slices: Mapping[int, Comparison], heights: Heights, correlations: Correlations, reread: Reread
+) -> dict[int, int]:
     """Return the single slices whose polarity only their brightness reveals, each with its predecessor.
 
     Where a specimen begins, there is too little tissue for a peak. But resin is far from the middle of the
@@ -260,24 +267,45 @@ def _opposite_in_resin(slices: Mapping[int, Comparison], heights: Heights, rerea
         matches = any(heights.get(pair, (0.0,))[0] > SIGNIFICANCE for pair in ((before, z), (z, after)))
         if matches or not leaps_and_returns:
             continue
-        correlations = [coarse_correlation(reread(z), reread(n), in_place=True) for n in (before, after)]
+        correlation = np.mean([correlations.get(pair, 0.0) for pair in ((before, z), (z, after))])
         plain = min(map(abs, leaps)) / PLAIN_LEAP
         is_plain = {n: reread(n).coarse_deviation < plain for n in (before, z, after)}
         in_plain_resin = is_plain[z] and (is_plain[before] or is_plain[after])
-        if in_plain_resin or np.mean(correlations) < MAX_COARSE_CORRELATION:
+        if in_plain_resin or correlation < MAX_COARSE_CORRELATION:
             opposite[z] = before
     return opposite
 
 
-def _inverted_runs(zs: Sequence[int], heights: Heights, reread: Reread, cuts: Collection[int]) -> Slices:
-    """Return the slices that negative peaks set apart from the majority."""
+def _inverted_runs(
+    zs: Sequence[int], heights: Heights, correlations: Correlations, reread: Reread, cuts: Collection[int]
+) -> Slices:
+    """Return the slices that negative peaks set apart from the majority.
+
+    Where the fine detail has no peak, the coarse structure helps to tell where such a run ends. It does not
+    suffice by itself, because a section that is turned around may reverse it too.
+    """
     flips = [pair for pair, peaks in heights.items() if _looks_inverted(*peaks)]
 
-    def is_flip(a: int, b: int) -> bool:
+    def has_peak(a: int, b: int) -> bool:
         spanning = (map(reread, pair) for pair in flips if pair[0] <= a and b <= pair[1])
         return any(coarse_correlation(*slices) < MAX_COARSE_CORRELATION for slices in spanning)
 
-    return _confirmed_runs(zs, _most_likely(zs, heights)[1], cuts, lambda ends: all(starmap(is_flip, ends)))
+    def confirmed(boundaries: Sequence[Pair]) -> bool:
+        without_peak = [pair for pair in boundaries if not has_peak(*pair)]
+        is_reversed = all(correlations.get(pair, 0.0) < MAX_COARSE_CORRELATION for pair in without_peak)
+        return is_reversed and len(without_peak) < len(boundaries)
+
+    evidence = {pair: _with_coarse(peaks, correlations.get(pair, 0.0)) for pair, peaks in heights.items()}
+    return _confirmed_runs(zs, _most_likely(zs, evidence)[1], cuts, confirmed)
+
+
+def _with_coarse(peaks: tuple[float, ...], correlation: float) -> tuple[float, ...]:
+    """Raise the insignificant peaks of two slices by what the correlation of their coarse structure says."""
+    if max(peaks) > SIGNIFICANCE:
+        return peaks
+    same, opposite = peaks
+    height = COARSE_HEIGHT * correlation
+    return hypot(same, max(height, 0)), hypot(opposite, min(height, 0))
 
 
 def _looks_inverted(same: float, opposite: float) -> bool:
@@ -367,6 +395,10 @@ def _magnified(
     if_smaller = {pair: (same, down, up) for pair, (same, up, down) in if_larger.items()}
     breaks = {pair[1] for pair in weak if max(if_larger[pair]) < SIGNIFICANCE}
     _, magnified = max(_most_likely(zs, if_larger, breaks), _most_likely(zs, if_smaller, breaks))
+    # If slices of one kind also match better when rescaled, a structure is growing, such as a droplet.
+    alike = [peaks for (a, b), peaks in if_larger.items() if (a in magnified) == (b in magnified)]
+    if any(max(rescaled) > max(same, SIGNIFICANCE) for same, *rescaled in alike):
+        return ()
     usual = WEAK_PEAK * float(np.median(list(unscaled.values())))
 
     def confirmed(boundaries: Sequence[Pair]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from typing import NamedTuple
 
 import numpy as np
@@ -30,7 +31,8 @@ Pair = tuple[int, int]
 class Features(NamedTuple):
     """A slice's band-passed thumbnail, its spectrum, and the contrast of its cells (rows, columns).
 
-    `extent` is the side of the part that is not padding, as a fraction of the `thumbnail`'s.
+    `extent` is the side of the part that is not padding, as a fraction of the `thumbnail`'s. `coarse` is the
+    coarse structure of that, which hardly includes noise, with a mean of 0.
     """
 
     texture: Image
@@ -40,6 +42,7 @@ class Features(NamedTuple):
     thumbnail: Image
     padding: Mask
     median: float
+    coarse: Image
 
     @property
     def deviation(self) -> float:
@@ -48,8 +51,8 @@ class Features(NamedTuple):
 
     @property
     def coarse_deviation(self) -> float:
-        """That of its coarse structure, which hardly includes noise."""
-        return float(np.std(smoothed(self.thumbnail, COARSE), dtype=np.float64, where=~self.padding))
+        """That of its coarse structure."""
+        return float(np.std(self.coarse, dtype=np.float64, where=~self.padding))
 
 
 def features_of(thumbnail: Image) -> Features:
@@ -68,7 +71,9 @@ def features_of(thumbnail: Image) -> Features:
     texture = np.clip(texture, -3 * spread, 3 * spread) / spread  # holes and folds must not dominate
     extent = float(np.sqrt(1 - padding.mean()))
     spectrum = spectrum_of(texture, taper=0.5)
-    return Features(texture, spectrum, _cell_contrasts(fine, padding), extent, thumbnail, padding, median)
+    contrast = _cell_contrasts(fine, padding)
+    coarse = smoothed(thumbnail, COARSE)
+    return Features(texture, spectrum, contrast, extent, thumbnail, padding, median, coarse - coarse.mean())
 
 
 def _padding(thumbnail: Image) -> Mask:
@@ -95,6 +100,7 @@ class Comparison(NamedTuple):
 
     `margin_change` is the area by which its padding differs from the slice before, relative to its tissue.
     `median` and `deviation` (the standard deviation) are those of its intensities, without the padding.
+    `correlations` are those of its coarse structure with that of the preceding slices, without a shift.
     """
 
     contrast: NDArray[np.float64]
@@ -103,6 +109,7 @@ class Comparison(NamedTuple):
     margin_change: float = 0.0
     median: float = 0.0
     deviation: float = np.inf
+    correlations: Mapping[Pair, float] = {}
 
 
 class Comparer:
@@ -116,7 +123,10 @@ class Comparer:
         compared = Comparison(current.contrast, {}, {})
         if current.extent * min(current.texture.shape) < 2 * MIN_CELL or not current.contrast.any():
             return compared
-        compared = compared._replace(median=current.median, deviation=current.deviation)
+        correlations = {(n, z): overlap_correlation(each.coarse, current.coarse) for n, each in self._recent}
+        compared = compared._replace(
+            median=current.median, deviation=current.deviation, correlations=correlations
+        )
         for earlier_z, earlier in self._recent:
             surface = z_scores(earlier.spectrum, current.spectrum, max(earlier.extent, current.extent))
             compared.heights[earlier_z, z] = peak_heights(surface)
@@ -149,7 +159,7 @@ def peak_heights(surface: Image) -> tuple[float, float]:
     return float(same), float(opposite)
 
 
-def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike) -> float:
+def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike = (0, 0)) -> float:
     """Return the correlation of two zero-mean textures where they overlap at an integer shift (y, x)."""
     a, b = (
         texture[tuple(slice(max(d, 0), min(d, 0) or None) for d in sign * np.asarray(shift))].ravel()
@@ -158,10 +168,7 @@ def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike) -> float:
     return float(a @ b) / (float(np.linalg.norm(a) * np.linalg.norm(b)) + 1e-12)
 
 
-def coarse_correlation(first: Features, second: Features, *, in_place: bool = False) -> float:
-    """Return the correlation of two slices' coarse structure, in place or where one looks inverted."""
-    shift = np.zeros(2, np.int64)
-    if not in_place:
-        shift = integer_peak(-z_scores(first.spectrum, second.spectrum, max(first.extent, second.extent)))
-    fixed, moving = (smoothed(features.thumbnail, COARSE) for features in (first, second))
-    return overlap_correlation(fixed - fixed.mean(), moving - moving.mean(), shift)
+def coarse_correlation(first: Features, second: Features) -> float:
+    """Return the correlation of two slices' coarse structure, at the shift where one looks inverted."""
+    shift = integer_peak(-z_scores(first.spectrum, second.spectrum, max(first.extent, second.extent)))
+    return overlap_correlation(first.coarse, second.coarse, shift)

@@ -132,6 +132,36 @@ def test_chance_peak_does_not_hide_an_inverted_slice(specimen):
     assert find_odd_slices(compared, features.__getitem__).inverted == (5,)
 
 
+@pytest.mark.parametrize("weak", [(4, 5), (5, 6)], ids=["start", "end"])
+def test_coarse_structure_shows_where_an_inversion_ends_if_there_is_no_peak(specimen, weak):
+    stack = specimen[:40:4].astype(np.float32)
+    stack[5] = 255 - stack[5]
+    features = [features_of(image) for image in stack]
+    comparer = Comparer()
+    compared = {z: comparer.compare(z, each) for z, each in enumerate(features)}
+    for z, each in compared.items():
+        for earlier, _ in each.heights:
+            if earlier <= weak[0] and weak[1] <= z:
+                each.heights[earlier, z] = (3.0, 3.0)
+    assert find_odd_slices(compared, features.__getitem__).inverted == (5,)
+
+
+def test_slices_that_are_turned_around_are_not_inverted_for_their_shading(specimen):
+    stack = specimen[:40:4] + np.linspace(0, 300, specimen.shape[2])
+    stack[5] = stack[5, ::-1, ::-1]
+    assert not screening.classify(ArraySource(stack))[0].inverted
+
+
+def test_growing_droplet_is_not_another_magnification():
+    z, y, x = np.ogrid[0:48:4, :136, :136]
+    distance = np.sqrt((z - 46) ** 2 + (y - 66) ** 2 + (x - 70) ** 2) - 30
+    tissue = simulated.tissue((64, 136, 136))[:48:4].astype(np.float32)
+    stack = tissue + np.clip(0.5 - distance / 3, 0, 1) * (45 - tissue)
+    stack += np.random.default_rng(0).normal(0, 20, stack.shape)
+    stack[7] = 0
+    assert screening.classify(ArraySource(stack))[0].unusable == {"blank": (7,)}
+
+
 def test_first_slice_below_the_surface_is_inverted_back_to_the_brightness_of_the_tissue(specimen):
     stack = specimen[:20:2, :128, :128].astype(np.float32)
     stack[:3] = stack[3, :, :90] = 200
