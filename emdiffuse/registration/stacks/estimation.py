@@ -210,7 +210,7 @@ def _trajectory(found: StackMotion, size: tuple[int, int], tissue: TissueLimits)
     turns = _turns(found, size, others.displacements[:, 0])
     shifts = motion.of_modes(SHIFTS)
     turned = replace(shifts, offsets=_turned(shifts.offsets, turns), steps=_turned(shifts.steps, turns))
-    shifted = solve_trajectory(turned, tissue)
+    shifted = solve_trajectory(turned, tissue, rigid=SHIFTS)
     return Trajectory(np.hstack([shifted.jumps, others.jumps]), np.hstack([shifted.jitter, others.jitter]))
 
 

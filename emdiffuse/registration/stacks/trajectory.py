@@ -27,6 +27,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.linalg import solveh_banded
 from scipy.ndimage import median_filter, percentile_filter
+from scipy.special import chdtri
 
 MAX_LAG = 3
 """Number of neighbours on each side that a slice is compared with."""
@@ -52,6 +53,8 @@ CAUCHY = 9.0
 """Squared standardised residual at which a measurement has half weight."""
 MIN_SCATTER = 0.1
 """Minimum width of the prior, in measurement errors; a narrower one would pin a lone displaced slice."""
+OUTLIER = 5.0
+"""Multiple of the usual offset beyond which a slice is displaced on its own, and not by a general jitter."""
 UNMEASURED = 1e3
 """Standard error in pixels with which a step that was not measured still holds a path together."""
 MEDIAN_DEVIATION, UPPER_QUARTILE = 0.6745, 1.1503
@@ -166,7 +169,7 @@ def solve_trajectory(motion: Motion, tissue: TissueLimits, rigid: slice = RIGID)
     jitter = np.zeros((depth, count))
     for window, weights in _overlapping_windows(depth):
         remaining = motion.within(window).plus(-jumps[window].cumsum(0))
-        fitted = _jitter(remaining.bridged(), tissue)
+        fitted = _jitter(remaining.bridged(), tissue, are_shifts=rigid == SHIFTS)
         fitted[:, rigid] += _chance_trend(remaining.of_modes(rigid), tissue)
         jitter[window] += weights[:, None] * fitted
     return Trajectory(jumps, jitter)
@@ -252,10 +255,16 @@ def _integrate(motion: Motion) -> Values:
     return path
 
 
-def _jitter(motion: Motion, tissue: TissueLimits) -> Values:
+def _jitter(motion: Motion, tissue: TissueLimits, are_shifts: bool) -> Values:
     """Return the displacements (z, modes) of the slices of a window that has no lasting motion."""
     offset_errors = np.hypot(motion.offset_errors, tissue.bend * LAGS)
-    scatter = np.array([*map(_scatter, motion.offsets[0].T, offset_errors[0].T)])
+    offsets, errors = motion.offsets[0].T, offset_errors[0].T
+    scatter = np.array([*map(_scatter, offsets[:, None], errors[:, None])])
+    if are_shifts and not _has_outlier(offsets, errors):
+        # Oblique tissue bends in one direction, whereas jitter has none.
+        scatter[:] = _scatter(offsets, errors)
+        # With no outlier to bridge, the larger lags mostly repeat the errors of the first.
+        offset_errors = np.hypot(motion.offset_errors, tissue.bend) * LAGS
     farthest = np.abs(motion.offsets).max((0, 1), where=np.isfinite(offset_errors), initial=0)
     # The prior narrows gradually, so that a lone outlier in an aligned stack can move.
     widths = [*np.geomspace(np.maximum(farthest, scatter), scatter, ITERATIONS), *[scatter] * ITERATIONS]
@@ -298,13 +307,23 @@ def _cauchy_weights(residuals: Values, errors: Values) -> Values:
     return 1 / (errors**2 + residuals**2 / CAUCHY)
 
 
+def _has_outlier(offsets: Values, errors: Values) -> bool:
+    """Return whether one of the offsets (modes, z) is far larger than the others."""
+    distances = np.linalg.norm(offsets, axis=0)[np.isfinite(errors).all(0)]
+    return len(distances) > 0 and bool(distances.max() > OUTLIER * np.median(distances))
+
+
 def _scatter(offsets: Values, errors: Values) -> float:
-    """Estimate the standard deviation of the displacements, beyond what tissue explains."""
-    known = np.isfinite(errors)
+    """Estimate the standard deviation of the displacements, beyond what tissue explains.
+
+    The `offsets` and their `errors` (modes, z) are those of modes that have it in common.
+    """
+    known = np.isfinite(errors).all(0)
     if not known.any():
         return 1e-3
-    error_variance = np.median(errors[known] ** 2)
-    variance = np.median(offsets[known] ** 2) / MEDIAN_DEVIATION**2 - error_variance
+    error_variance = np.median(np.mean(errors[:, known] ** 2, axis=0))
+    median_chi_squared = chdtri(len(offsets), 0.5)
+    variance = np.median(np.sum(offsets[:, known] ** 2, axis=0)) / median_chi_squared - error_variance
     return float(np.sqrt(max(variance / np.square(OFFSET).sum(), MIN_SCATTER**2 * error_variance)))
 
 

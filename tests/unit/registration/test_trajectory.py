@@ -8,6 +8,7 @@ from scipy.ndimage import gaussian_filter1d
 
 from emdiffuse.registration.stacks.trajectory import (
     MAX_LAG,
+    SHIFTS,
     STRETCH,
     Motion,
     TissueLimits,
@@ -28,7 +29,7 @@ def measured(path, noise=0.1, seed=0, missing=()):
 
 
 def solved(path, tissue=TISSUE, **measuring):
-    return solve_trajectory(measured(path, **measuring), tissue).displacements.reshape(path.shape)
+    return solve_trajectory(measured(path, **measuring), tissue, SHIFTS).displacements.reshape(path.shape)
 
 
 def wandering_tissue(shape, rng):
@@ -46,10 +47,22 @@ def test_jitter_of_a_long_stack_is_never_taken_for_jumps(draw, size):
     rng = np.random.default_rng(0)
     jitter = getattr(rng, draw)(0, size, (2000, 2))
     path = jitter + wandering_tissue(jitter.shape, rng)
-    trajectory = solve_trajectory(measured(path), TISSUE)
+    trajectory = solve_trajectory(measured(path), TISSUE, SHIFTS)
     plain = path - gaussian_filter1d(path, 10, axis=0)
     assert not trajectory.jumps.any()
     assert rms(trajectory.jitter - jitter) < min(rms(plain - jitter) + 0.2, rms(jitter))
+
+
+@pytest.mark.parametrize(("size", "limit"), [(0, 0.83), (1, 1.02)])
+def test_tissue_that_bends_in_one_direction_adds_little_error(size, limit):
+    """The tissue bends twice as much as expected; a prior for each axis leaves 0.92 and 1.12 pixels."""
+    errors = []
+    for seed in range(40):
+        rng = np.random.default_rng(seed)
+        jitter = rng.normal(0, size, (10, 2))
+        tissue = np.outer(rng.normal(0, 1.2, 10).cumsum().cumsum(), [1, 0])
+        errors.append(rms(solved(jitter + tissue, noise=0.3) - jitter))
+    assert np.mean(errors) < limit
 
 
 def test_every_jump_of_a_long_stack_is_removed_wherever_it_lies():
@@ -138,19 +151,19 @@ def test_sections_at_any_angle_follow_each_other():
 @pytest.mark.parametrize("seed", range(4))
 def test_distant_slices_stay_exactly_the_same_after_a_local_change(seed):
     rng = np.random.default_rng(seed)
-    path = rng.normal(0, 1, (400, 3)) + wandering_tissue((400, 3), rng)
+    path = rng.normal(0, 1, (400, 2)) + wandering_tissue((400, 2), rng)
     path[20:] += 30
     motion = measured(path)
-    before = solve_trajectory(motion, TISSUE).displacements
+    before = solve_trajectory(motion, TISSUE, SHIFTS).displacements
     reach = 2 * STRETCH + MAX_LAG
 
     z = rng.integers(150, 250)
     change = np.zeros_like(path)
     change[z] = 17.3
-    after = solve_trajectory(motion.plus(change), TISSUE).displacements
+    after = solve_trajectory(motion.plus(change), TISSUE, SHIFTS).displacements
     distant = np.abs(np.arange(len(path)) - z) > reach
     assert not np.array_equal(after, before)
     np.testing.assert_array_equal(after[distant], before[distant])
 
-    shorter = solve_trajectory(motion.within(slice(0, z)), TISSUE).displacements
+    shorter = solve_trajectory(motion.within(slice(0, z)), TISSUE, SHIFTS).displacements
     np.testing.assert_array_equal(shorter[: z - reach], before[: z - reach])
