@@ -15,11 +15,13 @@ from torch import Tensor
 from emdiffuse.models.filters import blur
 
 SIGMA = 2.5
-"""Standard deviation of the window in which grain and differences are measured, in pixels."""
+"""Standard deviation of the window in which differences are measured, in pixels."""
 NOISE_SIGMA = 1.0
 """Standard deviation of the Gaussian that removes the noise from a difference, in pixels."""
-SMOOTH = (0.3, 0.5)
-"""Range of grain, relative to that of the neighbours, over which a pixel goes from filled in to measured."""
+WINDOWS = {SIGMA: (0.3, 0.5), 6.0: (0.6, 0.7)}
+"""Windows in which grain is measured, each with the range of grain, relative to that of the neighbours, over
+which a pixel goes from filled in to measured. The narrow one finds a fold. The wide one is precise enough for
+clean slices, which are hardly smoothed when they are filled in."""
 ERROR = 0.6
 """Error of an interpolated slice, relative to the difference between its neighbours. It is 0.5 if the tissue
 changes like a random walk, and 0.87 if the slices are unrelated."""
@@ -30,25 +32,29 @@ TINY = 1e-6
 
 def filling_error(before: Tensor, image: Tensor, after: Tensor) -> Tensor:
     """Return the standard deviation (y, x) of an image where it was filled in, and 0 elsewhere."""
-    grain = _grain(torch.stack([before, image, after]))
-    of_neighbours = torch.minimum(grain[0], grain[2])
-    ratio = (grain[1] + TINY) / (of_neighbours + TINY)
-    filled, measured = SMOOTH
-    share = ((measured - ratio) / (measured - filled)).clamp(0, 1)
-    return share * interpolation_error(before, after).hypot(NOISE_OF_MEAN * of_neighbours)
+    slices = torch.stack([before, image, after])
+    error = interpolation_error(before, after)
+    largest = torch.zeros_like(image)
+    for sigma, (filled, measured) in WINDOWS.items():
+        grain = _grain(slices, sigma)
+        of_neighbours = torch.minimum(grain[0], grain[2])
+        ratio = (grain[1] + TINY) / (of_neighbours + TINY)
+        share = ((measured - ratio) / (measured - filled)).clamp(0, 1)
+        largest = largest.maximum(share * error.hypot(NOISE_OF_MEAN * of_neighbours))
+    return largest
 
 
 def interpolation_error(before: Tensor, after: Tensor) -> Tensor:
     """Return the standard deviation (y, x) of the error of a slice that is interpolated between two."""
     difference = blur((after - before)[None], NOISE_SIGMA)
-    return ERROR * _local_amplitude(difference)[0]
+    return ERROR * _local_amplitude(difference, SIGMA)[0]
 
 
-def _grain(images: Tensor) -> Tensor:
+def _grain(images: Tensor, sigma: float) -> Tensor:
     """Return the local amplitude of the finest diagonal detail of images (n, y, x)."""
     detail = images.diff(dim=1).diff(dim=2)
-    return _local_amplitude(F.pad(detail, (0, 1, 0, 1)))
+    return _local_amplitude(F.pad(detail, (0, 1, 0, 1)), sigma)
 
 
-def _local_amplitude(images: Tensor) -> Tensor:
-    return blur(images * images, SIGMA).clamp(min=0).sqrt()
+def _local_amplitude(images: Tensor, sigma: float) -> Tensor:
+    return blur(images * images, sigma).clamp(min=0).sqrt()
