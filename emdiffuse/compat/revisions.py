@@ -12,6 +12,7 @@ class Corrections:
     * denoises_gradually: each slice's own noise decides how much of its denoising enters the result.
     * keeps_surfaces: the network is kept from evening out a large structure; see `corrections.surfaces`.
     * marks_filled_in: the map is higher where damage was filled in; see `corrections.filled_in`.
+    * doubts_few_steps: the variance head stands in for the spread of samples that have too few steps.
     * transposes_scans: slices that were scanned along columns are transposed; see `running.views`.
     * matched_ranges, denoises_empty, finds_far_padding: see these fields of `Plan`.
     """
@@ -19,6 +20,7 @@ class Corrections:
     denoises_gradually: bool = True
     keeps_surfaces: bool = True
     marks_filled_in: bool = True
+    doubts_few_steps: bool = True
     transposes_scans: bool = True
     matched_ranges: bool = True
     denoises_empty: bool = True
@@ -29,6 +31,7 @@ BEFORE_REVISION_2 = Corrections(
     denoises_gradually=False,
     keeps_surfaces=False,
     marks_filled_in=False,
+    doubts_few_steps=False,
     transposes_scans=False,
     matched_ranges=False,
     denoises_empty=False,

@@ -206,7 +206,8 @@ class Staleness:
             return "its steps have yet to be decided"
         description = self._description(item.model)
         denoised = bool(item.sampler.denoise_first and plan.denoiser)
-        sampler = complete_sampler(item, description, denoised, plan.grid.z.thick)
+        denoiser = self._description(item.denoiser) if item.denoiser else None
+        sampler = complete_sampler(item, description, denoiser, denoised, plan.grid.z.thick)
         tiling = fit_tiling(item.tiling, plan.shape[1:], description.network)
         tissue = self._tissue(self.config.restoration_mask(item), dataset)
         expected = restoration_link(

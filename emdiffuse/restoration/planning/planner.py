@@ -166,7 +166,7 @@ def prepare(
     )
     shape = (grid.length, height * description.scale, width * description.scale)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
-    sampler, denoised = resolve_sampler(settings, volume, model, grid)
+    sampler, denoised = resolve_sampler(settings, volume, model, denoiser, grid)
     settings = settings.but(tiling=tiling, sampler=sampler)
     others = volume.tissue_link, _denoiser_link(settings, denoiser)
     link = restoration_link(settings, volume.made, model_link(model), *others)
@@ -333,14 +333,15 @@ def _restored_before(volume: Volume, settings: Restoration) -> RealSlices | None
 
 
 def resolve_sampler(
-    settings: Restoration, volume: Volume, model: Path, grid: SliceGrid | ImageStack
+    settings: Restoration, volume: Volume, model: Path, denoiser: Path | None, grid: SliceGrid | ImageStack
 ) -> tuple[Sampler, float]:
     """Return a sampler with the defaults of model and data, and how much the input is denoised."""
     description = read_description(model)
     denoised = 0.0
     if not settings.denoiser:  # a denoising step judges each slice
         denoised = judges_of(description).denoising(volume, description, settings.sampler, grid.thick)
-    sampler = complete_sampler(settings, description, bool(denoised), grid.thick)
+    of_denoiser = read_description(denoiser) if denoiser else None
+    sampler = complete_sampler(settings, description, of_denoiser, bool(denoised), grid.thick)
     description.require_ensemble(sampler, model)
     if sampler.neighbours and not (settings.denoiser or description.denoises_images):
         raise ConfigError(

@@ -6,8 +6,13 @@ from emdiffuse.config import Restoration, Sampler
 from emdiffuse.models.description import Description
 from emdiffuse.stores.provenance import Link, made_by
 
+FEWEST_STEPS = 4
+"""Steps from which the samples of a volume differ about as much as its errors do."""
 
-def complete_sampler(settings: Restoration, description: Description, denoised: bool, thick: bool) -> Sampler:
+
+def complete_sampler(
+    settings: Restoration, description: Description, denoiser: Description | None, denoised: bool, thick: bool
+) -> Sampler:
     """Return a sampler with the defaults for a model, and for slices that are `denoised` first or `thick`.
 
     `consistent` stays open for thick slices that the model corrects; see `corrections.trust`.
@@ -23,11 +28,20 @@ def complete_sampler(settings: Restoration, description: Description, denoised: 
     if cleaned and gives_mean and sampler.empty is None:
         sampler = sampler.but(empty="mark")  # interpolated resin would stay noisy
     sampler = description.resolve(sampler)
+    has_heads = description.has_variance and (denoiser is None or denoiser.has_variance)
+    if has_heads and _understates_error(sampler, description):
+        sampler = sampler.but(samples=1, uncertainty=True)
     weighed = thick and weighs_slices
     if sampler.consistent is None and not weighed:
         # matching the measured slices brings their noise back
         sampler = sampler.but(consistent=thick and not replaced)
     return sampler
+
+
+def _understates_error(resolved: Sampler, description: Description) -> bool:
+    """Return whether a map would be the spread of samples with too few steps."""
+    is_doubted = description.fills_gaps and description.corrections.doubts_few_steps
+    return is_doubted and resolved.samples > 1 and (resolved.steps or 1) < FEWEST_STEPS
 
 
 def restoration_link(settings: Restoration, source: Link, model: Link, *optional: Link | None) -> Link:

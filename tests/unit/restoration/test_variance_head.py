@@ -100,6 +100,17 @@ def test_map_of_a_chain_includes_the_denoising(filler, denoiser, image_models, s
         emdiffuse.restore(stack, filler, denoiser=image_models / "emdiffuse-n", uncertainty=True, **settings)
 
 
+def test_head_stands_in_for_samples_of_a_volume_with_too_few_steps(stack):
+    def uncertainty(model="vemdiffuse", **settings):
+        return np.asarray(emdiffuse.restore(stack[:3, :48, :48], model, factor=3, **settings).uncertainty)
+
+    of_head = uncertainty(uncertainty=True, empty="restore")
+    np.testing.assert_array_equal(uncertainty(samples=2, steps=2, empty="restore"), of_head)
+    assert not np.array_equal(uncertainty(samples=2, steps=4, empty="restore"), of_head)
+    assert uncertainty("vemdiffuse@5", samples=2, steps=2).mean() < 0.5 * of_head.mean()
+    assert uncertainty(samples=2, steps=2, denoiser="emdiffuse-n@1").any()  # which has no head
+
+
 def test_file_alone_asks_for_the_map(denoiser, stack, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     tifffile.imwrite("a.tif", stack[0])
