@@ -73,7 +73,8 @@ def features_of(thumbnail: Image) -> Features:
     spectrum = spectrum_of(texture, taper=0.5)
     contrast = _cell_contrasts(fine, padding)
     coarse = smoothed(thumbnail, COARSE)
-    return Features(texture, spectrum, contrast, extent, thumbnail, padding, median, coarse - coarse.mean())
+    coarse -= coarse.mean(dtype=np.float64)
+    return Features(texture, spectrum, contrast, extent, thumbnail, padding, median, coarse)
 
 
 def _padding(thumbnail: Image) -> Mask:
@@ -162,9 +163,10 @@ def peak_heights(surface: Image) -> tuple[float, float]:
 def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike = (0, 0)) -> float:
     """Return the correlation of two zero-mean textures where they overlap at an integer shift (y, x)."""
     a, b = (
-        texture[tuple(slice(max(d, 0), min(d, 0) or None) for d in sign * np.asarray(shift))].ravel()
+        texture[tuple(slice(max(d, 0), min(d, 0) or None) for d in sign * np.asarray(shift))]
         for texture, sign in ((fixed, -1), (moving, 1))
     )
+    a, b = (part.astype(np.float64).ravel() for part in (a, b))
     return float(a @ b) / (float(np.linalg.norm(a) * np.linalg.norm(b)) + 1e-12)
 
 
