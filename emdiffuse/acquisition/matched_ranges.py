@@ -1,7 +1,7 @@
 """Give the slices of a volume intensity ranges in which the same tissue has the same value.
 
 1. Each slice is compared with the preceding one (`same_tissue`).
-2. *Flicker* is what distinguishes a slice from the median of those around it, so drift and lasting jumps are
+2. *Flicker* is what distinguishes a slice from the trend of those around it, so drift and lasting jumps are
    not flicker. It counts only if it clearly exceeds the error of the comparison.
 3. The *steady* range of a slice is that without flicker. It follows jumps of brightness or contrast at once.
    Otherwise it covers the content of the nearby slices, and changes so slowly that a network does not notice.
@@ -32,6 +32,13 @@ NEAREST = 2
 """Slices on each side from which a single flickering slice must differ."""
 RESTLESS = (2.5, 4.0)
 """Usual second difference along z, in standard errors, over which slices begin to count as flickering."""
+TREND_WIDTH = 2.0
+"""Standard deviation of the weights with which a line is fitted to flickering slices."""
+RIDGE = 1.0
+"""Penalty on the slope of that line, which the few slices at an end of the stack leave uncertain."""
+FARTHEST_FLICKER = 1.8
+"""Multiple of the usual second difference beyond which a slice differs by more than flicker. It equals three
+standard deviations of the flicker."""
 OTHER_STRUCTURE = (1.9, 2.4)
 """Ratio of the contrasts of nearby slices over which less and less of their flicker is removed."""
 SIGNIFICANT, CERTAIN = 2.0, 3.0
@@ -163,23 +170,21 @@ def _sameness(slices: Sequence[SliceStatistics]) -> Values:
 
 
 def _flicker_correction(changes: _Changes, contrast: Values, share: Values) -> _Mapping:
-    """Return the mapping that gives each slice the median brightness and contrast of those around it."""
+    """Return the mapping that gives each slice the brightness and contrast of those around it."""
     neighbours = _from_neighbours(changes.mapping, FLICKER_REACH)
     level = changes.after
     level_error = np.maximum(changes.level_error, SMALLEST_ERROR * contrast)
-    # Brightness often drifts, which a one-sided run would take for flicker; contrast rarely does.
-    shift = share * _flicker(neighbours.undo(level) - level, level_error, centred=True)
+    shift = share * _flicker(neighbours.undo(level) - level, level_error)
     gain_error = np.maximum(changes.gain_error, SMALLEST_ERROR)
-    gain = _as_gain(share * _flicker(_as_excess(1 / neighbours.gain), gain_error, centred=False))
+    gain = _as_gain(share * _flicker(_as_excess(1 / neighbours.gain), gain_error))
     return _Mapping(gain, (1 - gain) * level + shift)
 
 
-def _flicker(differences: Values, errors: Values, centred: bool) -> Values:
+def _flicker(differences: Values, errors: Values) -> Values:
     """Return by how much each slice must change, from the `differences` of its neighbours to it.
 
     `errors` (N,) are those of the steps between slices. Among steady slices, one must differ significantly
-    from most of the nearest ones. Where all slices flicker, each gets the median of a longer run. Near the
-    ends of the stack, that run is one-sided, or else it is shortened to stay `centred`.
+    from most of the nearest ones. Where all slices flicker, each is brought to their `_trend`.
     """
     if len(errors) < 3:
         return np.zeros_like(errors)
@@ -190,18 +195,35 @@ def _flicker(differences: Values, errors: Values, centred: bool) -> Values:
     tolerance = SIGNIFICANT * np.maximum(np.abs(totals - totals[own]), errors)
     isolated = np.median(firm_threshold(differences, tolerance)[nearest], 0)
 
-    count = len(errors)
-    numbers = np.arange(count) + np.arange(-FLICKER_REACH, FLICKER_REACH + 1)[:, None]
-    in_run = (numbers >= 0) & (numbers < count)
-    if centred:
-        in_run = in_run & in_run[::-1]
-    general = np.nanmedian(np.where(in_run, differences, np.nan), 0)
+    bends = np.abs(differences[own - 1] + differences[own + 1])
+    general = _trend(differences, FARTHEST_FLICKER * np.median(_neighbours(bends, FLICKER_REACH), 0))
 
-    curvature = np.abs(differences[own - 1] + differences[own + 1]) / _neighbours(errors, 1)[1:].max(0)
-    curvature[[0, -1]] = np.nan
-    usual = np.nanmedian(_neighbours(curvature, FLICKER_REACH), 0)
+    significance = bends / _neighbours(errors, 1)[1:].max(0)
+    significance[[0, -1]] = np.nan
+    usual = np.nanmedian(_neighbours(significance, FLICKER_REACH), 0)
     share = np.interp(usual, RESTLESS, (0, 1))
     return np.asarray(isolated + share * (general - isolated))
+
+
+def _trend(differences: Values, limits: Values) -> Values:
+    """Return the value at each slice of a line through the `differences` of its neighbours to it.
+
+    Unlike a median, a line also tells flicker from drift at the ends of the stack. Differences count only
+    within `limits` (N,) of their median, so that a jump or an odd slice hardly moves the line.
+    """
+    count = differences.shape[1]
+    distances = np.arange(-FLICKER_REACH, FLICKER_REACH + 1)[:, None]
+    numbers = np.arange(count) + distances
+    in_stack = (numbers >= 0) & (numbers < count)
+    median = np.nanmedian(np.where(in_stack & in_stack[::-1], differences, np.nan), 0)
+    values = differences.clip(median - limits, median + limits)
+
+    weights = in_stack * np.exp(-0.5 * (distances / TREND_WIDTH) ** 2)
+    centre = np.average(np.broadcast_to(distances, weights.shape), 0, weights)
+    offsets = distances - centre
+    variance = np.average(offsets**2, 0, weights)
+    slope = np.average(offsets * values, 0, weights) / (variance + RIDGE)
+    return np.asarray(np.average(values, 0, weights) - slope * centre)
 
 
 def _jumps(changes: _Changes, correction: _Mapping, contrast: Values) -> _Mapping:

@@ -60,6 +60,22 @@ def test_first_slice_does_not_set_the_brightness_of_its_neighbours(tissue):
     assert np.abs(remaining[1:4]).max() < 8
 
 
+def test_flicker_is_told_from_drift_at_the_ends_too(tissue):
+    z = np.arange(len(tissue))
+    flicker = 6.0 * (-1) ** z
+    matched, steady = ranges_of(noisy(tissue + (flicker + 2 * z)[:, None, None]))
+    remaining = flicker - (matched - steady).mean(0)
+    assert np.abs(remaining).max() < 4.5 and np.abs(remaining[2:-2]).max() < 2
+
+
+def test_lasting_jump_among_flickering_slices_is_kept(tissue):
+    z = np.arange(len(tissue))
+    offsets = 3.0 * (-1) ** z + 80 * (z >= 10)
+    matched, steady = ranges_of(noisy(tissue + offsets[:, None, None]))
+    remaining = offsets - (matched - steady).mean(0)
+    assert np.abs(remaining - 80 * (z >= 10)).max() < 12
+
+
 @pytest.mark.parametrize("change", ["none", "drift", "charging", "noisier slice", "resin first"])
 def test_other_changes_are_no_flicker(tissue, change):
     stack = noisy(tissue)
