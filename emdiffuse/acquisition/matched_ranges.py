@@ -30,7 +30,7 @@ FLICKER_REACH, OUTLIER_REACH, BLEND_REACH = 4, 2, 6
 REACH = FLICKER_REACH + OUTLIER_REACH + 2 * BLEND_REACH + 2
 NEAREST = 2
 """Slices on each side from which a single flickering slice must differ."""
-RESTLESS = (2.5, 4.0)
+RESTLESS = (2.0, 8.0)
 """Usual second difference along z, in standard errors, over which slices begin to count as flickering."""
 TREND_WIDTH = 2.0
 """Standard deviation of the weights with which a line is fitted to flickering slices."""
