@@ -162,11 +162,11 @@ def peak_heights(surface: Image) -> tuple[float, float]:
 
 def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike = (0, 0)) -> float:
     """Return the correlation of two zero-mean textures where they overlap at an integer shift (y, x)."""
-    a, b = (
+    overlaps = (
         texture[tuple(slice(max(d, 0), min(d, 0) or None) for d in sign * np.asarray(shift))]
         for texture, sign in ((fixed, -1), (moving, 1))
     )
-    a, b = (part.astype(np.float64).ravel() for part in (a, b))
+    a, b = (part.astype(np.float64).ravel() for part in overlaps)
     return float(a @ b) / (float(np.linalg.norm(a) * np.linalg.norm(b)) + 1e-12)
 
 
