@@ -54,7 +54,8 @@ CAUCHY = 9.0
 MIN_SCATTER = 0.1
 """Minimum width of the prior, in measurement errors; a narrower one would pin a lone displaced slice."""
 OUTLIER = 5.0
-"""Multiple of the usual offset beyond which a slice is displaced on its own, and not by a general jitter."""
+"""Multiple of the usual offset beyond which a slice is displaced on its own, and not by a general jitter.
+A short stack with such a slice keeps the alignment that earlier versions gave it."""
 UNMEASURED = 1e3
 """Standard error in pixels with which a step that was not measured still holds a path together."""
 MEDIAN_DEVIATION, UPPER_QUARTILE = 0.6745, 1.1503
