@@ -28,7 +28,8 @@ def complete_sampler(
     if cleaned and gives_mean and sampler.empty is None:
         sampler = sampler.but(empty="mark")  # interpolated resin would stay noisy
     sampler = description.resolve(sampler)
-    has_heads = description.has_variance and (denoiser is None or denoiser.has_variance)
+    models = [description, denoiser] if denoiser else [description]
+    has_heads = all(model.has_variance for model in models)
     if has_heads and _understates_error(sampler, description):
         sampler = sampler.but(samples=1, uncertainty=True)
     weighed = thick and weighs_slices
@@ -41,7 +42,8 @@ def complete_sampler(
 def _understates_error(resolved: Sampler, description: Description) -> bool:
     """Return whether a map would be the spread of samples with too few steps."""
     is_doubted = description.fills_gaps and description.corrections.doubts_few_steps
-    return is_doubted and resolved.samples > 1 and (resolved.steps or 1) < FEWEST_STEPS
+    steps = resolved.steps or 1
+    return is_doubted and resolved.samples > 1 and steps < FEWEST_STEPS
 
 
 def restoration_link(settings: Restoration, source: Link, model: Link, *optional: Link | None) -> Link:
