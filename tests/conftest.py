@@ -15,6 +15,7 @@ os.environ["SLURM_CONF"] = os.devnull  # only the fixture `cluster` lets a test 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 import exhaustive
+import hypothesis
 import numpy as np
 import programs
 import pytest
@@ -31,6 +32,9 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import Description
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import cut_patches
+
+hypothesis.settings.register_profile("seeded", derandomize=True, deadline=None, database=None)
+hypothesis.settings.load_profile("seeded")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

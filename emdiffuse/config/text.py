@@ -235,7 +235,7 @@ def _mapping(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, An
             raise _error(key, "a key must be text, not a list or a mapping")
         if key.value in entries:
             raise _error(key, f"the key '{key.value}' appears twice in a mapping; keep one")
-        if key.value != "<<":
+        if not key.tag.endswith(":merge"):  # in quotes, `<<` is a key like any other
             entries[key.value] = _value(inner, expected.inside(key.value), built)
             continue
         others = _value(inner, expected, built)

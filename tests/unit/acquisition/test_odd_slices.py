@@ -285,7 +285,7 @@ def test_slices_that_cannot_be_excluded_are_refused(damaged, tmp_path):
 
 
 @pytest.mark.slow
-@settings(derandomize=True, max_examples=30)
+@settings(max_examples=30)
 @given(st.sets(st.integers(0, 20), min_size=1))
 def test_slice_numbers_in_messages_are_valid_input(numbers):
     assert slice_numbers(in_words(sorted(numbers)).split(" ", 1)[1]) == tuple(sorted(numbers))

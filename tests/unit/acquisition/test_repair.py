@@ -100,7 +100,7 @@ def test_repaired_slices_copy_a_neighbour_and_are_excluded_from_statistics(tmp_p
 
 
 @pytest.mark.slow
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=15)
 @given(bad=st.sets(st.integers(0, 11), min_size=1))
 def test_blank_slices_are_replaced_only_between_others(tmp_path_factory, bad):
     folder = tmp_path_factory.mktemp("blank")

@@ -13,7 +13,6 @@ from emdiffuse.config.reading import Raw
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import Mention, python_wording, respell
 
-SEEDED = settings(derandomize=True, deadline=None, database=None)
 COUNTS = st.integers(1, 10**6)
 
 
@@ -62,20 +61,19 @@ def test_export_errors_name_only_its_own_options(tmp_path, specimen):
 
 
 @pytest.mark.slow
-@settings(SEEDED, max_examples=20)
+@settings(max_examples=20)
 @given(st.dictionaries(st.sampled_from("zyx"), st.tuples(COUNTS, COUNTS), min_size=1))
 def test_suggested_crop_is_valid_input(crop):
     assert parse_crop(as_option(Mention("crop", crop), {"crop"}).removeprefix("--crop ")) == crop
 
 
-@settings(SEEDED, max_examples=20)
+@settings(max_examples=20)
 @given(st.lists(COUNTS, min_size=2, max_size=3), st.sampled_from(["uint16,big", ">u2"]), COUNTS)
 def test_raw_takes_a_byte_order_and_an_offset(shape, dtype, offset):
     parsed = Raw(**parse_raw(",".join(map(str, [*shape, dtype, offset]))))
     assert parsed == Raw(shape=shape, dtype="uint16", byte_order="big", offset=offset)
 
 
-@SEEDED
 @given(st.text("0159,.:/=-ezyx>u "), st.sampled_from([parse_crop, parse_factor, parse_range, parse_raw]))
 def test_option_values_are_parsed_or_refused(text, parse):
     try:

@@ -41,7 +41,7 @@ def test_positions_are_read_from_a_spreadsheet(tmp_path, table, delimiter, point
 
 
 @pytest.mark.slow
-@settings(derandomize=True, max_examples=150, deadline=None, database=None)
+@settings(max_examples=150)
 @given(
     steps=st.lists(st.integers(40, 400), min_size=4, max_size=8),
     unit=st.sampled_from(sorted(set(NAMES) - {"\ufffdm"})),
@@ -66,7 +66,7 @@ def test_title_and_unit_are_understood(steps, unit, heading, case, title, others
         np.testing.assert_allclose(parse_positions(file), positions * UNITS[unit])
 
 
-@settings(derandomize=True, max_examples=300, deadline=None, database=None)
+@settings(max_examples=300)
 @given(st.text('015,.;\t\n\r "z(A)#-[e'))
 def test_any_text_is_read_or_refused(text):
     with suppress(ValueError):

@@ -4,7 +4,7 @@ import csv
 import io
 
 import pytest
-from hypothesis import HealthCheck, given, seed, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.config.sheet import read_sheet
@@ -16,8 +16,7 @@ ROWS = st.dictionaries(NAME, st.tuples(NAME, SIZE), min_size=1, max_size=4)
 UNITS = {"nanometer": ["nm", "Nanometer"], "micrometer": ["um", "µm", "\u03bcm"], "angstrom": ["Å"]}
 
 
-@seed(0)
-@settings(max_examples=50, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     ROWS,
     st.permutations(["name", "source", "z", "y", "x", "unit", "Remarks"]),

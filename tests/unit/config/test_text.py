@@ -4,7 +4,7 @@ import re
 
 import pytest
 import yaml
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.config import Config
@@ -24,11 +24,17 @@ VALUES = st.recursive(
 
 
 @pytest.mark.slow
-@settings(deadline=None, max_examples=80)
+@settings(max_examples=80)
 @given(st.dictionaries(LETTERS, VALUES, max_size=4), st.booleans())
+@example({"<<": None}, False)
 def test_yaml_output_round_trips(values, flow):
     text = yaml.safe_dump(values, allow_unicode=True, default_flow_style=flow)
     assert read_text(text, "it") == values
+
+
+def test_merged_keys_give_way_to_those_of_the_mapping():
+    text = "first: &shared {a: 1, b: 2}\nsecond: {<<: *shared, b: 3}"
+    assert read_text(text, "it")["second"] == {"a": 1, "b": 3}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252"])

@@ -13,7 +13,7 @@ from emdiffuse.runtime.errors import ConfigError
 PIXEL = st.floats(0.5, 500).map(lambda side: float(f"{side:.4g}"))
 
 
-@settings(max_examples=60, derandomize=True, deadline=None)
+@settings(max_examples=60)
 @given(
     PIXEL,
     st.floats(1, 20),
@@ -28,7 +28,7 @@ def test_voxel_size_spellings_are_equivalent(pixel, ratio, unit, separator):
     assert parse_voxel_size(size) == parse_voxel_size(np.array(size)) == size
 
 
-@settings(max_examples=60, derandomize=True, deadline=None)
+@settings(max_examples=60)
 @given(st.floats(1, 50), st.floats(2, 20), st.sampled_from([1e3, 1e6, 1e9]), st.booleans())
 def test_wrong_unit_or_order_is_refused_with_a_correction(pixel, ratio, scale, reverse):
     pixel = float(f"{pixel:.3g}")

@@ -111,7 +111,6 @@ def test_slice_no_thicker_than_the_output_spacing_counts_as_thin():
     assert [grid.generated(gap) for gap in range(2)] == [thin.generated(gap) for gap in range(2)]
 
 
-@settings(deadline=None)
 @given(st.integers(2, 10), factors, thicknesses)
 def test_every_output_slice_is_real_or_generated_once(slices, factor, thickness):
     grid = SliceGrid(slices, factor, thickness=thickness)
@@ -203,7 +202,7 @@ def test_blend_windows_sum_to_one_and_exclude_the_halo(axis):
 
 
 @given(block_grids())
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 def test_blocks_partition_the_tiles(grid):
     tiles = [tile for block in grid for tile in product(block.gaps, block.rows, block.columns)]
     assert len(tiles) == len(set(tiles)) == grid.z.gaps * len(grid.y.starts) * len(grid.x.starts)
@@ -214,7 +213,7 @@ def test_blocks_partition_the_tiles(grid):
 
 
 @given(block_grids(), st.data())
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 def test_overlapping_finds_exactly_the_blocks_that_meet_a_box(grid, data):
     begin = tuple(data.draw(st.integers(0, n - 1)) for n in grid.volume)
     end = tuple(data.draw(st.integers(b + 1, n)) for b, n in zip(begin, grid.volume, strict=True))
@@ -239,7 +238,7 @@ boxes = st.tuples(
 
 
 @given(boxes)
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=30)
 def test_noise_depends_only_on_the_global_position(box):
     (y, height), (x, width), z = box
     whole = noise_field(7, 1, 2, (z - 1, y - 3, x - 5), (3, height + 10, width + 10))
@@ -248,7 +247,7 @@ def test_noise_depends_only_on_the_global_position(box):
 
 
 @given(boxes, st.integers(0, 2**80), st.integers(0, 2**32 - 1))
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=30)
 def test_device_noise_is_bit_identical_to_cpu_noise(box, seed, step):
     (y, height), (x, width), z = box
     origins, shape = [(z, y, x), (z - 7, x, y)], (2, height, width)

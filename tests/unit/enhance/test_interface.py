@@ -70,7 +70,7 @@ KEY = st.one_of(
 )
 
 
-@hypothesis_settings(max_examples=200, deadline=None, derandomize=True)
+@hypothesis_settings(max_examples=200)
 @given(key=st.one_of(KEY, st.lists(KEY, max_size=4).map(tuple)), flat=st.booleans())
 def test_lazy_array_indexes_like_numpy(key, flat):
     values = np.arange(125).reshape(5, 5, 5)[: 1 if flat else 5]

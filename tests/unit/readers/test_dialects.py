@@ -431,7 +431,7 @@ def test_micro_sign_is_read_in_any_encoding(tmp_path, encoding):
     assert read(file).voxel_size == SIZE
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(runs=st.lists(st.tuples(st.booleans(), st.binary(min_size=1, max_size=127)), max_size=8))
 def test_amira_run_length_encoding_is_decoded(runs):
     packed = b"".join(
@@ -441,7 +441,7 @@ def test_amira_run_length_encoding_is_decoded(runs):
     assert run_lengths(packed) == expected
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(
     parts=st.lists(st.tuples(st.booleans(), st.binary(min_size=1, max_size=300)), max_size=5),
     cut=st.integers(0, 9),
@@ -459,7 +459,7 @@ def test_java_lz4_blocks_are_decoded(parts, cut):
             unpacked(framed[:-cut])
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(place=st.tuples(*[st.integers(0, 2**15 - 1)] * 3))
 def test_wkw_morton_order_is_decoded(place):
     z, y, x = place

@@ -241,7 +241,7 @@ def test_series_with_two_counters_is_refused(tmp_path):
     assert "`channel`" in only_error(write(tmp_path / "a.tif", both, ome=True, metadata={"axes": "ZCYX"}))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(share=st.floats(0, 1, exclude_max=True), compression=st.sampled_from([None, "zlib"]))
 def test_truncated_file_is_always_detected(tmp_path_factory, share, compression):
     path = tmp_path_factory.mktemp("cut") / "a.tif"

@@ -79,8 +79,6 @@ def both(request, specimen, small_model, tmp_path_factory):
 @pytest.mark.slow
 @hypothesis_settings(
     max_examples=12 if exhaustive.enabled else 6,
-    deadline=None,
-    derandomize=True,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
 @given(data=st.data())

@@ -34,7 +34,7 @@ def squares(journal, computed, before=lambda number: None, **options):
 
 
 @pytest.mark.slow
-@settings(max_examples=40, deadline=None, derandomize=True)
+@settings(max_examples=40)
 @given(RESULTS)
 def test_recorded_results_come_back_unchanged(tmp_path_factory, result):
     journal = Journal(tmp_path_factory.mktemp("journal"))

@@ -13,7 +13,7 @@ from emdiffuse.runtime.slurm import commands, jobs, site
 from emdiffuse.runtime.slurm.requests import Request, completed, find_obstacle, granted
 from emdiffuse.runtime.slurm.site import ask_site
 
-quick = settings(max_examples=40, derandomize=True, deadline=None, database=None)
+quick = settings(max_examples=40)
 NAMES = st.from_regex(r"[a-z][a-z0-9_.-]{0,8}", fullmatch=True).filter(lambda name: name != "none")
 RECORDS = {
     "22.05": "PartitionName={name} {access} AllocNodes=ALL Default=NO QoS={qos} DefaultTime=01:00:00 "

@@ -55,7 +55,7 @@ def drifting(values, gains, offsets):
     return (values * gains + offsets).astype(np.float32)
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(
     values=st.sampled_from(["uint8", "uint16", "int16", "float32"]).flatmap(
         lambda dtype: arrays.arrays(
@@ -213,7 +213,7 @@ def test_nan_region_is_mid_grey_for_the_network(specimen):
     assert (unit[:, 5:35, 5:35] == 0).all() and np.isfinite(unit).all()
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(
     arrays.arrays(np.uint8, (24, 40), elements=st.integers(0, 1)),
     st.integers(0, 23), st.integers(0, 39), st.integers(1, 24), st.integers(1, 40),

@@ -106,9 +106,7 @@ def marks_in(result):
 @pytest.mark.slow
 @settings(
     max_examples=25 if exhaustive.enabled else 10,
-    deadline=None,
     phases=[Phase.explicit, Phase.generate],
-    derandomize=True,
     suppress_health_check=list(HealthCheck),
 )
 @given(CASES)
