@@ -28,6 +28,14 @@ if sys.platform == "win32":
     sys.addaudithook(enforce_windows_rules)
 
 
+def pytest_terminal_summary(terminalreporter):
+    """Repeat the error messages of failed tests, since an exit code does not explain itself."""
+    for report in terminalreporter.stats.get("failed", ()):
+        for line in report.capstderr.splitlines():
+            if line.startswith("error: "):
+                terminalreporter.write_line(f"{report.head_line}: {line}")
+
+
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     """The working directory, with the inputs of `exchange` and a name outside any single code page."""

@@ -1,5 +1,6 @@
 """Paths, open files, kills and second processes on Windows."""
 
+import _winapi
 import os
 import shutil
 import subprocess
@@ -99,6 +100,18 @@ def test_export_waits_for_a_virus_scanner(folder):
     scanner.start()
     assert run("export --overwrite thick.tif a.tif") == 0
     assert tifffile.imread("a.tif").shape == (3, 64, 64)
+
+
+def test_folder_is_removed_once_a_reader_closes_its_deleted_file(folder):
+    """TensorStore's threads and virus scanners open files in a way that lets others delete them."""
+    assert run("export scan.tif a.ome.zarr") == 0
+    share_everything, open_existing = 7, 3
+    file = _winapi.CreateFile(
+        "a.ome.zarr/zarr.json", _winapi.GENERIC_READ, share_everything, 0, open_existing, 0, 0
+    )
+    threading.Timer(0.5, _winapi.CloseHandle, [file]).start()
+    moving.remove(Path("a.ome.zarr"))
+    assert not Path("a.ome.zarr").exists()
 
 
 def test_second_process_waits_and_resumes_after_a_kill(folder, calls, monkeypatch):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import time
 from math import ceil, prod
 from pathlib import Path
@@ -13,6 +12,7 @@ import numpy as np
 from emdiffuse.restoration.compat.begun import has_tile_store, work_of_blocks
 from emdiffuse.restoration.planning.plan import Plan, kept_slabs
 from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.runtime.files.moving import remove
 from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.provenance import discard_record
 
@@ -69,8 +69,8 @@ def discard_chunks(plan: Plan, stage: str = "restore") -> None:
     if stage == "restore":
         plan.forget("restore")
         folders += [plan.work, plan.tiles, *(plan.restored / name / "0" / "c" for name in plan.outputs)]
-    for chunks in filter(Path.exists, folders):
-        shutil.rmtree(chunks)
+    for chunks in folders:
+        remove(chunks)
 
 
 def _coarse_levels(plan: Plan) -> list[Path]:

@@ -2,11 +2,13 @@
 
 Windows, also as seen from WSL or through a network share, refuses to rename or delete a file that is open, or
 a folder that contains one. Virus scanners, indexers and previews open new files for a moment, so we retry.
+Even if a reader allows the deletion, the file stays in its folder until it is closed, as it does on NFS.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import secrets
 import shutil
 import time
@@ -45,11 +47,21 @@ def remove(path: Path) -> None:
 
     def attempt() -> None:
         if path.is_dir() and not path.is_symlink():
-            shutil.rmtree(path)
+            _remove_folder(path)
         else:
             path.unlink(missing_ok=True)
 
     retrying(attempt)
+
+
+def _remove_folder(folder: Path) -> None:
+    """Remove a folder; a deleted file that is still open in it counts as denied access."""
+    try:
+        shutil.rmtree(folder)
+    except OSError as error:
+        if error.errno in (errno.ENOTEMPTY, errno.EBUSY):
+            raise PermissionError(errno.EACCES, error.strerror, error.filename) from error
+        raise
 
 
 def discard(folder: Path) -> None:
