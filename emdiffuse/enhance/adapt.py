@@ -70,7 +70,7 @@ from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, remove, set_aside
 from emdiffuse.runtime.files.outputs import is_own_file
-from emdiffuse.runtime.files.work_folders import resumed, work_folder
+from emdiffuse.runtime.files.work_folders import require_short_path, resumed, work_folder
 from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import first_few
@@ -81,6 +81,8 @@ from emdiffuse.training.launch import TrainingJob, train_locally
 
 STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
+NESTED = 135
+"""Characters that the training adds to the path of the work folder, at most."""
 FOR_IMAGES = "to train a denoiser on separate noisy images, make a project with `emdiffuse init --train`"
 
 
@@ -100,6 +102,7 @@ def adapt(
     """
     require("tensorboard", "workflow", "Training")
     resolve_device(settings.device)  # check before the work begins
+    require_short_path(work_folder(out, "adapting"), out, NESTED)
     reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_KEYS})
     limits = limits_of(minutes, seed)
     if pairs := pairs_in(Path(source), roles, reading, expects_volume=bool(settings.instrument)):

@@ -28,6 +28,7 @@ from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import replaced_file, write_json
+from emdiffuse.runtime.files.work_folders import require_short_path
 from emdiffuse.runtime.interruption import Interrupted, Stop
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.status import TRAINING_STATUS
@@ -49,6 +50,8 @@ if TYPE_CHECKING:  # only installed for training
 
 LOSS_EVERY = 10
 """Number of steps whose mean loss is one point of the curve in TensorBoard."""
+NESTED = 150
+"""Characters that the work folders of the final comparison may add to the path of an experiment."""
 
 
 @contextmanager
@@ -63,6 +66,7 @@ def open_run(
     initial = model.training.init_from
     folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])
+    require_short_path(experiment, experiment, NESTED)
     folder.mkdir(parents=True, exist_ok=True)
     with (
         process_group(device) as ranks,

@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 import urllib.request
@@ -20,6 +21,8 @@ from exchange import run
 
 import emdiffuse
 from emdiffuse.acquisition.samples import fast_scan, isotropic_volume
+from emdiffuse.enhance import adapt
+from emdiffuse.runtime import system
 
 
 def hidden_files(folder="."):
@@ -58,11 +61,19 @@ def test_check_writes_its_verdict(folder):
     assert list(folder.glob("large*.png")) and not hidden_files()
 
 
-def test_adapt_writes_a_model_that_restores(folder):
+def test_adapt_writes_a_model_at_the_longest_path_that_it_accepts(folder, capsys, monkeypatch):
+    monkeypatch.setattr(system, "_limits_paths", lambda: True)
     tifffile.imwrite("volume.tif", isotropic_volume().values[:25:6])
-    assert run("adapt volume.tif --out modèle --model vemdiffuse --voxel-size 60,10,10 --minutes 0.02") == 0
-    assert emdiffuse.restore("thick.tif", model="modèle", voxel_size=(60, 10, 10))[1].std() > 5
-    assert not hidden_files()
+    command = "adapt volume.tif --model vemdiffuse --voxel-size 60,10,10 --minutes 0.02 --out"
+    longest = system.MAX_PATH - adapt.NESTED - len("/.modèle.adapting")
+    with tempfile.TemporaryDirectory() as name:  # whose path is shorter than that of the test's folder
+        deep = Path(name, "d" * (longest - len(name) - 1))
+        assert run(command, f"{deep}d/modèle") == 1
+        (error,) = capsys.readouterr().err.splitlines()
+        assert "enable long paths" in error
+        assert run(command, deep / "modèle") == 0
+        assert emdiffuse.restore("thick.tif", model=deep / "modèle", voxel_size=(60, 10, 10))[1].std() > 5
+        assert not hidden_files(deep)
 
 
 def test_init_writes_portable_paths_and_names_wsl(folder, capsys):

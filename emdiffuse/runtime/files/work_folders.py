@@ -19,7 +19,8 @@ from emdiffuse.runtime.files.atomic import NESTED, hidden_name
 from emdiffuse.runtime.files.disks import LONG_PATH
 from emdiffuse.runtime.files.locks import lock_file
 from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.files.outputs import MARKER, is_marked, mark, require_own_folder
+from emdiffuse.runtime.files.outputs import MARKER, mark, require_own_folder
+from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger
 
 LOCK, OBSOLETE = "lock", "obsolete"
@@ -35,6 +36,17 @@ def work_folder(output: Path, activity: str) -> Path:
     )
 
 
+def require_short_path(folder: Path, output: Path, nested: int = NESTED) -> None:
+    """Refuse an output if the paths in its folder may grow too long for Windows, by `nested` characters.
+
+    Within another work folder nothing is refused, since that was checked before the work began.
+    """
+    if not system.is_too_long(folder, nested):
+        return
+    if not any((outer / MARKER).is_file() for outer in absolute(folder).parents):
+        raise OutputError(f"{output}: cannot be written: {LONG_PATH}")
+
+
 @contextmanager
 def resumed(
     output: Path, activity: str, is_resumable: Callable[[Path], bool] = Path.exists
@@ -44,8 +56,7 @@ def resumed(
     After a failure the folder is kept only if `is_resumable` returns true for it.
     """
     work = work_folder(output, activity)
-    if system.is_too_long(work, NESTED) and not is_marked(work.parent):  # else an outer folder was checked
-        raise OutputError(f"{output}: cannot be written: {LONG_PATH}")
+    require_short_path(work, output)
     renamed = work.with_name(f"{work.name}-done")  # as earlier versions did before removing it
     if (renamed / MARKER).is_file():
         remove(renamed)
