@@ -202,27 +202,26 @@ def _lasting_steps(motion: Motion, tissue: TissueLimits) -> Values:
     gaps = np.diff(zs)
     errors = motion.step_errors[gaps.clip(max=MAX_LAG) - 1, zs[:-1]]
     errors[~np.isfinite(errors)] = tissue.slope  # such a step is known only from the coarse alignment
-    for mode, steps in enumerate(np.diff(path[zs], axis=0).T):
-        lasting[zs[1:], mode] = _lasting_part(steps, gaps, errors[:, mode], tissue)
+    lasting[zs[1:]] = _lasting_part(np.diff(path[zs], axis=0), gaps[:, None], errors, tissue)
     return lasting
 
 
 def _lasting_part(steps: Values, gaps: NDArray[np.int64], errors: Values, tissue: TissueLimits) -> Values:
-    """Return the part of each step that lasts; the steps lead to slices that are `gaps` further on."""
+    """Return the part of each step (z, modes) that lasts; they lead to slices that are `gaps` further on."""
     slopes = steps / gaps
-    excess = steps - gaps * median_filter(slopes, SLOPE_WINDOW, mode="mirror")
-    spread = percentile_filter(np.abs(excess), 75, SPREAD_WINDOW, mode="mirror") / UPPER_QUARTILE
-    if np.median(spread) > tissue.scatter:
-        return steps
+    excess = steps - gaps * median_filter(slopes, (SLOPE_WINDOW, 1), mode="mirror")
+    spread = percentile_filter(np.abs(excess), 75, (SPREAD_WINDOW, 1), mode="mirror") / UPPER_QUARTILE
+    usual_spread = np.median(spread, 0)
 
-    lasting = np.zeros_like(steps)
-    drift = np.median(slopes)
-    uncertainty = MARGIN * np.median(errors) + SIGNIFICANCE * np.median(spread) / np.sqrt(len(steps))
-    if abs(drift) > tissue.slope + uncertainty:
-        lasting += drift * gaps
+    drift = np.median(slopes, 0)
+    uncertainty = MARGIN * np.median(errors, 0) + SIGNIFICANCE * usual_spread / np.sqrt(len(steps))
+    lasting = np.where(np.abs(drift) > tissue.slope + uncertainty, drift * gaps, 0)
     if len(steps) + 1 >= MIN_JUMP_DEPTH:
-        lasting += _jumps(excess, np.maximum(SIGNIFICANCE * np.maximum(errors, spread), tissue.tolerance))
-    return lasting
+        # Jitter has no direction, and a few steps along one axis may be small by chance.
+        spread[:, SHIFTS] = spread[:, SHIFTS].max(1, keepdims=True)
+        limits = np.maximum(SIGNIFICANCE * np.maximum(errors, spread), tissue.tolerance)
+        lasting += np.stack(list(map(_jumps, excess.T, limits.T)), 1)
+    return np.where(usual_spread > tissue.scatter, steps, lasting)
 
 
 def _jumps(steps: Values, limits: Values) -> Values:

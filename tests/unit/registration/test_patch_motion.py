@@ -59,6 +59,17 @@ def test_matches_are_those_of_opencv_at_any_scale(stack, scale):
     np.testing.assert_allclose(heights, [0, 0, *expected[1][2:]], atol=1e-3)
 
 
+@pytest.mark.parametrize("distance", [6, 13])
+def test_motion_beyond_the_search_area_is_unknown_rather_than_too_small(distance):
+    image = gaussian_filter(np.random.default_rng(0).normal(size=SIZE), 4).astype(np.float32)
+    stack = Aligned(ArraySource(np.stack([image, np.roll(image, distance, 0)])), Transforms.still(2, SIZE))
+    motion = patch_motion.measure_motions(stack, PatchGrid(SIZE), (2,), 1).motion
+    if distance < patch_motion.SEARCH_RADIUS:
+        np.testing.assert_allclose(motion.steps[0, 0], [distance, 0], atol=0.1)
+    else:
+        assert np.isinf(motion.step_errors[0, 0]).all()
+
+
 def test_weak_match_counts_only_if_its_patch_is_followed_through_the_slices_between():
     correlations = np.zeros((3, 4, 2))
     correlations[0, :3] = [[0.8, 0.8], [0.8, 0.2], [0.8, 0.8]]  # the second patch is lost after slice 1

@@ -53,6 +53,12 @@ def test_jitter_of_a_long_stack_is_never_taken_for_jumps(draw, size):
     assert rms(trajectory.jitter - jitter) < min(rms(plain - jitter) + 0.2, rms(jitter))
 
 
+def test_jitter_of_a_short_stack_is_rarely_taken_for_a_jump():
+    paths = np.random.default_rng(0).normal(0, 2.5, (300, 9, 2))
+    jumps = [solve_trajectory(measured(path), TISSUE, SHIFTS).jumps.any() for path in paths]
+    assert not any(jumps)
+
+
 @pytest.mark.parametrize(("size", "limit"), [(0, 0.83), (1, 1.02)])
 def test_tissue_that_bends_in_one_direction_adds_little_error(size, limit):
     """The tissue bends twice as much as expected; a prior for each axis leaves 0.92 and 1.12 pixels."""
