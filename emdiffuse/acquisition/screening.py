@@ -8,11 +8,11 @@ slices `among` those that it reads (`on_demand`).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import lru_cache, partial
-from itertools import chain, groupby, islice, product
+from itertools import chain, groupby, islice, pairwise, product, starmap
 from math import ceil, prod, sqrt
 from pathlib import Path
 from typing import NamedTuple
@@ -48,7 +48,7 @@ STRETCH = 32
 """Slices whose comparisons are remembered together."""
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
-NEARLY_FULL_SCALE = (0.05, 0.25)
+NEARLY_FULL_SCALE = (0.08, 0.25)
 """Limits of the difference from a full scale that is taken for flicker, relative to the contrast."""
 FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
 """Within these limits, it is this multiple of the flicker of so many slices on each side."""
@@ -270,16 +270,26 @@ def _inversion_level(
     if source.dtype.kind == "f":
         return level
     full_scale = float(FULL_SCALES[np.abs(FULL_SCALES - level).argmin()])
-    limits = np.multiply(NEARLY_FULL_SCALE, max(contrasts))
-    tolerance = np.clip(FLICKER_MULTIPLE * _flicker(medians, run), *limits) + np.ptp(levels) / 2
+    least, most = np.multiply(NEARLY_FULL_SCALE, max(contrasts))
+    if not of_tissue:
+        tolerance = most + np.ptp(levels) / 2
+    elif least < abs(level - full_scale) <= most:  # only then is it worth reading more slices
+        tolerance = FLICKER_MULTIPLE * _flicker(source, region, run, medians)
+    else:
+        tolerance = least
     return full_scale if abs(level - full_scale) <= tolerance else float(round(level))
 
 
-def _flicker(medians: Mapping[int, float], run: Sequence[int]) -> float:
-    """Return the usual second difference of the medians beside a run of slices; infinite if it is unknown."""
-    zs = range(run[0] - FLICKER_REACH, run[-1] + FLICKER_REACH + 1)
-    levels = [np.nan if z in run else medians.get(z, np.nan) for z in zs]
-    bends = np.abs(np.diff(levels, 2))
+def _flicker(source: Source, region: Region, run: Sequence[int], usable: Collection[int]) -> float:
+    """Return the usual second difference of the brightness beside a run of slices; infinite if unknown."""
+    before = range(run[0] - FLICKER_REACH, run[0])
+    after = range(run[-1] + 1, run[-1] + 1 + FLICKER_REACH)
+    bends = []
+    for side in (before, after):
+        cells = [_cells(_thumbnail(source, region, z)) for z in side if z in usable]
+        changes = starmap(change_between, pairwise(cells))
+        steps = [change.after - change.before if change else np.nan for change in changes]
+        bends += np.abs(np.diff(steps)).tolist()
     return float(np.nanmedian(bends)) if np.isfinite(bends).any() else np.inf
 
 

@@ -179,8 +179,11 @@ def test_section_that_is_much_brighter_and_rotated_is_not_inverted(specimen):
 
 
 @pytest.mark.parametrize("level", [65535, 65650])
-def test_full_scale_is_preferred_only_if_it_explains_an_inverted_slice(specimen, level):
+@pytest.mark.parametrize("debris", [False, True])
+def test_full_scale_is_preferred_only_if_it_explains_an_inverted_slice(specimen, level, debris):
     intact = specimen[:10].astype(np.uint16) * 30 + 29000
+    if debris:  # which changes the medians of slices like flicker
+        intact[[1, 7], :20] -= 2000
     stack = intact.copy()
     stack[4] = level - intact[4].astype(int)
     corrected = screening.screened(ArraySource(stack)).read(4, 5)[0]
