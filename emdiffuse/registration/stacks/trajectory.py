@@ -200,9 +200,12 @@ def _lasting_steps(motion: Motion, tissue: TissueLimits) -> Values:
     if len(zs) < 3:
         return lasting
     gaps = np.diff(zs)
-    errors = motion.step_errors[gaps.clip(max=MAX_LAG) - 1, zs[:-1]]
+    steps = np.diff(path[zs], axis=0)
+    direct = (gaps.clip(max=MAX_LAG) - 1, zs[:-1])
+    # Distant slices have little in common, so a step is in doubt if only they suggest it.
+    errors = np.maximum(motion.step_errors[direct], np.abs(motion.steps[direct] - steps))
     errors[~np.isfinite(errors)] = tissue.slope  # such a step is known only from the coarse alignment
-    lasting[zs[1:]] = _lasting_part(np.diff(path[zs], axis=0), gaps[:, None], errors, tissue)
+    lasting[zs[1:]] = _lasting_part(steps, gaps[:, None], errors, tissue)
     return lasting
 
 

@@ -103,6 +103,12 @@ def test_doubtful_step_tilts_no_short_stack():
     assert np.abs(solve_trajectory(motion, TISSUE).displacements).max() < 0.5
 
 
+def test_jump_that_only_distant_slices_show_moves_nothing():
+    motion = measured(15.0 * (np.arange(12) > 5), noise=0.5)
+    motion.steps[0, 5] = 0
+    assert not solve_trajectory(motion, TISSUE).jumps.any()
+
+
 def test_drift_beyond_the_limit_of_tissue_is_removed():
     path = 6.0 * np.arange(200)
     assert np.ptp(solved(path) - path) < 3
