@@ -228,8 +228,10 @@ def _match_slices(stack: Aligned, patches: PatchGrid) -> tuple[_Matches, Values]
             heights[earlier.crossed_by_outline(current)] = 0
             if heights.any():
                 similarity[k - 1, z - k] = np.median(heights[heights != 0])
-            # A maximum at the border of the search area is no peak; patches slide there along an edge.
-            heights[np.abs(shifts).max(1) == SEARCH_RADIUS] = 0
+            # Patches slide along an edge to the border of the search area. Only over several slices does
+            # tissue move that far.
+            if k == 1:
+                heights[np.abs(shifts).max(1) == SEARCH_RADIUS] = 0
             motions[k - 1, z - k] = shifts * patches.binning
             correlations[k - 1, z - k] = heights
         before.append(current)
