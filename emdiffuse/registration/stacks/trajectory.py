@@ -203,7 +203,7 @@ def _lasting_steps(motion: Motion, tissue: TissueLimits) -> Values:
     steps = np.diff(path[zs], axis=0)
     direct = (gaps.clip(max=MAX_LAG) - 1, zs[:-1])
     # Distant slices have little in common, so a step is in doubt if only they suggest it.
-    errors = np.maximum(motion.step_errors[direct], np.abs(motion.steps[direct] - steps))
+    errors = np.maximum(motion.step_errors[direct], np.abs(steps) - np.abs(motion.steps[direct]))
     errors[~np.isfinite(errors)] = tissue.slope  # such a step is known only from the coarse alignment
     lasting[zs[1:]] = _lasting_part(steps, gaps[:, None], errors, tissue)
     return lasting
@@ -220,28 +220,35 @@ def _lasting_part(steps: Values, gaps: NDArray[np.int64], errors: Values, tissue
     uncertainty = MARGIN * np.median(errors, 0) + SIGNIFICANCE * usual_spread / np.sqrt(len(steps))
     lasting = np.where(np.abs(drift) > tissue.slope + uncertainty, drift * gaps, 0)
     if len(steps) + 1 >= MIN_JUMP_DEPTH:
-        # Jitter has no direction, and a few steps along one axis may be small by chance.
-        spread[:, SHIFTS] = spread[:, SHIFTS].max(1, keepdims=True)
+        if len(steps) < STRETCH:  # so few steps may be small by chance, but hardly along both axes
+            spread[:, SHIFTS] = spread[:, SHIFTS].max(1, keepdims=True)
         limits = np.maximum(SIGNIFICANCE * np.maximum(errors, spread), tissue.tolerance)
-        lasting += np.stack(list(map(_jumps, excess.T, limits.T)), 1)
+        for modes in (SHIFTS, *([mode] for mode in range(SHIFTS.stop, steps.shape[1]))):
+            lasting[:, modes] += _jumps(excess[:, modes], limits[:, modes])
     return np.where(usual_spread > tissue.scatter, steps, lasting)
 
 
 def _jumps(steps: Values, limits: Values) -> Values:
-    """Return the steps that exceed their limits, and from which the path does not soon return."""
+    """Return the steps (z, axes) that exceed their limits, and from which the path does not soon return.
+
+    If a jump is certain along one axis, half the limit is enough along the other.
+    """
     jumps = np.zeros_like(steps)
+    path = np.insert(steps.cumsum(0), 0, 0, axis=0)
     # A median filter keeps the edges of a path, but not its short excursions.
-    levels = median_filter(np.append(0, steps.cumsum()), 2 * LONGEST_RUN + 1, mode="mirror")
-    abrupt = np.flatnonzero(np.abs(steps) > limits)
+    levels = median_filter(path, (2 * LONGEST_RUN + 1, 1), mode="mirror")
+    abrupt = np.flatnonzero((np.abs(steps) > limits).any(1))
     # Abrupt steps that are close together count as one, so that those of displaced slices cancel.
     groups = np.split(abrupt, np.flatnonzero(np.diff(abrupt) > LONGEST_RUN) + 1)
     for group in filter(len, groups):
         first = group[0]
         stop = group[-1] + 1
-        size = steps[first:stop].sum()
-        if abs(size) > limits[group].min() and (levels[stop] - levels[first]) / size > 0.5:
+        size = steps[first:stop].sum(0)
+        certainty = np.abs(size) / limits[group].min(0)
+        lasts = (levels[stop] - levels[first]) * size > size**2 / 2
+        if (lasts & (certainty > 1)).any():
             # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
-            jumps[group[np.argmax(steps[group] / size)]] = np.rint(size)
+            jumps[group[np.argmax(steps[group] @ size)]] = np.rint(size) * (certainty > 0.5)
     return jumps
 
 

@@ -103,6 +103,13 @@ def test_doubtful_step_tilts_no_short_stack():
     assert np.abs(solve_trajectory(motion, TISSUE).displacements).max() < 0.5
 
 
+def test_jump_is_removed_along_both_axes_if_it_is_certain_along_one():
+    path = np.outer(np.arange(40) > 20, [8.0, 20.0])
+    motion = measured(path)
+    motion.step_errors[0, 20] = 2
+    np.testing.assert_allclose(solve_trajectory(motion, TISSUE, SHIFTS).displacements, path, atol=0.5)
+
+
 def test_jump_that_only_distant_slices_show_moves_nothing():
     motion = measured(15.0 * (np.arange(12) > 5), noise=0.5)
     motion.steps[0, 5] = 0
