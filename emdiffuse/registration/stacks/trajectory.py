@@ -223,7 +223,8 @@ def _lasting_part(steps: Values, gaps: NDArray[np.int64], errors: Values, tissue
         if len(steps) < STRETCH:  # so few steps may be small by chance, but hardly along both axes
             spread[:, SHIFTS] = spread[:, SHIFTS].max(1, keepdims=True)
         limits = np.maximum(SIGNIFICANCE * np.maximum(errors, spread), tissue.tolerance)
-        for modes in (SHIFTS, *([mode] for mode in range(SHIFTS.stop, steps.shape[1]))):
+        others = [slice(mode, mode + 1) for mode in range(SHIFTS.stop, steps.shape[1])]
+        for modes in (SHIFTS, *others):
             lasting[:, modes] += _jumps(excess[:, modes], limits[:, modes])
     return np.where(usual_spread > tissue.scatter, steps, lasting)
 
