@@ -8,7 +8,7 @@
   saturated between slices that show the specimen. Elsewhere, such a slice may be plain resin or padding.
 * Verdicts depend only on the slices nearby (`PART`). Ranges depend on a slice's neighbours and on a fixed
   sample of the volume (`typical_slices`), so any part of a volume can be processed alone (`on_demand`).
-* These ranges follow the content of a volume. Models of revision 2 and later use `matched_ranges` instead.
+* These ranges follow the content of a volume. Restorations therefore use `matched_ranges` instead.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 * `model_versions` finds the version of a shipped model with which earlier work began.
 * `rules` gives the defaults by which stopped work and old models decide on their steps.
-* `revisions` says which corrections the models of each revision have.
 * `unrecorded` knows the defaults of folders that do not record their settings, and results without a stamp.
 * `noisy_sample` decides for earlier models whether all slices are denoised.
 * `checks`, `training_states` and `adaptations` translate the records of these names.

@@ -6,7 +6,6 @@ import json
 from pathlib import Path
 
 from emdiffuse.config import layout
-from emdiffuse.config.migrations import KEY
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.stores.provenance import kept_copy
@@ -22,9 +21,9 @@ PROVENANCE_FILES = (
 
 
 def keep_plans(run: Path) -> None:
-    """Make the kept copies of plans that earlier versions did not write."""
+    """Keep a copy of each plan, from which its restoration continues if it is planned again."""
     for plan in run.glob(str(layout.plan(layout.RESULTS, "*", "*"))):
-        if not kept_copy(plan).exists() and KEY.encode() not in plan.read_bytes():
+        if not kept_copy(plan).exists():
             link_file(plan, kept_copy(plan))
 
 

@@ -64,8 +64,8 @@ def model(content: Content) -> Content:
 
 
 def plan(content: Content) -> Content:
-    """Remove the old version number; such plans predate brightness equalisation around gaps."""
-    return {key: value for key, value in content.items() if key != "version"} | {"evened": False}
+    """Remove the old version number."""
+    return {key: value for key, value in content.items() if key != "version"}
 
 
 def evaluation(content: Content) -> Content:

@@ -175,13 +175,13 @@ def _denoise_before_filling(
         return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
 
     # Even distant neighbours show what the noise is like.
-    are_close = filler.corrections.denoises_gradually or survey.factor <= FARTHEST
+    are_close = filler.revision >= 2 or survey.factor <= FARTHEST
     neighbours = _uses_neighbours(request, denoiser, are_close)
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
     mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
     if sampler.denoise_first or mainly_denoises:
         return Denoise(denoiser, "all", neighbours)
-    if filler.corrections.denoises_gradually:
+    if filler.revision >= 2:
         return Denoise(denoiser, "noisy", neighbours)
 
     # Earlier models go by the noise of the whole volume.

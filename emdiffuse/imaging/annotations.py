@@ -65,11 +65,11 @@ MARGIN = 2
 """Pixels of anti-aliasing around a glyph."""
 
 
-def find_annotations(plane: NDArray[Any], far_padding: bool = False) -> Mask | None:
+def find_annotations(plane: NDArray[Any]) -> Mask | None:
     """Return the mask of annotated pixels (y, x) of a slice, or None if there are none.
 
-    Beside zeros, 16-bit tissue with a narrow range looks flat itself. With `far_padding`, flatness is
-    therefore judged by the range of the pixels that are not fill.
+    Beside zeros, 16-bit tissue with a narrow range looks flat itself. Flatness is therefore
+    judged by the range of the pixels that are not fill.
     """
     if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN:
         return None
@@ -82,7 +82,7 @@ def find_annotations(plane: NDArray[Any], far_padding: bool = False) -> Mask | N
     if any(np.count_nonzero(mask) > MAX_COVERAGE * plane.size for _, mask in boxes):
         return None  # little tissue on a blank canvas: as below, but without searching all of it
     if coverage(flat) >= MIN_FLAT:
-        imaged = plane[~flat] if far_padding and not flat.all() else plane
+        imaged = plane if flat.all() else plane[~flat]
         nearly_flat = _nearly_flat(plane, float(imaged.max()) - float(imaged.min()))
         if not boxes or coverage(nearly_flat) > BLUR_RATIO * coverage(flat):
             boxes = [*boxes, *_boxes(nearly_flat, JPEG_BLOCK)]

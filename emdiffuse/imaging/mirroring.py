@@ -36,7 +36,7 @@ class Patch(NamedTuple):
 class Annotations:
     """The annotations of a stack (z, y, x); `valid` selects the rows and columns outside its data bar.
 
-    With `ground`, a clipped ground counts as an annotation too. For `far_padding` see `find_annotations`.
+    With `ground`, a clipped ground counts as an annotation too.
     """
 
     def __init__(
@@ -45,13 +45,11 @@ class Annotations:
         valid: tuple[slice, slice],
         name: str = "the image",
         ground: bool = False,
-        far_padding: bool = False,
     ) -> None:
         self.array = array
         self.valid = valid
         self.name = name
         self.ground = ground
-        self.far_padding = far_padding
         self._patches: Memo[list[Patch]] = Memo(CACHED_SLICES)
         self._plain: set[int] = set()  # slices without annotations, which are never searched again
 
@@ -78,7 +76,7 @@ class Annotations:
             uncropped = (rows.start, rows.stop, columns.start, columns.stop) == (0, height, 0, width)
             return [] if uncropped else self._bar(z)
         plane = self.array[slice(z, z + 1), slice(0, height), slice(0, width)][0]
-        mask = find_annotations(plane[self.valid], self.far_padding)
+        mask = find_annotations(plane[self.valid])
         if mask is not None:
             _announce_once(self.name)
         annotated = np.ones(plane.shape, np.bool_)

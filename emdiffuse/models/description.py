@@ -23,7 +23,6 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, JsonValue, model_validator
 
-from emdiffuse.compat.revisions import Corrections, corrections_of
 from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.shipped import SHIPPED, model_file, shipped_model_for
@@ -78,13 +77,7 @@ NOISE_TOLERANCE = 1.3
 """The same for `Description.input_noise`, which is a narrow range."""
 
 REVISION = 2
-"""The `Description.revision` of new models. Raise it when the steps around a network change voxels.
-
-1. Noise is measured in the tissue, slice by slice (`corrections.trust`), and interpolated slices are not used
-   as neighbours (`neighbours.covariance`).
-2. The verdict on a slice depends only on its neighbourhood, and denoised slices enter the result gradually.
-   Surfaces keep their brightness (`corrections.surfaces`), and the map marks what was filled in.
-"""
+"""The `Description.revision` of new models."""
 
 CORRECTING: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
 """Keys of the description of a volume model that was trained on disturbed slices."""
@@ -113,7 +106,7 @@ class Description(Record):
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
     * zoom: the magnification of a super-resolution model, unless it is 2.
-    * revision: the version of the steps around the network, which a model keeps for good; see `REVISION`.
+    * revision: part of the hash by which results know a model; it has no effect on voxels.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
     * made: provenance; None for models of earlier versions.
     """
@@ -189,40 +182,26 @@ class Description(Record):
         return self.task == "emdiffuse-n" and self.native and not self.context
 
     @property
-    def corrections(self) -> Corrections:
-        """The corrections around the network, which depend on the `revision`."""
-        return corrections_of(self.revision)
-
-    @property
-    def keeps_surfaces(self) -> bool:
-        """Whether the network is kept from evening out a large structure; see `corrections.surfaces`."""
-        return self.corrections.keeps_surfaces and self.corrects_slices
-
-    @property
-    def marks_filled_in(self) -> bool:
-        """Whether the map is higher where damage was filled in; see `corrections.filled_in`."""
-        return self.corrections.marks_filled_in if self.fills_gaps else self.keeps_texture
-
-    @property
-    def marks_missing_slices(self) -> bool:
-        """Whether a denoiser's map is higher in a missing slice; it is since denoisers keep texture."""
-        return self.keeps_texture
-
-    @property
-    def handles_resampled_noise(self) -> bool:
-        """Whether a denoiser recognises noise that an alignment has damped; all that keep texture do."""
-        return self.keeps_texture
-
-    @property
     def prefers_scans_along_rows(self) -> bool:
         """Whether slices that were scanned along columns are transposed; a lab's denoiser knows its own."""
         if self.fills_gaps:
-            return self.corrections.transposes_scans and self.corrects_slices
-        return self.keeps_texture and self.input_noise is None
+            return self.corrects_slices
+        return self.denoises_images and not self._knows_its_scans
+
+    @property
+    def _knows_its_scans(self) -> bool:
+        """Whether a denoiser learned the noise of recorded scans, in their own direction."""
+        if self.input_noise or self.learned_from:
+            return True
+        # Not every such model has recorded its `input_noise`.
+        training: dict[str, Any] = self.made.settings if self.made else {}
+        augmentation = training.get("augmentation", {})
+        has_simulated_noise = "examples" in training or "scan_noise" in augmentation
+        return augmentation.get("transposition") is False and not has_simulated_noise
 
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
         """Return whether the result follows thick slices less, the noisier they are."""
-        return self.corrects_slices or (denoising_step and self.corrections.denoises_gradually)
+        return self.corrects_slices or denoising_step
 
     def only_interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
         """Return whether the network has no part in filling the gaps."""

@@ -45,7 +45,7 @@ class Intensity(BaseModel):
     * invert: whether networks see inverted contrast.
     * matched, steady: the ranges in which the same tissue has the same value in neighbouring slices, and
       these without flicker, if there is any; see `acquisition.matched_ranges`. Models use them instead of
-      `lows` and `highs` from revision 2 on. Separate images and the stores of earlier versions have none.
+      `lows` and `highs`. Separate images and the stores of earlier versions have none.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)

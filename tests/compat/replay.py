@@ -66,6 +66,8 @@ from emdiffuse.stores.provenance import read_link
 
 assert "unheard_of" in Sampler.model_fields
 
+CLOSE, MAP_ERROR = 1.0, 0.15
+"""Grey levels by which new work may deviate, and the share by which a map may, as root mean squares."""
 AGES = 100_000
 """Seconds that the saved training runs claim to have taken: see `make.py`."""
 
@@ -81,10 +83,18 @@ def pixels(path: Path | str) -> np.ndarray:
     return source.read(0, source.shape[0])
 
 
-def require_close(one: Path | str, other: Path | str) -> None:
-    """Require the same image, up to rounding on another processor."""
-    apart = np.abs(pixels(one).astype(float) - pixels(other))
-    assert apart.max() <= 2 and apart.mean() < 0.05, f"{other} differs from {one} by up to {apart.max():g}"
+def require_close(recorded: Path | str, new: Path | str) -> None:
+    """Require the same grid and type, and values that later corrections have moved only a little."""
+    before, now = pixels(recorded), pixels(new)
+    assert (now.shape, now.dtype) == (before.shape, before.dtype), f"{new} has another grid or type"
+    allowed = MAP_ERROR * rms(before) if Path(new).name == "uncertainty" else CLOSE
+    error = rms(now.astype(float) - before)
+    assert error <= allowed, f"{new} deviates from {recorded} by {error:.2f}; {allowed:.2f} are allowed"
+
+
+def rms(values: np.ndarray) -> float:
+    """Return the root mean square."""
+    return float(np.sqrt(np.mean(np.square(values, dtype=float))))
 
 
 def holds(new: Any, old: Any) -> bool:

@@ -4,15 +4,12 @@ import json
 import shutil
 from pathlib import Path
 
-import numpy as np
 import pytest
 import tifffile
-from helpers import write_volume
 from learning import model_settings
-from restoring import image_model, run, volumes
+from restoring import image_model
 
 from emdiffuse.compat.model_versions import version_used
-from emdiffuse.config.migrations import KEY
 from emdiffuse.config.shipped import model_folder, versions
 from emdiffuse.enhance import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
@@ -21,9 +18,8 @@ from emdiffuse.enhance.watch import watch
 from emdiffuse.models.description import model_link, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.project.running.folder import back_up_records
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.provenance import digest, read_link
+from emdiffuse.stores.provenance import read_link
 from emdiffuse.training.launch import TrainingJob, train_locally
 
 PROMISED = {
@@ -176,28 +172,3 @@ def test_interrupted_adaptation_keeps_its_model(tmp_path):
     ):
         state.write_text(json.dumps(record))
         assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_folder(version)
-
-
-def as_first_written(plan: Path) -> None:
-    """Turn a plan into what commit efc07a6 wrote, which did not even out brightness around gaps."""
-    content = {
-        key: value
-        for key, value in json.loads(plan.read_text(encoding="utf-8")).items()
-        if key not in (KEY, "checksum")
-    }
-    plan.write_text(json.dumps({**content, "checksum": digest(content)}), encoding="utf-8")
-
-
-def test_interrupted_restoration_keeps_its_brightness_setting(specimen, small_model, tmp_path):
-    slices = specimen[:25:6, :64, :64] // 2 + np.array([0, 60, 0, 60, 0], np.uint8)[:, None, None]
-    dataset = write_volume(tmp_path / "a.ome.zarr", slices, (60, 10, 10))
-    evened = volumes(run(dataset, small_model, tmp_path / "new"))
-    plan = tmp_path / "results/restored/a/m/plan.json"
-    run(dataset, small_model, plan.parent)
-    as_first_written(plan)
-    shutil.rmtree(plan.parent / "restored.ome.zarr")
-    back_up_records(tmp_path)
-    plan.unlink()
-    plain = volumes(run(dataset, small_model, plan.parent))
-    assert not read_plan(plan).evened and read_plan(tmp_path / "new/plan.json").evened
-    assert np.abs(plain[0].astype(int) - evened[0]).mean() > 1

@@ -56,16 +56,12 @@ class StackCovariance:
         spectra = self.bands.spectra(stack)
         covariance = self.bands.covariances(spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
-        usable = _independent(covariance, self.measured_slices(covariance))
+        usable = _independent(covariance, _unmixed(covariance))
         rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
         self.slices = stack[rows]
         self.spectra = spectra[rows]
         self.covariance = covariance[:, usable][:, :, usable]
         self.precision = _precision(self.covariance, self.bands.sizes)
-
-    def measured_slices(self, covariance: Floats) -> list[int]:
-        """Return the first slice, and the neighbours that were not interpolated."""
-        return _unmixed(covariance)
 
     def as_recorded(self, power: Floats) -> Floats:
         """Return a power spectrum (band,) as it was before any alignment damped its finest bands.

@@ -27,21 +27,19 @@ EXCESS = (2.5, 4.0)
 """Local power of the removed part, relative to that of noise, from which it is put back, and in full."""
 
 
-def fuse_by_student(
-    wiener: WienerFilter, denoise: Operator, student: Operator, doubts_denoiser: bool = True
-) -> Fusion[Tensor]:
+def fuse_by_student(wiener: WienerFilter, denoise: Operator, student: Operator) -> Fusion[Tensor]:
     """Denoise the first slice of a stack, given its filter, a denoiser of images and the student.
 
     The denoiser of images takes noise for tissue if an alignment has resampled it, and then loses up to 9 dB.
-    With `doubts_denoiser`, its result is therefore dropped if it removes much less than the student. The
-    same holds if it takes tissue for noise, as when chromatin fills the whole field.
+    Its result is therefore dropped if it removes much less than the student. The same holds if it takes
+    tissue for noise, as when chromatin fills the whole field.
     """
     if wiener.gain >= LEAST_GAIN:
         return _by_student(wiener, student)
     image = wiener.image
     alone = Fusion(denoise(image), image, 0.0)
     has_neighbours = len(wiener.slices) > 1
-    if not (doubts_denoiser and has_neighbours):
+    if not has_neighbours:
         return alone
     if _erases_tissue(wiener, image - alone.denoised):
         return _by_student(wiener, student)

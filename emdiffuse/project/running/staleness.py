@@ -37,8 +37,9 @@ from emdiffuse.project.rules import PARTS
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.readers.tissue import is_placed, tissue_links
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
+from emdiffuse.restoration.planning.begun import sampler_as_begun
 from emdiffuse.restoration.planning.plan import Plan, read_plan
-from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
+from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
@@ -205,9 +206,8 @@ class Staleness:
         if item.decide and not layout.decision(self.results, dataset, model).exists():
             return "its steps have yet to be decided"
         description = self._description(item.model)
-        denoised = bool(item.sampler.denoise_first and plan.denoiser)
         denoiser = self._description(item.denoiser) if item.denoiser else None
-        sampler = complete_sampler(item, description, denoiser, denoised, plan.grid.z.thick)
+        sampler = sampler_as_begun(plan, item, description, denoiser)
         tiling = fit_tiling(item.tiling, plan.shape[1:], description.network)
         tissue = self._tissue(self.config.restoration_mask(item), dataset)
         expected = restoration_link(

@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from pathlib import Path
-
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
-from emdiffuse.runtime.errors import StoreError
+from emdiffuse.config import Restoration, Sampler
+from emdiffuse.models.description import Description
+from emdiffuse.restoration.planning.plan import Plan, matches_plan
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import prepare_output_folder, require_apart
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.provenance import kept_copy
 
 
-def as_begun(plan: Plan, path: Path) -> Plan:
-    """Return a plan with `evened` as in an existing plan that has the same tile hash."""
-    for file in (path, kept_copy(path)):
-        with suppress(StoreError):
-            before = read_plan(file)
-            if before.restored_by.hash == plan.restored_by.hash:
-                plan = plan.but(evened=before.evened)
-    return plan
+def with_earlier_defaults(sampler: Sampler, settings: Restoration, model: Description, plan: Plan) -> Sampler:
+    """Return a complete sampler with the defaults that the hash of a stored plan covers.
+
+    Up to commit 3dacf897, three of them differed in the plans that lack `matched_ranges`.
+    """
+    if plan.matched_ranges:
+        return sampler
+    asked = model.resolve(settings.sampler)
+    sampler = sampler.but(samples=asked.samples, uncertainty=asked.uncertainty)
+    if model.corrects_slices or not settings.denoiser:
+        return sampler
+    if not asked.denoise_first:
+        sampler = sampler.but(empty=asked.empty)
+    if asked.consistent is None:
+        sampler = sampler.but(consistent=plan.grid.z.thick and not asked.denoise_first)
+    return sampler
 
 
 def has_tile_store(plan: Plan) -> bool:

@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record
 from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.stores.provenance import Link, digest
+
+RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding")
+"""Fields of stored plans for corrections that now always apply."""
+
+
+def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
+    """Return the content of a stored plan without the `RETIRED_FIELDS`."""
+    return {key: value for key, value in content.items() if key not in RETIRED_FIELDS}
 
 
 def denoising_in_keys(sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
@@ -26,4 +36,4 @@ def had_denoising_step(restored_by: Link) -> bool:
 
 def first_checksum(plan: Record) -> str:
     """Return the checksum of a plan before files had versions: also of the fields without a value."""
-    return digest({"version": 2, **plan.model_dump(mode="json", exclude={"evened"})})
+    return digest({"version": 2, **plan.model_dump(mode="json")})

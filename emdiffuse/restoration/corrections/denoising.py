@@ -19,8 +19,8 @@ from emdiffuse.models.inference import RestorationModel, WhiteNoise, at_strength
 from emdiffuse.models.neighbours.bands import Floats, as_tensor
 from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
-from emdiffuse.models.neighbours.revisions import wiener_filter_of
 from emdiffuse.models.neighbours.student import fuse_by_student
+from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
 from emdiffuse.restoration.planning.plan import Plan
 
@@ -56,14 +56,12 @@ def fuse_tensors(model: RestorationModel, stack: Tensor, ensemble: int = 1) -> F
     denoise_image = partial(denoise, model, ensemble=ensemble)
     if len(stack) == 1:
         return Fusion(denoise_image(stack[0]), stack[0], 0.0)
-    wiener_filter = wiener_filter_of(model.description)
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-        doubts_denoiser = model.description.handles_resampled_noise
-        return fuse_by_student(wiener_filter(stack), denoise_image, student, doubts_denoiser)
+        return fuse_by_student(WienerFilter(stack), denoise_image, student)
     alone = denoise_image(stack[0])
     refiner = partial(estimate_error, model, "refiner")
-    return fuse_by_refiner(wiener_filter(stack, alone), alone, denoise_image, refiner)
+    return fuse_by_refiner(WienerFilter(stack, alone), alone, denoise_image, refiner)
 
 
 def restore_with_neighbours(

@@ -3,7 +3,7 @@
 A network sees only four slices and a small field, in which it cannot tell a brighter section from brighter
 tissue. The flicker of a whole slice is therefore removed by its intensity range: the network sees the slice
 scaled by its matched range, and the result is mapped back by its steady one (`acquisition.matched_ranges`).
-Models before revision 2 scale each slice by the median of the ranges around it instead.
+Without matched ranges (`Plan.matched_ranges`), a slice is scaled by the median of the ranges around it.
 
 What remains is the shading within a slice, which is brought to the median of the slices around it.
 A median along z keeps a steady drift and a lasting step. A median across cells keeps structures that only
@@ -38,7 +38,7 @@ def reference_slices(z: int, count: int) -> list[int]:
 
 
 def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
-    """Return the input with the ranges by which the network sees it; see the module for earlier models."""
+    """Return the input with the ranges by which the network sees it."""
     if plan.matched_ranges and volume.intensity.matched:
         return plan.scaled(volume)
     if not plan.corrects_slices:

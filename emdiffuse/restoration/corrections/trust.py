@@ -11,7 +11,7 @@ inverted   A model that prefers dark membranes is shown bright ones inverted, an
 =========  ===================================================================================================
 
 A verdict depends only on slices nearby, so neither a local change nor further slices affect the rest of a
-stack. Models of earlier revisions have their own rules; see `judges`.
+stack.
 
 Noise is relative to the contrast of the tissue. Clean FIB-SEM measures 0.12 to 0.2, its averaged slices 0.06
 to 0.15, and real serial sections 0.25 or more.
@@ -252,17 +252,17 @@ def rounded(share: float) -> float:
     return round(STEPS * share) / STEPS
 
 
-def initial_trust(volume: Volume, sampler: Sampler) -> float | None:
+def initial_trust(sampler: Sampler) -> float | None:
     """Return the trust in thick slices until they are measured; None if the result must average to them."""
     if sampler.consistent:
         return None
     return 0.0 if sampler.consistent is False else 1.0
 
 
-def volume_denoising(volume: Volume, description: Description, sampler: Sampler, thick: bool) -> float:
-    """Return 1 if a model that knows only clean slices is to see a whole volume denoised, and otherwise 0."""
-    if description.corrects_slices or description.noise is None or not sampler.denoise_first:
-        return 0.0
+def is_too_noisy_for(description: Description, volume: Volume) -> bool:
+    """Return whether a model that was trained only on clean slices needs the whole volume denoised."""
+    if description.corrects_slices or description.noise is None:
+        return False
     windows = spread_windows(volume, range(volume.array.shape[0]), VOLUME_SIDE, VOLUME_SLICES)
     noise = row_difference_noise_ratio(window.read(volume) for window in windows)
-    return float(noise > NOISIER * description.noise)
+    return noise > NOISIER * description.noise

@@ -254,7 +254,7 @@ class _Assembly:
             analysis = empty.analyse(z)
             image = _like(like, analysis.pixels)[empty.sides]
             share = self.plan.denoised_share(z)
-            if share and self.plan.denoises_empty:
+            if share:
                 means = upsample(analysis.means, empty.size, empty.sides, like.device)
                 image = image * (1 - share) + means * share
             images.append(image)

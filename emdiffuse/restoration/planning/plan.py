@@ -37,7 +37,12 @@ from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.restoration.compat.plans import denoising_in_keys, first_checksum, had_denoising_step
+from emdiffuse.restoration.compat.plans import (
+    denoising_in_keys,
+    first_checksum,
+    had_denoising_step,
+    without_retired_fields,
+)
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
@@ -48,7 +53,7 @@ from emdiffuse.stores.digests import ATTRIBUTE, Digests
 from emdiffuse.stores.facts import CalibrationFacts, RestoredFacts, require_made
 from emdiffuse.stores.header import Header
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.provenance import Link, digest, write_and_keep
+from emdiffuse.stores.provenance import Link, digest, kept_copy
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -77,20 +82,17 @@ class Plan(Record):
     * reliable: largest score of a reliable image.
     * restored_by: provenance of the tiles; that in `facts` also includes the calibration.
     * memory_mb: memory that a worker of each stage needs.
-    * evened: whether the brightness of the slices around a gap is matched. Commit efc07a6 did not, and
-      what it began is finished in the same way.
     * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
     * replaced: the share with which denoised slices enter the result too, which needs a `denoising_step`.
     * denoising: which slices are denoised, and how; `read_plan` adds it to the plans of earlier versions.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * weakened_by_trust: whether the trust alone applies `sampler.strength`, and not the denoiser as well.
-    * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges.
+    * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges. Every
+      new plan says so; a stored one may not, and its remaining shards must have the same brightness.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
     * cubic: whether gaps of less than two pixels get cubic interpolation.
     * blended: whether they get a weighted mean of that and the network's result.
-    * denoises_empty: whether the plain estimate of empty regions is smoothed in slices that are denoised.
-    * finds_far_padding: whether padding is found even if its value lies far from those of the tissue.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
     * skipped: estimated share of the tiles that need no network call; see `skipping`.
     * folder: that of the plan and its stores; not written.
@@ -112,7 +114,6 @@ class Plan(Record):
     facts: RestoredFacts
     blocks: int = 0
     memory_mb: dict[str, int] = Field(default_factory=dict)
-    evened: bool = added_field(True)
     denoiser: str | None = added_field(None)
     denoising: DenoisingStep = added_field(NO_DENOISING)
     denoised: PerSlice = added_field(1.0)
@@ -123,8 +124,6 @@ class Plan(Record):
     cubic: bool = added_field(False)
     matched_ranges: bool = added_field(False)
     blended: bool = added_field(False)
-    denoises_empty: bool = added_field(False)
-    finds_far_padding: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
     skipped: float = added_field(0.0, ge=0, le=1)
     folder: Path = Field(Path(), exclude=True)
@@ -230,7 +229,7 @@ class Plan(Record):
 
     def annotations(self, array: Voxels, valid: tuple[slice, slice], path: Path) -> Annotations:
         """Return the annotations of the input, which are hidden from the network."""
-        return Annotations(array, valid, str(path), self.single_images, self.finds_far_padding)
+        return Annotations(array, valid, str(path), self.single_images)
 
     def interpolates(self, gap: int) -> bool:
         """Return whether a gap is filled by cubic interpolation, alone or `blended` with the network."""
@@ -430,8 +429,8 @@ def open_array_of(plan: Plan, path: Path) -> Array:
 def write_plan(plan: Plan, path: Path) -> None:
     """Write a plan with its checksum."""
     content = plan.as_json()
-    write = write_json if plan.evened else write_and_keep  # which Snakemake does not remove
-    write(path, {**content, "checksum": digest(content)})
+    write_json(path, {**content, "checksum": digest(content)})
+    kept_copy(path).unlink(missing_ok=True)  # that of the plan before; see `begun`
 
 
 def read_plan(path: Path) -> Plan:
@@ -445,10 +444,11 @@ def read_plan(path: Path) -> Plan:
     try:
         content = json.loads(text)
         checksum = content.pop("checksum", None)
+        fields: dict[str, Any] | bytes = without_retired_fields(content)
     except (ValueError, RecursionError, AttributeError, TypeError):
-        content = text
+        fields = text
         checksum = None  # refused below
-    plan = parse_record(Plan, content, path, StoreError, "run the stage `plan` again")
+    plan = parse_record(Plan, fields, path, StoreError, "run the stage `plan` again")
     if checksum != digest(content) and checksum != first_checksum(plan):
         raise StoreError(
             f"{path}: the checksum does not match the content: the plan was edited; run the stage `plan` "

@@ -37,12 +37,12 @@ from emdiffuse.models.description import (
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.compat.begun import as_begun, remove_other_tile_store
+from emdiffuse.restoration.compat.begun import remove_other_tile_store
 from emdiffuse.restoration.compat.plans import denoising_in_keys
 from emdiffuse.restoration.corrections.flicker import result_intensity
-from emdiffuse.restoration.corrections.judges import judges_of, slice_judge
-from emdiffuse.restoration.corrections.trust import SliceTrust
+from emdiffuse.restoration.corrections.trust import SliceTrust, initial_trust, is_too_noisy_for
 from emdiffuse.restoration.output.intervals import read_calibration
+from emdiffuse.restoration.planning.begun import begun_plan, sampler_as_begun, with_choices_of
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
 from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
@@ -102,9 +102,13 @@ def make_plan(
     description = read_description(model)
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
-    memory = None if temporary else Memory(out.parent, earlier=out.parent)
-    plan = with_noise(prepare(volume, model, settings, calibration, denoiser, denoising), volume, memory)
-    plan = as_begun(plan.but(folder=out.parent), out)
+    begun = begun_plan(out)
+    plan = prepare(volume, model, settings, calibration, denoiser, denoising, begun).but(folder=out.parent)
+    if begun and (begun.restored_by.hash, begun.shape) == (plan.restored_by.hash, plan.shape):
+        plan = _with_record_of_verdicts(with_choices_of(begun, plan), volume)
+    else:
+        memory = None if temporary else Memory(out.parent, earlier=out.parent)
+        plan = with_noise(plan, volume, memory)
     if not temporary:
         files = (*training_sources(model), *volume.restoration.training_sources)
         files += training_sources(denoiser) if denoiser and plan.facts.denoising else ()
@@ -138,6 +142,7 @@ def prepare(
     calibration: Path | None = None,
     denoiser: Path | None = None,
     denoising: DenoisingStep | None = None,
+    begun: Plan | None = None,
 ) -> Plan:
     """Return the plan of a restoration, without a folder; see `make_plan`."""
     dataset = volume.path
@@ -167,13 +172,20 @@ def prepare(
     shape = (grid.length, height * description.scale, width * description.scale)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
     sampler, denoised = resolve_sampler(settings, volume, model, denoiser, grid)
-    settings = settings.but(tiling=tiling, sampler=sampler)
-    others = volume.tissue_link, _denoiser_link(settings, denoiser)
-    link = restoration_link(settings, volume.made, model_link(model), *others)
+    inputs = volume.made, model_link(model), volume.tissue_link, _denoiser_link(settings, denoiser)
+    settings = settings.but(tiling=tiling)
+    if begun:
+        earlier = sampler_as_begun(
+            begun, settings, description, read_description(denoiser) if denoiser else None
+        )
+        if restoration_link(settings.but(sampler=earlier), *inputs).hash == begun.restored_by.hash:
+            sampler = earlier
+    settings = settings.but(sampler=sampler)
+    link = restoration_link(settings, *inputs)
     facts = _facts(volume, model, link, settings, grid, calibration, cubic)
     trust = None
     if grid.thick and not cubic and description.weighs_thick_slices(bool(settings.denoiser)):
-        trust = judges_of(description).trust(volume, sampler)
+        trust = initial_trust(sampler)
     own_denoiser = description.denoiser if denoised else None
     plan = Plan(
         input=dataset,
@@ -191,13 +203,10 @@ def prepare(
         facts=facts,
         denoiser=str(denoiser) if denoiser else own_denoiser,
         denoising=denoising or denoising_in_keys(sampler, task.volumetric, has_denoiser=denoiser is not None),
-        denoised=denoised or 1.0,
         trust=trust,
         cubic=cubic,
-        matched_ranges=description.corrections.matched_ranges,
+        matched_ranges=True,
         blended=cubic and description.helps_in_narrow_gaps,
-        denoises_empty=description.corrections.denoises_empty,
-        finds_far_padding=description.corrections.finds_far_padding,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
@@ -219,10 +228,15 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
 def with_noise(plan: Plan, volume: Volume, memory: Memory | None = None) -> Plan:
     """Return a plan that has judged the noise of all slices of a volume, and records what follows."""
     cached = replace(volume, array=cast(Array, CachedArray(volume.array, JUDGED_CELL)))
-    judge = slice_judge(plan, lambda z: cached)
-    if memory is not None and isinstance(judge, SliceTrust) and plan.slices > STRETCH:
+    judge = SliceTrust(plan, lambda z: cached)
+    if memory is not None and plan.slices > STRETCH:
         judge = RememberedTrust(plan, cached, slice_digests(volume), memory)
-    plan = with_facts(judge.plan_for(range(plan.slices)), volume)
+    return _with_record_of_verdicts(judge.plan_for(range(plan.slices)), volume)
+
+
+def _with_record_of_verdicts(plan: Plan, volume: Volume) -> Plan:
+    """Return a plan with the facts that follow from its verdicts on the slices."""
+    plan = with_facts(plan, volume)
     verdicts = {"denoising": denoising_of(plan), "shown_inverted": sum(map(plan.inverts, range(plan.slices)))}
     return plan.but(facts=plan.facts.but(**verdicts))
 
@@ -334,14 +348,14 @@ def _restored_before(volume: Volume, settings: Restoration) -> RealSlices | None
 
 def resolve_sampler(
     settings: Restoration, volume: Volume, model: Path, denoiser: Path | None, grid: SliceGrid | ImageStack
-) -> tuple[Sampler, float]:
-    """Return a sampler with the defaults of model and data, and how much the input is denoised."""
+) -> tuple[Sampler, bool]:
+    """Return a sampler with the defaults of model and data, and whether the whole input is denoised."""
     description = read_description(model)
-    denoised = 0.0
-    if not settings.denoiser:  # a denoising step judges each slice
-        denoised = judges_of(description).denoising(volume, description, settings.sampler, grid.thick)
+    denoised = False
+    if settings.sampler.denoise_first and not settings.denoiser:  # a denoising step judges each slice
+        denoised = is_too_noisy_for(description, volume)
     of_denoiser = read_description(denoiser) if denoiser else None
-    sampler = complete_sampler(settings, description, of_denoiser, bool(denoised), grid.thick)
+    sampler = complete_sampler(settings, description, of_denoiser, denoised, grid.thick)
     description.require_ensemble(sampler, model)
     if sampler.neighbours and not (settings.denoiser or description.denoises_images):
         raise ConfigError(

@@ -41,9 +41,8 @@ def complete_sampler(
 
 def _understates_error(resolved: Sampler, description: Description) -> bool:
     """Return whether a map would be the spread of samples with too few steps."""
-    is_doubted = description.fills_gaps and description.corrections.doubts_few_steps
     steps = resolved.steps or 1
-    return is_doubted and resolved.samples > 1 and steps < FEWEST_STEPS
+    return description.fills_gaps and resolved.samples > 1 and steps < FEWEST_STEPS
 
 
 def restoration_link(settings: Restoration, source: Link, model: Link, *optional: Link | None) -> Link:

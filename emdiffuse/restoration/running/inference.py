@@ -15,7 +15,7 @@ import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property, lru_cache, partial
 from itertools import chain, repeat
 from typing import Any, NamedTuple, TypeVar
@@ -194,7 +194,7 @@ class Inference:
     def _corrected(self, tile: Tile, batch: Batch, predicted: Quantities) -> Quantities:
         """Return the prediction for one tile with its surfaces, and with its share of interpolation."""
         restored = predicted[0] if predicted else None
-        if restored is not None and self.model.description.keeps_surfaces:
+        if restored is not None and self.model.description.corrects_slices:
             restored = with_measured_brightness(restored, batch)
         if self.plan.interpolates(tile.gap):
             spline = cubic_interpolation(batch)[0]
@@ -210,7 +210,7 @@ class Inference:
         # the variance head knows the errors of denoising if it sees what was removed
         if self.plan.sampler.uncertainty and self.plan.denoiser and not self._shows_removed:
             yield torch.stack([self._denoised(inputs, z)[1] for z in inputs.slices])
-        if self._marks_filled_in and not self.plan.images:
+        if self.plan.sampler.has_map and not self.plan.images:
             yield torch.stack([self._filling_error(inputs, z) for z in inputs.slices])
 
     def _batch_of(self, tiles: Sequence[Tile], conditions: Sequence[Tensor]) -> Batch:
@@ -259,7 +259,7 @@ class Inference:
         first, second = (self._generate(self.read([tile._replace(gap=z)]))[0] for z in (before, after))
         position = (tile.gap - before) / max(after - before, 1)
         values = [torch.lerp(a, b, position) for a, b in zip(first, second, strict=True)]
-        if self.plan.sampler.has_map and self.model.description.marks_missing_slices:
+        if self.plan.sampler.has_map:
             values[1] = values[1].hypot(interpolation_error(first[0][0], second[0][0]))
         return values
 
@@ -294,7 +294,7 @@ class Inference:
         return [image, self._with_filling_error(error, inputs, z)]
 
     def _with_filling_error(self, error: Tensor, inputs: Inputs, z: int) -> Tensor:
-        return error.hypot(self._filling_error(inputs, z)) if self._marks_filled_in else error
+        return error.hypot(self._filling_error(inputs, z)) if self.plan.sampler.has_map else error
 
     def _filling_error(self, inputs: Inputs, z: int) -> Tensor:
         """Return the error of what was filled in of a slice; 0 unless the tile has both its neighbours."""
@@ -305,10 +305,6 @@ class Inference:
         if not (earlier and later):
             return torch.zeros_like(image)
         return filling_error(inputs.images[max(earlier)], image, inputs.images[min(later)])
-
-    @cached_property
-    def _marks_filled_in(self) -> bool:
-        return self.plan.sampler.has_map and self.model.description.marks_filled_in
 
     @cached_property
     def _denoiser(self) -> RestorationModel:
@@ -337,11 +333,6 @@ class Inference:
         return with_steady_ranges(self.plan, self.volume)
 
     @cached_property
-    def _measured(self) -> Volume:
-        """The input whose brightness is measured; a model on its own has always measured the padding too."""
-        return self._scaled if self.plan.denoising_step else replace(self._scaled, annotations=None)
-
-    @cached_property
     def _shape(self) -> tuple[int, int]:
         return self.grid.y.tile, self.grid.x.tile
 
@@ -368,7 +359,7 @@ class Inference:
             return image, is_scanned_along_columns(pixels)
 
         def brightness(z: int) -> Brightness:
-            return local_brightness(self._measured, z, origin, self._shape, self.model.working_device)
+            return local_brightness(self._scaled, z, origin, self._shape, self.model.working_device)
 
         numbers: Sequence[int] = [tile.gap]
         if isinstance(grid, SliceGrid):
@@ -379,9 +370,9 @@ class Inference:
         read = {z: self.recent.get(("image", z, origin), partial(read_slice, z)) for z in chain(*stacks)}
         images = {z: image for z, (image, _) in read.items()}
         along_columns = {z for z, (_, is_along_columns) in read.items() if is_along_columns}
-        matched = numbers if plan.evened and not (plan.images or any(map(plan.corrects, numbers))) else []
+        matched = [] if plan.images or any(map(plan.corrects, numbers)) else numbers
         fields = [self.recent.get(("brightness", z, origin), partial(brightness, z)) for z in matched]
-        if fields and self.model.description.keeps_surfaces and shows_surface(fields):
+        if fields and self.model.description.corrects_slices and shows_surface(fields):
             fields = []
         return Inputs(tile, numbers, images, fields, self._noise_bounds(tile, numbers), along_columns)
 
@@ -395,7 +386,7 @@ class Inference:
 
     def _without_flicker(self, pixels: Tensor, z: int, origin: tuple[int, int]) -> Tensor:
         means = [
-            self.recent.get(("cells", n, origin), partial(cell_means, self._measured, n, origin, self._shape))
+            self.recent.get(("cells", n, origin), partial(cell_means, self._scaled, n, origin, self._shape))
             for n in reference_slices(z, self.plan.slices)
         ]
         excess = flicker(self.volume, means)

@@ -28,8 +28,8 @@ from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.corrections.flicker import reference_slices
-from emdiffuse.restoration.corrections.judges import SliceJudge, slice_judge
 from emdiffuse.restoration.corrections.reach import EVEN_REACH, required_box
+from emdiffuse.restoration.corrections.trust import SliceTrust
 from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
 from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_facts
 from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image, trusted_around
@@ -90,7 +90,7 @@ class RestoredVolume:
         annotations = None
         if settings.sampler.hide_annotations:
             annotations = self.plan.annotations(header.array, header.valid, header.path)
-        trust = slice_judge(self.plan, lambda z: replace(source.measured_around(z, z), tissue_mask=tissue))
+        trust = SliceTrust(self.plan, lambda z: replace(source.measured_around(z, z), tissue_mask=tissue))
         self.around = lru_cache(64)(partial(_around, source, trust, annotations, tissue))
         self._is_computed: Memo[bool] = Memo(DECIDED_TILES)
         self._first_read = threading.Lock()
@@ -209,7 +209,7 @@ def _draft_volume(header: Header) -> Volume:
 
 def _around(
     source: LazyVolume,
-    trust: SliceJudge,
+    trust: SliceTrust,
     annotations: Annotations | None,
     tissue: TissueMask | None,
     begin: int,

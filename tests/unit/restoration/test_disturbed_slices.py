@@ -49,12 +49,10 @@ def test_noisy_slices_are_denoised_in_full_unless_it_is_switched_off(truth):
     assert measured(restore(stacks[1], denoise_first=False)).denoiser is None
 
 
-def test_version_3_keeps_its_one_figure_from_the_centre(truth):
+def test_earlier_version_finds_the_noise_of_tissue_that_is_off_centre(truth):
     slices = thick_slices(truth, FACTOR, Disturbances(noise=0.2))
-    plan = measured(restore(slices, "vemdiffuse@3"))
-    assert plan.trust == 0 and 0 < plan.denoised < 1
-    off_centre = measured(restore(np.pad(slices, ((0, 0), (0, 0), (0, 500))), "vemdiffuse@3"))
-    assert off_centre.trust == 1 and off_centre.denoiser is None
+    plan = measured(restore(np.pad(slices, ((0, 0), (0, 0), (0, 500))), "vemdiffuse@3"))
+    assert plan.trust == 0 and plan.denoiser and plan.denoised == 1
 
 
 @pytest.mark.parametrize(

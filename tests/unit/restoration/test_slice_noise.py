@@ -11,7 +11,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.noise import tissue_noise_ratio, tissue_pixels
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
-from emdiffuse.restoration.corrections.trust import SliceTrust, volume_denoising
+from emdiffuse.restoration.corrections.trust import SliceTrust, is_too_noisy_for
 from emdiffuse.restoration.planning.planner import warn_if_noisy
 from emdiffuse.restoration.planning.probes import spread_windows
 
@@ -121,7 +121,6 @@ def verdicts(plan, slices):
 
 @pytest.mark.slow
 def test_verdicts_depend_only_on_the_neighbourhood():
-    """Revision 1 measures only 256 slices, and denoises all if most are noisy."""
     random = np.random.default_rng(0)
     clean = partly_noisy(270, [])[:, :32, :32]
     sigma = np.minimum(np.arange(270), 20)
@@ -178,7 +177,6 @@ def test_denoised_slices_enter_the_result_gradually():
     in_full = emdiffuse.restore(scan, uncertainty=True, denoise_first=True, **options)
     np.testing.assert_allclose(in_part[4] - scan[2], shares[3] * (in_full[4] - scan[2]), atol=0.01)
     assert (in_part.uncertainty[4] >= in_full.uncertainty[4]).all(), "the noise that is left is an error too"
-    assert judged(scan, "vemdiffuse@5").replaced_share(2) in (0, 1)
 
 
 @pytest.mark.parametrize("level", [30, 230])
@@ -203,8 +201,24 @@ def test_noise_along_the_scan_lines_counts_in_full():
 @pytest.mark.parametrize(("noise", "expected"), [(2, False), (30, True)])
 @pytest.mark.parametrize("kind", ["off-centre", "mostly resin"])
 def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog):
-    plan, volume = measured(awkward(kind, noise=noise).values[:4])
-    description = read_description(model_folder("vemdiffuse@2")).model_copy(update={"revision": 1})
+    _, volume = measured(awkward(kind, noise=noise).values[:4])
+    description = read_description(model_folder("vemdiffuse@2"))
     warn_if_noisy(volume, description, range(4))
     assert ("denoise it first" in caplog.text) == expected
-    assert volume_denoising(volume, description, plan.sampler, thick=True) == expected
+    assert is_too_noisy_for(description, volume) == expected
+
+
+@pytest.mark.parametrize(
+    ("factor", "noise", "of_thin", "of_thick"),
+    [(4, 0.12, 0, 0), (4, 0.165, 0, 1), (4, 0.21, 1, 1), (1.5, 0.11, 0, 0.5), (1.5, 0.175, 0.5, 1)],
+)
+def test_thick_slices_are_denoised_at_less_noise_than_thin_ones(
+    monkeypatch, factor, noise, of_thin, of_thick
+):
+    monkeypatch.setattr(SliceTrust, "noise", lambda self, z: noise)
+    for thickness, expected in ((0, of_thin), (1, of_thick)):
+        restored = emdiffuse.restore(
+            sections()[:4, :48, :48], "vemdiffuse", factor=factor, thickness=thickness
+        )
+        plan, _ = restored.volume.around(0, len(restored))
+        assert plan.denoised_share(1) == expected

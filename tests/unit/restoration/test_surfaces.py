@@ -88,7 +88,7 @@ def test_zeros_beside_a_narrow_range_are_padding_and_do_not_change_the_polarity(
     slices = (30000 + 200 * (slices - slices.mean()) / slices.std()).astype(np.uint16)
     padded = np.pad(slices, ((0, 0), (0, 0), (0, 21)))
     for plane in padded:
-        found = find_annotations(plane, far_padding=True)
+        found = find_annotations(plane)
         assert found[:, 96:].all() and not found[:, :90].any()
     restored = emdiffuse.restore(padded, "vemdiffuse", factor=3)
     plan, volume = restored.volume.around(0, len(restored))

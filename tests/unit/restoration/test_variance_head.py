@@ -107,7 +107,7 @@ def test_head_stands_in_for_samples_of_a_volume_with_too_few_steps(stack):
     of_head = uncertainty(uncertainty=True, empty="restore")
     np.testing.assert_array_equal(uncertainty(samples=2, steps=2, empty="restore"), of_head)
     assert not np.array_equal(uncertainty(samples=2, steps=4, empty="restore"), of_head)
-    assert uncertainty("vemdiffuse@5", samples=2, steps=2).mean() < 0.5 * of_head.mean()
+    assert uncertainty("vemdiffuse@5", samples=2, steps=2).mean() > 0.9 * of_head.mean()
     assert uncertainty(samples=2, steps=2, denoiser="emdiffuse-n@1").any()  # which has no head
 
 

@@ -43,6 +43,7 @@ def test_only_noise_that_is_correlated_along_columns_counts():
     [
         ("vemdiffuse", {"factor": 3, "instrument": "fib-sem"}),
         ("vemdiffuse", {"factor": 3, "instrument": "sbf-sem"}),
+        ("vemdiffuse@5", {"factor": 3, "instrument": "sbf-sem"}),
         ("emdiffuse-n", {"neighbours": True}),
         ("emdiffuse-n", {"neighbours": False}),
     ],
@@ -51,10 +52,6 @@ def test_transposed_scan_gives_the_transposed_result_and_map(model, options):
     along_rows, along_columns = in_both_directions(model, uncertainty=True, **options)
     assert difference(along_rows, along_columns) < 0.1
     assert difference(along_rows.uncertainty, along_columns.uncertainty) < 0.1
-
-
-def test_earlier_versions_see_a_scan_as_it_is():
-    assert difference(*in_both_directions("vemdiffuse@5", factor=3, instrument="sbf-sem")) > 0.5
 
 
 @torch.inference_mode()

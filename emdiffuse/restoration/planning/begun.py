@@ -1,0 +1,53 @@
+"""Continue a restoration from its stored plan.
+
+A later version may choose other defaults, or judge a slice differently. If it planned a stopped restoration
+anew, it would discard the written shards or leave a seam beside them. So the choices of a stored plan stay in
+force until the request, the input or a model changes.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from emdiffuse.config import Restoration, Sampler
+from emdiffuse.models.description import Description
+from emdiffuse.restoration.compat.begun import has_tile_store, with_earlier_defaults
+from emdiffuse.restoration.planning.dependencies import VERDICTS
+from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
+from emdiffuse.restoration.planning.provenance import complete_sampler
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.provenance import file_or_copy
+
+CHOICES = (*VERDICTS, "denoising", "weakened_by_trust", "matched_ranges", "cubic", "blended")
+"""Fields of a plan that change voxels, but that its hash does not cover."""
+
+
+def begun_plan(path: Path) -> Plan | None:
+    """Return the plan that is stored at a path, if anything has been computed for it."""
+    try:
+        plan = read_plan(file_or_copy(path))
+    except StoreError:
+        return None
+    has_shards = matches_plan(plan, plan.finest_level) and Array(plan.finest_level).written()
+    has_strips = any(plan.strips.glob("*/*"))
+    if has_shards or has_strips or has_tile_store(plan):
+        return plan
+    return None
+
+
+def sampler_as_begun(
+    plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
+) -> Sampler:
+    """Return the sampler that a stored plan has if it was made for these settings."""
+    denoised = bool(settings.sampler.denoise_first and plan.denoiser)
+    sampler = complete_sampler(settings, model, denoiser, denoised, plan.grid.z.thick)
+    return with_earlier_defaults(sampler, settings, model, plan)
+
+
+def with_choices_of(begun: Plan, plan: Plan) -> Plan:
+    """Return a plan with the choices of a stored one. Its paths stay, since the folders may have moved."""
+    choices = {name: getattr(begun, name) for name in CHOICES}
+    if not plan.denoiser_link:  # a model's own denoiser has a name and no path
+        choices["denoiser"] = begun.denoiser
+    return plan.but(**choices)

@@ -1,0 +1,78 @@
+"""A stopped restoration continues from its stored plan, whatever a new plan would choose."""
+
+import json
+
+import numpy as np
+import pytest
+import simulated
+from helpers import write_volume
+from restoring import settings, shard_files, small_shards, volumes
+
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.project.running.folder import back_up_records
+from emdiffuse.restoration.corrections.trust import SliceTrust
+from emdiffuse.restoration.output.written import discard_chunks
+from emdiffuse.restoration.planning import provenance
+from emdiffuse.restoration.planning.plan import read_plan, write_plan
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
+from emdiffuse.stores.provenance import digest
+
+MEAN = {"steps": 1, "samples": 1, "texture": None}
+PLAN = "results/restored/a/m/plan.json"
+
+
+@pytest.fixture
+def planned(tmp_path):
+    """A function that plans the restoration of noisy slices into two shards."""
+    slices = simulated.with_noise(simulated.tissue((41, 32, 32))[::8], 25)
+    dataset = write_volume(tmp_path / "a.ome.zarr", slices, (80, 10, 10))
+
+    def plan(**sampler):
+        with small_shards():
+            return make_plan(dataset, model_folder("vemdiffuse@5"), settings(**sampler), tmp_path / PLAN)
+
+    return plan
+
+
+def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, tmp_path, monkeypatch):
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr(SliceTrust, "noise", lambda self, z: 0.0)
+        begun = planned(**MEAN)
+    restore(begun, 1, 1, "cpu")
+    whole = volumes(begun)
+    written, missing = shard_files(begun)
+    missing.unlink()
+    before = written.stat().st_mtime_ns
+    back_up_records(tmp_path)
+    (tmp_path / PLAN).unlink()  # as Snakemake does before a job
+
+    plan = planned(**MEAN)
+    restore(plan, 1, 1, "cpu")
+    np.testing.assert_array_equal(volumes(plan), whole)
+    assert written.stat().st_mtime_ns == before
+
+    discard_chunks(plan)
+    assert planned(**MEAN).denoiser and not plan.denoiser, "without voxels, the slices are judged anew"
+
+
+@pytest.mark.slow
+def test_stored_plan_keeps_its_defaults_until_the_request_changes(planned, tmp_path, monkeypatch):
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr(provenance, "FEWEST_STEPS", 0)
+        begun = planned(samples=2, steps=2).but(matched_ranges=False)
+    write_plan(begun, tmp_path / PLAN)
+    restore(begun, 1, 1, "cpu")
+
+    same = planned(samples=2, steps=2)
+    assert same.hash == begun.hash and not same.matched_ranges
+    assert all(file.exists() for file in shard_files(same))
+    other = planned(samples=2, steps=2, seed=9)
+    assert other.sampler.uncertainty and other.matched_ranges
+
+
+def test_plan_with_retired_fields_is_read(planned, tmp_path):
+    plan = planned(**MEAN)
+    content = plan.as_json() | {"evened": False, "denoises_empty": True, "finds_far_padding": True}
+    (tmp_path / PLAN).write_text(json.dumps(content | {"checksum": digest(content)}))
+    assert read_plan(tmp_path / PLAN).as_json() == plan.as_json()
