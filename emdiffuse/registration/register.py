@@ -51,9 +51,8 @@ def register(store: Path, alignment: Alignment, out: Path, quality: Path, figure
     elif alignment.method not in ("auto", "check"):
         from emdiffuse.registration.stacks.register_volume import AlignmentJob, align_volume
 
-        align_volume(
-            AlignmentJob(store, alignment, _work_folder(out), to_build_on(out)), out, quality, figure
-        )
+        job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
+        align_volume(job, out, quality, figure)
     else:
         from emdiffuse.registration.stacks.alignment_check import check_alignment
 
@@ -78,7 +77,8 @@ def move_slices(
         raise ConfigError(
             f"alignment.method: '{alignment.method}' moves no slices; set it to elastic, or less"
         )
-    job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out))
+    quality = out.with_name(f"{out.name.removesuffix('.ome.zarr')}.quality.json")  # as in a project
+    job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
     if (out / "zarr.json").exists() and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif alignment.method == "warp" and not is_widely_spaced(store):

@@ -52,14 +52,22 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> None:
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
             for output in _results_of(job, results):
-                discard_record(output)
+                _discard_result(output)
     for record in list(_made_from(hashes, folder)):
         if record.name == "plan.json":
             _discard_restoration(record)
         elif record.parent.name == "best":
             discard_training(record.parent)
         else:
-            discard_record(record)
+            _discard_result(record)
+
+
+def _discard_result(record: Path) -> None:
+    if record.name.endswith(".quality.json"):
+        from emdiffuse.registration.stacks.saved_transforms import SavedTransforms  # which loads OpenCV
+
+        SavedTransforms(record).discard()
+    discard_record(record)
 
 
 def _results_of(job: Job, results: Path) -> list[Path]:

@@ -2,8 +2,8 @@
 
 Any number of workers measure the motion between slices (see `estimation`), and one process saves the
 transforms in a work folder. Workers then write the volume shard by shard. All of this resumes after an
-interruption (`runtime.journal`). The transforms end up beside the quality file, as
-``{dataset}.transforms.json``.
+interruption (`runtime.journal`). The transforms end up beside the quality file, and are not estimated again
+(`saved_transforms`).
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from emdiffuse.config import Alignment
 from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.registration.align_stack import aligned
+from emdiffuse.registration.provenance import registration_link
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.alignment_check import (
     MeasuredAlignment,
@@ -33,6 +34,7 @@ from emdiffuse.registration.stacks.alignment_check import (
     report_of,
 )
 from emdiffuse.registration.stacks.estimation import TOO_SMALL, StackAlignment
+from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ReplacedError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
@@ -40,6 +42,7 @@ from emdiffuse.runtime.files.moving import discard
 from emdiffuse.runtime.files.work_folders import join_work_folder
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
 from emdiffuse.runtime.memory import Memory, this_build
+from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.digests import slice_digests
@@ -57,13 +60,12 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     stack = Aligned(job.source, alignment.transforms)
     result = job.finished(alignment) if job.path.exists() else job.volume
     report = report_of(result, job.check(result), job.tolerance)
+    sentence = job.keep_transforms(alignment)
     is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
     if not is_said_already:
-        report["conclusion"] += f" {alignment.sentence}"
+        report["conclusion"] += f" {sentence}"
     write_json(quality, report)
-    transforms_file = quality.with_name(f"{quality.name.split('.quality')[0]}.transforms.json")
-    alignment.transforms.write(transforms_file, conclusion=alignment.sentence)
-    draw_paths(job.source, stack, alignment.sentence, figure)
+    draw_paths(job.source, stack, sentence, figure)
     link_registered(result, report, out, None if result is job.volume else job.result, job.memory)
 
 
@@ -123,10 +125,16 @@ class AlignmentJob:
     """The resumable alignment of an acquired volume; the array at `path` exists only if slices move.
 
     `builds_on` is the earlier result, whose measurements and shards are kept where their inputs are the same.
+    The transforms are saved beside the `quality` file.
     """
 
     def __init__(
-        self, volume: Path, alignment: Alignment, work_folder: Path, builds_on: Path | None = None
+        self,
+        volume: Path,
+        alignment: Alignment,
+        work_folder: Path,
+        builds_on: Path | None = None,
+        quality: Path | None = None,
     ) -> None:
         self.volume = open_volume(volume)
         self.source = _Cached(self.volume)
@@ -144,6 +152,8 @@ class AlignmentJob:
         self.result = made_by("register", name, settings | {"ranges": "aligned"}, *inputs)
         self._records = work_folder / digest(this_build(), self.provenance.hash)
         self.memory = Memory(self._records, builds_on)
+        self._registration = registration_link("volume", volume, alignment)
+        self._kept = SavedTransforms(quality or work_folder / f"{name}.quality.json")
 
     def _journal(self, share: Share | None) -> Journal:
         join_work_folder(self.work_folder)
@@ -157,6 +167,10 @@ class AlignmentJob:
         """Return the saved alignment, or estimate it together with any other process that does so."""
         if saved := self._saved():
             return saved
+        earlier = self._kept.read(self._registration, self.source.shape) or self._kept.recover(self.result)
+        if earlier:
+            logger.info("%s: applying the transforms of its earlier alignment", self.volume.path)
+            return StackAlignment(earlier)
         z, _, x = self.volume.voxel_size
         # a file of transforms that is refused leaves nothing behind
         journal = NO_JOURNAL if self.transforms_file else self._journal(share)
@@ -175,6 +189,13 @@ class AlignmentJob:
             create_image_array(self.path, source.shape, source.dtype, {"hash": self.provenance.hash})
         alignment.save(self._cache, self.provenance.hash)
         return alignment
+
+    def keep_transforms(self, alignment: StackAlignment) -> str:
+        """Save the transforms unless they came from that very file, and return their summary."""
+        is_input = self.transforms_file and self.transforms_file.resolve() == self._kept.path.resolve()
+        if not (is_input or self._kept.read(self._registration, self.source.shape)):
+            self._kept.write(alignment.transforms, self._registration, alignment.sentence)
+        return self._kept.conclusion
 
     def write(self, share: Share | None = None) -> list[SliceStatistics]:
         """Write the missing shards and measure the slices, together with any other process that does so."""

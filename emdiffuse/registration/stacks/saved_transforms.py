@@ -1,0 +1,71 @@
+"""The transforms of a registered volume, which are a result and outlast its store.
+
+Another version of emdiffuse may estimate other transforms for the same slices and settings, while restored
+volumes and labels lie on the first ones. A store that was deleted is therefore rebuilt from the saved ones.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from emdiffuse.config import layout
+from emdiffuse.registration.stacks.external_transforms import read_transforms
+from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.stores.placement import Placement
+from emdiffuse.stores.provenance import Link, file_or_copy, read_link, read_record
+from emdiffuse.stores.transforms import Transforms, unpacked
+
+
+@dataclass(frozen=True)
+class SavedTransforms:
+    """The file ``{dataset}.transforms.json`` beside the `quality` file of a registered volume."""
+
+    quality: Path
+
+    @property
+    def path(self) -> Path:
+        """The file of the transforms."""
+        return self.quality.with_name(f"{self._dataset}.transforms.json")
+
+    @property
+    def conclusion(self) -> str:
+        """The sentence that summarises the transforms."""
+        return str(read_record(self.path).get("conclusion", ""))
+
+    def write(self, transforms: Transforms, alignment: Link, conclusion: str) -> None:
+        """Save the transforms of an alignment with this provenance."""
+        transforms.write(self.path, alignment=alignment.hash, conclusion=conclusion)
+
+    def read(self, alignment: Link, shape: tuple[int, int, int]) -> Transforms | None:
+        """Return the transforms; None if they are missing, are damaged or belong to another alignment."""
+        with suppress(StoreError, DataError):
+            # Files of version 0.2.0 and earlier leave their provenance to the quality file.
+            recorded = read_record(self.path).get("alignment") or read_link(file_or_copy(self.quality)).hash
+            if recorded == alignment.hash:
+                return read_transforms(self.path, shape)
+        return None
+
+    def recover(self, store: Link) -> Transforms | None:
+        """Return the slightly rounded transforms that a project keeps in the metadata of a deleted store."""
+        with suppress(StoreError, DataError):
+            placement = read_record(self._kept_metadata).get("placement")
+            if placement and read_link(self._kept_metadata).hash == store.hash:
+                step = Placement.model_validate(placement).steps[-1]
+                return unpacked(step.alignment, step.shape)
+        return None
+
+    def discard(self) -> None:
+        """Remove the transforms, so that they are estimated again."""
+        self._kept_metadata.unlink(missing_ok=True)
+        self.path.unlink(missing_ok=True)
+
+    @property
+    def _dataset(self) -> str:
+        return self.quality.name.split(".quality")[0]
+
+    @property
+    def _kept_metadata(self) -> Path:
+        results = self.quality.absolute().parent.parent
+        return layout.kept_metadata(results, layout.registered(results, self._dataset)) / "zarr.json"
