@@ -49,7 +49,8 @@ from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions
-from emdiffuse.restoration.running.inference import Inference, Inputs
+from emdiffuse.restoration.running.inference import Inference
+from emdiffuse.restoration.running.prepared import TileSlices
 from emdiffuse.restoration.running.strips import Strips
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.allocator import keep_freed_memory
@@ -166,7 +167,7 @@ def measure(case: str, shape: tuple[int, int, int], folder: Path, workers: int) 
     tiles: list[Tile] = []
     evaluate = Inference.restore
 
-    def counted(inference: Inference, inputs: Sequence[Inputs]) -> object:
+    def counted(inference: Inference, inputs: Sequence[TileSlices]) -> object:
         tiles.extend(each.tile for each in inputs)
         return evaluate(inference, inputs)
 

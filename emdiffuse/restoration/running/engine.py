@@ -80,6 +80,7 @@ class Engine:
 
         from emdiffuse.models.devices import DeviceError
         from emdiffuse.restoration.running.inference import Inference, batch_for
+        from emdiffuse.restoration.running.prepared import SliceSource
 
         source = iter(tiles)
         started: deque[Tile] = deque()
@@ -93,7 +94,7 @@ class Engine:
         while True:
             model = self.model
             batch = self._batch or batch_for(plan.grid, model)
-            inference = Inference(plan, volume, model, batch, self._recent)
+            inference = Inference(SliceSource(plan, volume, model, self._recent), batch)
             try:
                 with closing(inference.run(in_batches(plan.grid, remaining(), batch), on_progress)) as parts:
                     for part in parts:

@@ -16,6 +16,7 @@ On a GPU, `device_noise` draws the same bits:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 import numpy as np
@@ -49,6 +50,20 @@ _LOW = 2**32 - 1
 _MULTIPLIERS = (0xD2E7470EE14C6C93, 0xCA5A826395121157)
 _WEYL = (0x9E3779B97F4A7C15, 0xBB67AE8584CAA73B)
 ROUNDS = 10
+
+
+def tile_noise(
+    seed: int, origins: list[tuple[int, int, int]], shape: tuple[int, int, int], device: torch.device
+) -> Callable[[int, int], Tensor]:
+    """Return a function that cuts the noise (N, D, H, W) of tiles from the field of a sample and step."""
+
+    def white(sample: int, step: int) -> Tensor:
+        if device.type == "cuda":
+            return device_noise(seed, sample, step, origins, shape, device)
+        fields = [noise_field(seed, sample, step, origin, shape) for origin in origins]
+        return upload(np.stack(fields), device)
+
+    return white
 
 
 def noise_field(

@@ -17,7 +17,8 @@ from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions, skipping
-from emdiffuse.restoration.running.inference import Inference
+from emdiffuse.restoration.running.inference import Inference, windowed
+from emdiffuse.restoration.running.prepared import Estimate
 from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
@@ -205,7 +206,8 @@ def test_restored_voxels_fade_out_without_a_step(tmp_path):
 
     def brighter(inference, inputs):
         step = 120 / plan.intensity.span
-        return [inference._windowed(tile, [images[zs[0]][None] + step]) for tile, zs, images, *_ in inputs]
+        images = [each.images[each.numbers[0]][None] + step for each in inputs]
+        return list(map(windowed, inputs, map(Estimate.certain, images)))
 
     with mock.patch.object(Inference, "restore", brighter):
         restore(read_plan(tmp_path / "plan.json"), 1, 1)

@@ -72,3 +72,18 @@ def test_tiles_of_a_batch_each_keep_their_own_view():
     mixed = restore(views)
     for n, view in enumerate(views):
         assert torch.equal(mixed[n], restore([view] * 3)[n])
+
+
+@pytest.mark.parametrize("inverted", [False, True])
+@pytest.mark.parametrize("transposed", [False, True])
+def test_view_is_undone_and_leaves_the_map_positive(inverted, transposed):
+    image = torch.tensor([[[[1.0, -2.0, 3.0], [4.0, 5.0, -6.0]]]])
+
+    def network(seen, white):
+        return seen.condition, seen.condition.abs()
+
+    restored, deviation = restore_in_views(
+        network, Batch.of_images(image), None, [View(inverted, transposed)]
+    )
+    assert torch.equal(restored, image)
+    assert torch.equal(deviation, image.abs())

@@ -1,0 +1,165 @@
+"""Restore the tiles of the gaps between measured slices: isotropic reconstruction."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import torch
+from torch import Tensor
+
+from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.models.inference import at_strength
+from emdiffuse.restoration.corrections.brightness import BrightnessMatch, match_brightness
+from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
+from emdiffuse.restoration.running.conditions import stand_ins
+from emdiffuse.restoration.running.prediction import ModelInput, batch_of, predict
+from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
+from emdiffuse.restoration.running.views import View
+
+NETWORK_SHARE = 2 / 3
+"""Weight of the network in a gap that is `Plan.blended`; the benchmark `voxel_sizes` measures its gain."""
+
+
+def restore_gaps(source: SliceSource, tiles: Sequence[TileSlices], batch_size: int) -> Iterator[Estimate]:
+    """Yield the restored slices of each tile of a batch."""
+    if not source.grid.z.generated(tiles[0].tile.gap):
+        yield from map(_with_measured_slices, tiles)
+        return
+
+    prepared = [_denoise_and_equalise(slices, batch_size) for slices in tiles]
+    estimates = _generate(source, [shown for shown, _ in prepared], batch_size)
+    for (shown, match), estimate in zip(prepared, estimates, strict=True):
+        gap = batch_of(source, [shown])
+        # Both steps compare the estimate with the equalised slices, so the brightness returns after them.
+        estimate = _keep_surfaces(estimate, shown.slices, gap)
+        estimate = _blend_narrow_gap(estimate, shown.slices, gap)
+        estimate = _undo_equalising(estimate, shown.slices, match)
+        estimate = _add_errors_of_slices(estimate, shown.slices, gap)
+        yield _with_measured_slices(shown.slices, estimate)
+
+
+def _denoise_and_equalise(slices: TileSlices, batch_size: int) -> tuple[ModelInput, BrightnessMatch | None]:
+    """Return what the model sees of the slices around a gap, and how their brightness was matched."""
+    source = slices.source
+    plan = source.plan
+    shares = stand_ins(plan, source.volume, slices.numbers, slices.sides)
+
+    def complete(images: list[Tensor]) -> list[Tensor]:
+        if shares is None:
+            return images
+        return list((source.upload(shares) * torch.stack(images)).sum(1))
+
+    # Denoising comes first, because four gaps share its result, and each equalises it in its own way.
+    denoised = complete([slices.denoised(z).values[0] for z in slices.numbers])
+    matched = match_brightness(denoised, slices.brightness) if slices.brightness else None
+    condition, match = matched or (torch.stack(denoised), None)
+
+    # All tiles of a batch need the same channels, even if nothing was removed from some.
+    if _sees_removed(source) and (batch_size > 1 or any(map(plan.denoised_share, slices.numbers))):
+        measured = complete([slices.images[z] for z in slices.numbers])
+        condition = torch.cat([condition, torch.stack(measured) - torch.stack(denoised)])
+
+    before = slices.numbers[CONDITION_OFFSETS.index(0)]
+    view = View(plan.inverts(before), slices.is_transposed(before, source.model))
+    return ModelInput(slices, condition, view), match
+
+
+def _sees_removed(source: SliceSource) -> bool:
+    """Return whether the network judges what the denoiser removed; a lab's own one is taken at its word."""
+    is_own = source.plan.denoiser and source.denoiser_description.input_noise is not None
+    return source.model.description.sees_removed and not is_own
+
+
+def _generate(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) -> list[Estimate]:
+    """Return the model's estimates, or zeros if interpolation will replace them altogether."""
+    plan = source.plan
+    all_narrow = all(plan.interpolates(each.slices.tile.gap) for each in inputs)
+    if plan.blended or plan.sampler.draws or plan.sampler.uncertainty or not all_narrow:
+        return predict(source, inputs, batch_size)
+    batch = batch_of(source, inputs)
+    return list(map(Estimate.certain, batch.condition.new_zeros(batch.shape)))
+
+
+def _keep_surfaces(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
+    if not slices.source.model.description.corrects_slices:
+        return estimate
+    return estimate._replace(values=with_measured_brightness(estimate.values, gap))
+
+
+def _blend_narrow_gap(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
+    """Give a gap of less than two pixels its share of cubic interpolation."""
+    plan = slices.source.plan
+    if not plan.interpolates(slices.tile.gap):
+        return estimate
+    values = cubic_interpolation(gap)[0]
+    if plan.blended:
+        values = torch.lerp(values, estimate.values, NETWORK_SHARE)
+    return estimate._replace(values=values)
+
+
+def _undo_equalising(estimate: Estimate, slices: TileSlices, match: BrightnessMatch | None) -> Estimate:
+    """Give the estimate the brightness of the measured slices, in place."""
+    source = slices.source
+    if match:
+        positions = source.grid.z.positions(slices.tile.gap).tolist()
+        match.undo(positions, *estimate[: len(source.plan.quantities)])
+    return estimate
+
+
+def _add_errors_of_slices(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
+    """Carry the errors of the slices around a gap over into its uncertainty."""
+    plan = slices.source.plan
+    errors = []
+    # The variance head knows the errors of denoising if it sees what was removed.
+    if plan.sampler.uncertainty and plan.denoiser and not _sees_removed(slices.source):
+        errors.append(torch.cat([slices.denoised(z).deviation for z in slices.numbers]))
+    if plan.sampler.has_map:
+        errors.append(torch.stack([slices.filling_error(z) for z in slices.numbers]))
+    for error in errors:
+        estimate = estimate.with_error(linear_interpolation(error[None], gap.positions)[0])
+    return estimate
+
+
+def _with_measured_slices(slices: TileSlices, generated: Estimate | None = None) -> Estimate:
+    """Put the measured slices that belong to a tile around the generated ones."""
+    grid = slices.source.grid.z
+    gap = slices.tile.gap
+    pieces = []
+    for z in grid.restored(gap):
+        measured = grid.real(z)
+        if measured is not None:
+            pieces.append(_measured_slice(slices, measured))
+        elif generated and z == grid.generated(gap).start:
+            pieces.append(generated)
+    if len(pieces) == 1:
+        return pieces[0]
+    values = torch.cat([piece.values for piece in pieces])
+    if not slices.source.plan.sampler.has_map:
+        return Estimate.certain(values)
+    return Estimate(values, torch.cat([piece.deviation for piece in pieces]))
+
+
+def _measured_slice(slices: TileSlices, z: int) -> Estimate:
+    """Return a measured slice as the denoising step leaves it."""
+    plan = slices.source.plan
+    if plan.replaces(z):
+        estimate = _denoised_in_result(slices, z)
+    else:  # the assembly copies the measured slice over it
+        estimate = Estimate.certain(slices.denoised(z).values)
+    if plan.sampler.has_map:
+        return estimate.with_error(slices.filling_error(z))
+    return estimate
+
+
+def _denoised_in_result(slices: TileSlices, z: int) -> Estimate:
+    """Return the mixture of a measured slice and its denoised copy that the result shows."""
+    plan = slices.source.plan
+    is_sampled = plan.sampler.draws and not slices.source.denoiser_description.mean_only
+    denoised = slices.restored(z) if is_sampled else slices.denoised(z)
+    share = plan.replaced_share(z)
+    if share == 1:
+        return denoised
+    measured = slices.images[z][None]
+    deviation = at_strength(denoised.deviation, measured - denoised.values, share, plan.sampler.uncertainty)
+    return Estimate(torch.lerp(measured, denoised.values, share), deviation)

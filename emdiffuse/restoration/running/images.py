@@ -1,0 +1,55 @@
+"""Restore the tiles of images, or of the slices of a stack: denoising and super-resolution."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import torch
+
+from emdiffuse.core.tiles import Tile
+from emdiffuse.restoration.corrections.filled_in import interpolation_error
+from emdiffuse.restoration.running.conditions import trusted_around
+from emdiffuse.restoration.running.prediction import ModelInput, predict
+from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
+from emdiffuse.restoration.running.views import View
+
+
+def restore_images(source: SliceSource, tiles: Sequence[TileSlices], batch_size: int) -> Iterator[Estimate]:
+    """Yield the restored image of each tile of a batch."""
+    if source.plan.denoising.neighbours:
+        estimates = [_denoise_with_neighbours(slices) for slices in tiles]
+    else:
+        estimates = predict(source, [_model_input(slices) for slices in tiles], batch_size)
+
+    for slices, estimate in zip(tiles, estimates, strict=True):
+        if slices.tile.gap in source.plan.missing:
+            yield _interpolate_missing(source, slices.tile, batch_size)
+        else:
+            yield estimate
+
+
+def _model_input(slices: TileSlices) -> ModelInput:
+    condition = torch.stack([slices.images[z] for z in slices.numbers])
+    transposed = slices.is_transposed(slices.tile.gap, slices.source.model)
+    return ModelInput(slices, condition, View(transposed=transposed))
+
+
+def _denoise_with_neighbours(slices: TileSlices) -> Estimate:
+    z = slices.tile.gap
+    estimate = slices.restored(z)
+    if slices.source.plan.sampler.has_map:
+        return estimate.with_error(slices.filling_error(z))
+    return estimate
+
+
+def _interpolate_missing(source: SliceSource, tile: Tile, batch_size: int) -> Estimate:
+    """Return a missing slice of a stack, interpolated between the nearest restored ones."""
+    before, after = trusted_around(source.volume, tile.gap)
+    (first,) = restore_images(source, [source.read(tile._replace(gap=before))], batch_size)
+    (second,) = restore_images(source, [source.read(tile._replace(gap=after))], batch_size)
+    position = (tile.gap - before) / max(after - before, 1)
+    values = torch.lerp(first.values, second.values, position)
+    if not source.plan.sampler.has_map:
+        return Estimate.certain(values)
+    deviation = torch.lerp(first.deviation, second.deviation, position)
+    return Estimate(values, deviation).with_error(interpolation_error(first.values[0], second.values[0]))

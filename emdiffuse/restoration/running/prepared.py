@@ -1,0 +1,235 @@
+"""The source of prepared slices: the input of a tile, scaled, without flicker, and denoised on request.
+
+* Slices are (y, x) in network units, on the model's working device.
+* `SliceSource.read` runs no network, so that other threads can read ahead for a GPU. The denoiser runs when
+  `TileSlices` are asked for a denoised slice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import Any, NamedTuple
+
+import torch
+from numpy.typing import NDArray
+from torch import Tensor
+
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.boxes import Box
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.core.tiles import Tile
+from emdiffuse.imaging.noise import is_scanned_along_columns
+from emdiffuse.models.description import Description, read_description
+from emdiffuse.models.devices import upload
+from emdiffuse.models.filters import upsample
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.corrections.brightness import Brightness, local_brightness
+from emdiffuse.restoration.corrections.cells import CELL, among_cells
+from emdiffuse.restoration.corrections.denoising import (
+    denoise_in_part,
+    load_denoiser,
+    restore_with_neighbours,
+)
+from emdiffuse.restoration.corrections.filled_in import filling_error
+from emdiffuse.restoration.corrections.flicker import (
+    cell_means,
+    flicker,
+    reference_slices,
+    with_steady_ranges,
+)
+from emdiffuse.restoration.corrections.surfaces import shows_surface
+from emdiffuse.restoration.corrections.texture import NoiseBound
+from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.running.conditions import read_image, stack_slices
+from emdiffuse.restoration.running.noise import tile_noise
+from emdiffuse.restoration.running.noise_bounds import NoiseBounds
+from emdiffuse.restoration.running.views import View
+from emdiffuse.runtime.threads import Memo
+from emdiffuse.stores.context import context_slices
+from emdiffuse.stores.volume import Volume
+
+Origin = tuple[int, int]
+
+
+class Estimate(NamedTuple):
+    """Restored slices (D, H, W), and their standard deviation, which matters only if the plan has a map."""
+
+    values: Tensor
+    deviation: Tensor
+
+    @classmethod
+    def certain(cls, values: Tensor) -> Estimate:
+        """Return values with a deviation of zero."""
+        return cls(values, values.new_zeros(()).expand_as(values))
+
+    def with_error(self, error: Tensor) -> Estimate:
+        """Return the estimate with a further, independent error."""
+        return Estimate(self.values, self.deviation.hypot(error))
+
+
+class SliceSource:
+    """Reads the slices of a plan's tiles for a model; `recent` caches what several tiles have in common."""
+
+    def __init__(self, plan: Plan, volume: Volume, model: RestorationModel, recent: Memo[Any]) -> None:
+        self.plan = plan
+        self.volume = volume
+        self.model = model
+        self.recent = recent
+        self.grid = plan.grid
+        self.shape = (self.grid.y.tile, self.grid.x.tile)
+        self._scaled = with_steady_ranges(plan, volume)
+
+    def read(self, tile: Tile) -> TileSlices:
+        """Read and measure all that a tile needs, and send it to the device."""
+        origin = (self.grid.y.starts[tile.row], self.grid.x.starts[tile.column])
+        sides = tuple(slice(start, start + length) for start, length in zip(origin, self.shape, strict=True))
+        numbers = self._seen_slices(tile)
+        to_denoise = [z for z in numbers if self.plan.images or self.plan.denoised_share(z)]
+        needed = set(numbers).union(*map(self.with_neighbours, to_denoise))
+
+        images = {}
+        along_columns = {}
+        for z in sorted(needed):
+            read = partial(self._read_slice, z, origin)
+            images[z], along_columns[z] = self.recent.get(("image", z, origin), read)
+        brightness = self._brightness_to_match(numbers, origin)
+        bounds = self._noise_bounds(to_denoise, sides)
+        return TileSlices(self, tile, sides, numbers, images, along_columns, brightness, bounds)
+
+    def with_neighbours(self, z: int) -> list[int]:
+        """Return a slice, followed by those that it is denoised with."""
+        return stack_slices(self.volume, z) if self.plan.denoising.neighbours else [z]
+
+    def upload(self, array: NDArray[Any]) -> Tensor:
+        """Return an array on the device of the slices."""
+        return upload(array, self.model.working_device)
+
+    @cached_property
+    def denoiser(self) -> RestorationModel:
+        """The model that denoises the slices: the plan's denoiser, or else its model."""
+        return load_denoiser(self.plan, self.model) if self.plan.denoiser else self.model
+
+    @cached_property
+    def denoiser_description(self) -> Description:
+        """The description of the `denoiser`, without loading it."""
+        if self.plan.denoiser:
+            return read_description(model_folder(self.plan.denoiser))
+        return self.model.description
+
+    def _seen_slices(self, tile: Tile) -> Sequence[int]:
+        if isinstance(self.grid.z, SliceGrid):
+            return self.grid.z.around(tile.gap)
+        if self.plan.context:
+            return context_slices(tile.gap, self.plan.slices, self.volume.facts.missing)
+        return [tile.gap]
+
+    def _read_slice(self, z: int, origin: Origin) -> tuple[Tensor, bool]:
+        """Return a slice, and whether it was scanned along its columns."""
+        (pixels,) = read_image(self._scaled, z, origin, self.shape, self.plan.scale)
+        image = self.upload(pixels)
+        if self.plan.corrects(z):
+            image = self._without_flicker(image, z, origin)
+        return image, is_scanned_along_columns(pixels)
+
+    def _without_flicker(self, image: Tensor, z: int, origin: Origin) -> Tensor:
+        means = []
+        for n in reference_slices(z, self.plan.slices):
+            measure = partial(cell_means, self._scaled, n, origin, self.shape)
+            means.append(self.recent.get(("cells", n, origin), measure))
+        excess = flicker(self.volume, means)
+        if not excess.any():
+            return image
+        return image - upsample(excess, CELL, among_cells(origin, self.shape), image.device)
+
+    def _brightness_to_match(self, numbers: Sequence[int], origin: Origin) -> list[Brightness]:
+        """Return the brightness of the slices around a gap, or nothing if they are not to be equalised."""
+        if self.plan.images or any(map(self.plan.corrects, numbers)):
+            return []
+        fields = []
+        for z in numbers:
+            measure = partial(
+                local_brightness, self._scaled, z, origin, self.shape, self.model.working_device
+            )
+            fields.append(self.recent.get(("brightness", z, origin), measure))
+        if self.model.description.corrects_slices and shows_surface(fields):
+            return []
+        return fields
+
+    def _noise_bounds(self, numbers: Sequence[int], sides: Box) -> dict[int, NoiseBound | None]:
+        if not self.denoiser_description.keeps_texture:
+            return {}
+        bounds: NoiseBounds = self.recent.get("noise bounds", NoiseBounds)
+        return {z: bounds.around(self._scaled, z, sides) for z in numbers}
+
+
+@dataclass(frozen=True)
+class TileSlices:
+    """The input of one tile, which covers the rows and columns `sides`.
+
+    * numbers: the slices that the model sees.
+    * images: these slices, and those that they are denoised with.
+    * along_columns: whether each image was scanned along its columns.
+    * brightness: that of the slices that the model sees, if they are to be equalised.
+    * bounds: the bounds of the noise of those slices whose dense texture is kept.
+    """
+
+    source: SliceSource
+    tile: Tile
+    sides: Box
+    numbers: Sequence[int]
+    images: dict[int, Tensor]
+    along_columns: dict[int, bool]
+    brightness: list[Brightness]
+    bounds: dict[int, NoiseBound | None]
+
+    @property
+    def origin(self) -> Origin:
+        """The first row and column."""
+        return self.sides[0].start, self.sides[1].start
+
+    def is_transposed(self, z: int, model: RestorationModel) -> bool:
+        """Return whether a model is shown a slice transposed."""
+        return self.along_columns[z] and model.description.prefers_scans_along_rows
+
+    def denoised(self, z: int) -> Estimate:
+        """Return a slice as the network for gaps sees it, denoised as far as the plan says."""
+        source = self.source
+        share = source.plan.denoised_share(z)
+        if not share:
+            return Estimate.certain(self.images[z][None])
+
+        def denoise() -> Estimate:
+            view, stack = self._denoiser_input(z)
+            uncertainty = source.plan.sampler.uncertainty
+            image, error = denoise_in_part(source.denoiser, stack, self.bounds.get(z), share, uncertainty)
+            return Estimate(view.of_image(image)[None], view.of_map(error)[None])
+
+        estimate: Estimate = source.recent.get(("denoised", z, self.origin, share), denoise)
+        return estimate
+
+    def restored(self, z: int) -> Estimate:
+        """Return a slice as the denoiser restores it with the plan's sampler."""
+        denoiser = self.source.denoiser
+        sampler = self.source.plan.sampler
+        view, stack = self._denoiser_input(z)
+        white = tile_noise(sampler.seed, [(z, *self.origin)], (1, *self.source.shape), denoiser.device)
+        bound = self.bounds.get(z)
+        image, error = restore_with_neighbours(denoiser, stack, bound, sampler, view.of_noise(white))
+        return Estimate(view.of_image(image)[None], view.of_map(error)[None])
+
+    def filling_error(self, z: int) -> Tensor:
+        """Return the error of what was filled in of a slice; 0 unless the tile has both its neighbours."""
+        nearby = self.source.with_neighbours(z) if self.source.plan.images else self.numbers
+        earlier = [n for n in nearby if n < z]
+        later = [n for n in nearby if n > z]
+        if not (earlier and later):
+            return torch.zeros_like(self.images[z])
+        return filling_error(self.images[max(earlier)], self.images[z], self.images[min(later)])
+
+    def _denoiser_input(self, z: int) -> tuple[View, Tensor]:
+        """Return the denoiser's view of a slice, and the slice with its neighbours in that view."""
+        view = View(transposed=self.is_transposed(z, self.source.denoiser))
+        stack = torch.stack([self.images[n] for n in self.source.with_neighbours(z)])
+        return view, view.of_image(stack)
