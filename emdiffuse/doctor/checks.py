@@ -22,8 +22,10 @@ from pathlib import Path
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import EXTRAS, install_advice, require_torchvision
-from emdiffuse.runtime.slurm.requests import Request, completed, either, find_obstacle
+from emdiffuse.runtime.slurm.choice import completed
+from emdiffuse.runtime.slurm.requests import Request, either, find_obstacle
 from emdiffuse.runtime.slurm.site import GPU, Access, Site, ask_site
+from emdiffuse.runtime.slurm.trials import Trials
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
@@ -255,15 +257,18 @@ def _slurm() -> Iterator[Check]:
 
 def _chosen_partitions(site: Site) -> Check:
     """Say where jobs go if the profile names no partition."""
-    plain = completed(site, Request())
+    trials = Trials()
+    plain = completed(site, Request(), trials)
     if obstacle := find_obstacle(site, plain):
         advice = (
             f"set the {obstacle.key} to {obstacle.values}" if obstacle.values else "ask your administrator"
         )
         return Check("SLURM", obstacle.reason, advice)
-    finding = f"by default, jobs run in {plain.partition or 'a partition that the site chooses'}"
-    if with_gpu := completed(site, Request(gpus=1)).partition:
-        finding += f", and those with a GPU in {with_gpu}"
+    routed = "a partition that the site chooses"
+    finding = f"by default, jobs run in {plain.named_partition or routed}"
+    with_gpu = completed(site, Request(gpus=1), trials)
+    if with_gpu.partition:
+        finding += f", and those with a GPU in {with_gpu.named_partition or routed}"
     return Check("SLURM", finding)
 
 

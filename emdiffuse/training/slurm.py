@@ -16,7 +16,7 @@ from typing import Any
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import JobState, query_job, remedy_for
+from emdiffuse.runtime.slurm.jobs import JobState, query_job
 
 FAILED = {
     "BOOT_FAIL": "its node did not start",
@@ -170,7 +170,7 @@ def nodes_down(nodes: str) -> list[str]:
 
 
 def failure(state: JobState | None) -> str | None:
-    """Return why a job without a result has ended or can never start, or else None."""
+    """Return why a job without a result has ended, or else None."""
     if state is None:
         return "SLURM no longer lists it, and it left no result"
     if state.state in FAILED:
@@ -181,8 +181,6 @@ def failure(state: JobState | None) -> str | None:
         if state.state == "FAILED" and number:
             return f"it was killed by signal {number}" + (", perhaps out of memory" if number == 9 else "")
         return FAILED[state.state].format(code=code)
-    if state.state == "PENDING" and (remedy := remedy_for(state.reason, state.partition)):
-        return f"it can never start ({state.reason}); {remedy} for the rule `train`, and start again"
     return None
 
 

@@ -28,7 +28,15 @@ from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.interruption import Interrupted, Stop, caught
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, JobState, query_job
+from emdiffuse.runtime.slurm.jobs import (
+    FULL_QUEUE,
+    STUCK_MINUTES,
+    JobState,
+    Suspicion,
+    patience_for,
+    query_job,
+    remedy_for,
+)
 from emdiffuse.training import slurm
 from emdiffuse.training.checkpoints import training_lock
 from emdiffuse.training.launch import TrainingJob
@@ -81,6 +89,13 @@ class Resources(Section):
     minutes: int = Field(60, ge=1, description="Time limit, at which the job requeues itself.")
     requeue: bool = added_field(True, description="Whether SLURM may requeue the job.")
     requeues: int = Field(20, ge=0, description="Maximum number of requeues.")
+    stuck_minutes: int = added_field(
+        STUCK_MINUTES, ge=0, description="Time after which a job that cannot start is cancelled; 0 is never."
+    )
+
+    def request(self) -> dict[str, Any]:
+        """Return the values that a job cannot change once it is submitted."""
+        return self.model_dump(mode="json", exclude={"stuck_minutes"})
 
 
 def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
@@ -102,7 +117,7 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
             job, fresh = _wait_for_room(work, resources, stop)
             log = Log(JobPaths(work.run / "slurm", job, 0).stdout, fresh)
             try:
-                _follow(job, work, log, stop)
+                _follow(job, work, log, stop, resources.stuck_minutes)
                 attempts -= 1
             except Preempted as preempted:
                 logger.warning("%s; submitting it again, to resume", preempted)
@@ -144,7 +159,7 @@ def _attach_or_submit(work: TrainingJob, resources: Resources) -> tuple[str, boo
             slurm.cancel(record["job"])
         job = _submit(work, resources)
         record = {"job": job, "name": work.job_name, "identity": work.identity}
-        write_json(record_file, record | {"request": resources.model_dump(mode="json")})
+        write_json(record_file, record | {"request": resources.request()})
         logger.info("submitted job %s (%s); its files are in %s", job, work.job_name, work.run / "slurm")
         return job, True
 
@@ -156,7 +171,7 @@ def _may_follow(record: dict[str, Any], state: JobState, work: TrainingJob, reso
         logger.info("job %s is training with other settings or data; cancelling it", job)
         return False
     if "request" in record:
-        is_changed = record["request"] != resources.model_dump(mode="json")
+        is_changed = record["request"] != resources.request()
     else:  # earlier versions did not record it
         is_moved = resources.partition not in (None, state.partition)
         is_changed = is_moved or state.time_limit != 60 * resources.minutes
@@ -229,10 +244,12 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
 class _Watch:
     """What is known of a job between two queries; `poll` raises an error once it has no future."""
 
-    def __init__(self, job: str, label: str, log: Log) -> None:
+    def __init__(self, job: str, label: str, log: Log, stuck_minutes: int = STUCK_MINUTES) -> None:
         self.job = job
         self.label = label
         self.log = log
+        self.stuck_minutes = stuck_minutes
+        self._suspicion: Suspicion | None = None
         self._last: JobState | None = None
         self._running: JobState | None = None  # the last state in which it had nodes
         self._failed_at = 0.0
@@ -248,6 +265,7 @@ class _Watch:
         if state is not None:
             self._last = state
             self._follow_nodes(state)
+            self._end_if_stuck(state, now)
 
         reason = slurm.failure(state)
         if not reason:
@@ -264,6 +282,22 @@ class _Watch:
             slurm.cancel(self.job)
             where = f"; its log is {self.log.path}" if self.log.path.exists() else ""
             raise LaunchError(f"{self.label}: {reason}{where}")
+
+    def _end_if_stuck(self, state: JobState, now: float) -> None:
+        """Warn at once about a reason that waiting seldom ends, and cancel the job if it has lasted."""
+        remedy = remedy_for(state.reason, state.partition)
+        if state.state != "PENDING" or remedy is None:
+            self._suspicion = None
+            return
+        remedy += " for the rule `train`, and start again"
+        if self._suspicion is None or self._suspicion.reason != state.reason:
+            self._suspicion = Suspicion(state.reason, now, patience_for(state.reason, self.stuck_minutes))
+            logger.warning(
+                "%s may not start (%s); %s", self.label, state.reason, self._suspicion.advice(remedy)
+            )
+        if self._suspicion.is_confirmed(now):
+            slurm.cancel(self.job)
+            raise LaunchError(f"{self.label}: it can never start ({state.reason}); {remedy}")
 
     def _follow_nodes(self, state: JobState) -> None:
         """Remember where the job runs, and end it if it was requeued because one of those nodes was lost."""
@@ -284,13 +318,13 @@ def _was_preempted(state: JobState | None) -> bool:
     return state.state == "PREEMPTED"
 
 
-def _follow(job: str, work: TrainingJob, log: Log, stop: Stop) -> None:
+def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: int) -> None:
     """Wait for the end of a job."""
     from submitit.core.utils import JobPaths, pickle_load
 
     label = f"job {job} ({work.job_name})"
     result = JobPaths(work.run / "slurm", job, 0).result_pickle
-    watch = _Watch(job, label, log)
+    watch = _Watch(job, label, log, stuck_minutes)
     begin = time.monotonic()
     last_poll = -POLL_SECONDS
     while not result.exists():

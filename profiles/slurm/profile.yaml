@@ -1,6 +1,6 @@
 # A SLURM cluster: `snakemake --profile profiles/slurm`.
 # The lines marked EDIT depend on your site. A partition, account or QOS that is not set is chosen from those that you
-# may use, which `emdiffuse doctor` lists.
+# may use, which `emdiffuse doctor` lists. The partition "" leaves the choice to a script of the site.
 executor: slurm
 jobs: 100
 
@@ -34,6 +34,7 @@ default-resources:
   mem_mb: 2000
   runtime: 60  # minutes
   # time_limit: 240  # EDIT: the most minutes that a job may request, to stay below your site's limit
+  # stuck_minutes: 5  # a job whose reason for waiting suggests that it cannot start is cancelled after this time; 0 is never
 
 set-threads:
   train: 2  # EDIT: cores per GPU

@@ -10,7 +10,9 @@
 #   owner    only for another account
 #   few      a user may have one job in the queue
 #   brief    a job may use one minute of one core; longer ones are accepted, and never start
-# A second cluster with one node has no accounting; SLURM_CONF=$STATE/plain/slurm.conf selects it.
+# Two more clusters have one node each and no accounting; SLURM_CONF=$STATE/NAME/slurm.conf selects them:
+#   plain    has one partition
+#   routed   its script job_submit.lua sends jobs to cpu or gpu, and refuses those that name a partition
 #
 #   cluster.sh start [--nodes N] [--cpus C]   start it, or whatever of it is down; returns when every node is up
 #   cluster.sh stop                           end its jobs and daemons and remove all it wrote
@@ -25,7 +27,7 @@ set -euo pipefail
 
 readonly STATE=/tmp/emdiffuse-slurm
 readonly CONF=/etc/slurm/slurm.conf GRES=/etc/slurm/gres.conf DBD=/etc/slurm/slurmdbd.conf
-readonly PLAIN=$STATE/plain/slurm.conf
+readonly SMALL=(plain routed)
 readonly MARK="# Written by emdiffuse's tests/cluster/cluster.sh, which also removes it."
 readonly START_SECONDS=60
 
@@ -164,13 +166,29 @@ StorageType=accounting_storage/mysql
 StorageHost=localhost
 StorageUser=root
 END
-  mkdir -p "$STATE/plain/controller"
+  write_small_cluster plain 16818 <<END
+NodeName=plain1 NodeHostname=localhost NodeAddr=127.0.0.1 Port=16820 CPUs=$cpus RealMemory=10000
+PartitionName=batch Nodes=ALL Default=YES MaxTime=30 State=UP
+END
+  write_small_cluster routed 16815 <<END
+JobSubmitPlugins=lua
+GresTypes=gpu
+NodeName=routed1 NodeHostname=localhost NodeAddr=127.0.0.1 Port=16816 CPUs=$cpus RealMemory=10000 Gres=gpu:1
+PartitionName=cpu Nodes=ALL Default=YES MaxTime=60 State=UP
+PartitionName=gpu Nodes=ALL MaxTime=15 State=UP
+END
+  echo "Name=gpu File=/dev/null" >"$STATE/routed/gres.conf"
+  cp "$(dirname "$0")/job_submit.lua" "$STATE/routed"
+}
+
+# Configures a cluster without accounting, with the name $1, the port $2, and the further lines on standard input.
+write_small_cluster() {
+  mkdir -p "$STATE/$1/controller"
   {
-    sed -E '/^(Accounting|PrivateData|Gres|NodeName|Partition|Preempt)/d
-      s/^ClusterName=.*/ClusterName=plain/; s/16817/16818/; s#/controller#/plain/controller#; s#/slurmctld#/plain#' "$CONF"
-    echo "NodeName=p1 NodeHostname=localhost NodeAddr=127.0.0.1 Port=16820 CPUs=$cpus RealMemory=10000"
-    echo "PartitionName=batch Nodes=ALL Default=YES MaxTime=30 State=UP"
-  } >"$PLAIN"
+    sed -E "/^(Accounting|PrivateData|Gres|NodeName|Partition|Preempt)/d
+      s/^ClusterName=.*/ClusterName=$1/; s/16817/$2/; s#/controller#/$1/controller#; s#/slurmctld#/$1#" "$CONF"
+    cat
+  } >"$STATE/$1/slurm.conf"
 }
 
 # Starts a daemon, which goes into the background by itself, without the lock's descriptor. Its log is $STATE/$1.log.
@@ -217,12 +235,16 @@ add_accounts() {
   "${add[@]}" qos brief MaxTRESMinsPerJob=cpu=1
 }
 
-plain_is_up() { [[ -n $(SLURM_CONF=$PLAIN sinfo --noheader --responding --states=idle,mixed,allocated --Node) ]]; }
+# Runs a command for the small cluster $1.
+at() { SLURM_CONF=$STATE/$1/slurm.conf "${@:2}"; }
 
-start_plain_cluster() {
-  mkdir -p "$STATE/p1"
-  if [[ -z $(daemons slurmctld plain) ]]; then launch plain slurmctld -c -f "$PLAIN"; fi
-  if [[ -z $(daemons slurmd p1) ]]; then launch p1 slurmd -N p1 -f "$PLAIN"; fi
+is_up() { [[ -n $(at "$1" sinfo --noheader --responding --states=idle,mixed,allocated --Node) ]]; }
+
+start_small_cluster() {
+  local node=${1}1
+  mkdir -p "$STATE/$node"
+  if [[ -z $(daemons slurmctld "$1") ]]; then at "$1" launch "$1" slurmctld -c; fi
+  if [[ -z $(daemons slurmd "$node") ]]; then at "$1" launch "$node" slurmd -N "$node"; fi
 }
 
 start_node() {
@@ -275,14 +297,14 @@ start() {
     launch munged munged --socket="$STATE/munge.socket" --key-file="$STATE/munge.key" \
       --pid-file="$STATE/munged.pid" --log-file="$STATE/munged.log" --seed-file="$STATE/munged.seed" --num-threads=2
   fi
-  start_plain_cluster
+  for name in "${SMALL[@]}"; do start_small_cluster "$name"; done
   start_database
   add_accounts
   if [[ -z $(daemons slurmctld slurmctld) ]]; then launch slurmctld slurmctld -c; fi
   for name in $(nodes); do start_node "$name"; done
   # shellcheck disable=SC2046 # names, to be split
   wait_for_nodes $(nodes)
-  await plain plain_is_up
+  for name in "${SMALL[@]}"; do await "$name" is_up "$name"; done
   echo "SLURM cluster up in $((SECONDS - before)) s: $(status)"
 }
 
@@ -290,11 +312,13 @@ start() {
 
 # Without a word where there is nothing to stop.
 stop() {
-  local steps state file
+  local steps state file name
   if [[ -n $(daemons slurmctld) ]]; then
     for state in PENDING SUSPENDED RUNNING; do
       timeout 10 scancel --state="$state" 2>/dev/null || true
-      [[ ! -f $PLAIN ]] || SLURM_CONF=$PLAIN timeout 10 scancel --state="$state" 2>/dev/null || true
+      for name in "${SMALL[@]}"; do
+        [[ ! -d $STATE/$name ]] || at "$name" timeout 10 scancel --state="$state" 2>/dev/null || true
+      done
     done
     for _ in {1..70}; do # KillWait, and a little
       [[ -n $(daemons slurmstepd) ]] || break

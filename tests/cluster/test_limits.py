@@ -66,19 +66,29 @@ def test_limits_of_the_real_cluster_are_read(cluster):
 @pytest.mark.parametrize(
     ("options", "advice"),
     [
-        ("--default-resources slurm_partition=owner", "not open to you: set `slurm_partition` to cpu, "),
         ("--default-resources slurm_account=owner", "set `slurm_account` to lab7"),
         ("--default-resources qos=long", "set `qos` to normal"),
         ("--default-resources constraint=amd", "remove `constraint`"),
         ("--default-resources clusters=annex", "set `clusters` to emdiffuse"),
         ("--slurm-reservation course", "remove `slurm-reservation`"),
         ("--set-threads acquire=3", "set `acquire` to at most 2"),
+    ],
+)
+def test_dry_run_explains_what_slurm_refuses(start, log, options, advice):
+    assert start("--dry-run", *options.split()).wait(180) != 0
+    assert advice in log().splitlines()[-1]
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ("--default-resources slurm_partition=owner", "not open to you: set `slurm_partition` to cpu, "),
         ("--set-resources acquire:slurm_partition=gpu acquire:runtime=300", "set `runtime` to at most 240"),
     ],
 )
-def test_dry_run_refuses_what_cannot_work(start, log, options, advice):
-    assert start("--dry-run", *options.split()).wait(180) != 0
-    assert advice in log().splitlines()[-1]
+def test_dry_run_only_warns_about_what_slurm_accepts(start, log, options, advice):
+    assert start("--dry-run", *options.split()).wait(180) == 0
+    assert advice in log()
 
 
 def test_full_queue_means_waiting(start, log, tmp_path):
@@ -92,8 +102,9 @@ def test_full_queue_means_waiting(start, log, tmp_path):
 
 
 def test_job_that_can_never_start_ends_the_run_with_advice(start, log):
-    workflow = start("--default-resources", "slurm_partition=brief")
+    workflow = start("--default-resources", "slurm_partition=brief", "stuck_minutes=1")
     assert workflow.wait(400) != 0
+    assert "if this lasts for 1 minute" in log()
     assert "can never start in the partition brief (QOSMaxCpuMinutesPerJobLimit)" in log().splitlines()[-1]
     assert "`time_limit`" in log().splitlines()[-1]
     assert not run("squeue", "--noheader", "--partition=brief")

@@ -20,6 +20,7 @@ from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.running.progress import stages_of
 
 SBATCH = """
+if [ "$1" = --test-only ]; then ! cat refusal 2>/dev/null; exit; fi
 for word; do case $word in --wrap=*) job=${word#--wrap=};; esac; done
 echo "$@" >> submissions
 id=$(wc -l < submissions)
@@ -230,6 +231,7 @@ def test_profile_that_cannot_work_is_refused_with_its_lines(sheet):
     text = path.read_text(encoding="utf-8").replace("# slurm_partition:", "slurm_partition:")
     path.write_text(text, encoding="utf-8")
     lines = [number for number, line in enumerate(text.splitlines(), 1) if "slurm_partition:" in line]
+    Path("refusal").write_text("allocation failure: Invalid partition name specified", encoding="utf-8")
     error = snakemake().splitlines()[-1]
     assert f"no partition cpu: set `slurm_partition` to main or accel ({path}, line {lines[0]})" in error
     assert (

@@ -10,9 +10,9 @@ import yaml
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.slurm.choice import completed
 from emdiffuse.runtime.slurm.requests import (
     Request,
-    completed,
     either,
     find_obstacle,
     granted,
@@ -20,6 +20,7 @@ from emdiffuse.runtime.slurm.requests import (
     with_login_defaults,
 )
 from emdiffuse.runtime.slurm.site import Site, ask_site
+from emdiffuse.runtime.slurm.trials import Trials
 
 
 @dataclass(frozen=True)
@@ -27,6 +28,7 @@ class Cluster:
     """SLURM partitions, the user's time limits in them and the account, None where unknown.
 
     `gpu` is whether the cluster has GPUs, and `cores_per_gpu` how many cores its nodes have for each.
+    A partition is "" if the site chooses it.
     """
 
     partition: str | None = None
@@ -43,32 +45,34 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
     site = ask_site()
     if not site.partitions:
         return given
+    trials = Trials()
     common = with_login_defaults(Request(account=given.account or ""))
     plain = replace(common, partition=given.partition or "")
     with_gpu = replace(common, partition=given.gpu_partition or "", gpus=1)
     if given.partition or given.account:
-        _require_usable(site, plain, "--partition")
+        _check_option(site, trials, plain, "--partition")
     if given.gpu_partition:
-        _require_usable(site, with_gpu, "--gpu-partition")
+        _check_option(site, trials, with_gpu, "--gpu-partition")
     if given.partition:  # who gives the options wants no questions
         ask = None
-    plain = _choose(site, plain, "--partition", ask)
-    with_gpu = _choose(site, with_gpu, "--gpu-partition", ask)
+    plain = _choose(site, trials, plain, "--partition", ask)
+    with_gpu = _choose(site, trials, with_gpu, "--gpu-partition", ask)
     if not plain.partition:  # the workflow says why, if the project is ever run on this cluster
         return given
     account = given.account
     if plain.account != common.account:
         account = plain.account
-    cluster = Cluster(plain.partition, account=account, gpu=False, minutes=_time_limit(site, plain))
+    cluster = Cluster(plain.named_partition, account=account, gpu=False, minutes=_time_limit(site, plain))
     if not with_gpu.partition:
         if any(partition.gpu_models for partition in site.partitions.values()):
             logger.warning("on SLURM, no partition with GPUs is open to this account; see `emdiffuse doctor`")
         return cluster
-    first = site.partitions[with_gpu.partition.split(",")[0]]
-    cores = [first.cores_per_gpu, *(access.most("cpu") for access in granted(site, with_gpu))]
+    cores = [access.most("cpu") for access in granted(site, with_gpu)]
+    if first := site.partitions.get(with_gpu.partition.split(",")[0]):
+        cores.append(first.cores_per_gpu)
     return replace(
         cluster,
-        gpu_partition=with_gpu.partition,
+        gpu_partition=with_gpu.named_partition,
         gpu=True,
         gpu_minutes=_time_limit(site, with_gpu),
         cores_per_gpu=min(filter(None, cores), default=None),
@@ -80,10 +84,20 @@ def names_a_partition(profile: Path) -> bool:
     return "slurm_partition" in yaml.safe_load(profile.read_bytes())["default-resources"]
 
 
-def _require_usable(site: Site, request: Request, option: str) -> None:
-    """Refuse options with which no job could start. The QOS is left to the profile."""
-    obstacle = find_obstacle(site, completed(site, request))
-    if obstacle is None or obstacle.key == "qos":
+def _check_option(site: Site, trials: Trials, request: Request, option: str) -> None:
+    """Stop if SLURM refuses jobs because of an option, and warn if we doubt that they would start."""
+    request = completed(site, request, trials)
+    verdict = trials.verdict(request)
+    obstacle = find_obstacle(site, request)
+    if obstacle is None or obstacle.key not in ("partition", "account", "gpus"):
+        if verdict.outcome != "refused":
+            return
+        refusal = f"SLURM refuses a trial job ({verdict.words})"
+        if obstacle is None and completed(site, replace(request, partition=""), trials).is_routed:
+            raise ConfigError(
+                f"{option}: {refusal}; leave this option out, as the site chooses the partition"
+            )
+        logger.warning("%s; add what it needs to profiles/slurm/profile.yaml", refusal)
         return
     if obstacle.key == "account":
         option = "--account"
@@ -94,19 +108,24 @@ def _require_usable(site: Site, request: Request, option: str) -> None:
     else:
         advice = f"use {obstacle.values}"
     message = f"{option}: {obstacle.reason}; {advice}"
-    if site.rewrites_jobs and request.partition in site.partitions:
-        logger.warning("%s", message)
-    else:
+    if verdict.refuses(obstacle):
         raise ConfigError(message)
+    logger.warning("%s", message)
 
 
-def _choose(site: Site, request: Request, option: str, ask: Callable[[str, str], str] | None) -> Request:
+def _choose(
+    site: Site, trials: Trials, request: Request, option: str, ask: Callable[[str, str], str] | None
+) -> Request:
     """Complete a request, and say or ask which partition it gets."""
-    choice = completed(site, request)
+    choice = completed(site, request, trials)
     if request.partition or not choice.partition:
         return choice
     kind = "with a GPU" if request.gpus else "without a GPU"
-    names = suitable_partitions(site, replace(choice, qos=request.qos))
+    if choice.is_routed:
+        logger.info("on SLURM, jobs %s name no partition, so that the site chooses it", kind)
+        return choice
+    suitable = suitable_partitions(site, replace(choice, qos=request.qos))
+    names = list(dict.fromkeys([choice.partition, *suitable]))
     if ask is None or len(names) == 1:
         others = f"; {option} can also be {either(names[1:])}" if names[1:] else ""
         logger.info("on SLURM, jobs %s run in the partition %s%s", kind, choice.partition, others)
@@ -114,7 +133,7 @@ def _choose(site: Site, request: Request, option: str, ask: Callable[[str, str],
     question = f"Partition for jobs {kind} ({', '.join(names)})?"
     while (answer := ask(question, choice.partition).strip()) not in names:
         logger.warning("please answer %s", either(names))
-    return completed(site, replace(request, partition=answer))
+    return completed(site, replace(request, partition=answer), trials)
 
 
 def _time_limit(site: Site, request: Request) -> int | None:

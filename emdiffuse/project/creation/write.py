@@ -136,7 +136,7 @@ def _resource_value(text: str) -> str:
         evaluates = not text.isdecimal() and (not names or names[0] in (*dir(builtins), *SNAKEMAKE_NAMES))
     if evaluates:
         return _yaml_string(repr(text))
-    return _yaml_line(text) if text[0].isalpha() and text.isprintable() else _yaml_string(text)
+    return _yaml_line(text) if text[:1].isalpha() and text.isprintable() else _yaml_string(text)
 
 
 def sheet_text(restored: tuple[RawData, ...]) -> str:

@@ -7,23 +7,26 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
+from emdiffuse.project.running.invocation import minutes_of
 from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.sbatch import as_request, imposed_partition, is_training
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.slurm.choice import completed
+from emdiffuse.runtime.slurm.jobs import STUCK_MINUTES
 from emdiffuse.runtime.slurm.requests import (
     Key,
     Obstacle,
     Request,
-    completed,
     either,
     find_obstacle,
     granted,
     suitable_partitions,
-    with_login_defaults,
 )
-from emdiffuse.runtime.slurm.site import Access, Site, ask_clusters, ask_reservations, ask_site
+from emdiffuse.runtime.slurm.site import Access, Site, ask_clusters, ask_site
+from emdiffuse.runtime.slurm.trials import Trials, Verdict
 from emdiffuse.training import slurm
 
 GPU_RULES = ("train", "restore")
@@ -33,6 +36,7 @@ RESOURCES: dict[Key, str] = {
     "partition": "slurm_partition",
     "account": "slurm_account",
     "qos": "qos",
+    "reservation": "slurm-reservation",
     "constraint": "constraint",
     "gpu_model": "gpu_model",
     "gpus": "gpu",
@@ -41,6 +45,8 @@ RESOURCES: dict[Key, str] = {
     "minutes": "runtime",
 }
 """The names that the parts of a request have in a profile."""
+UNDETERMINED = "<TBD>"
+"""Snakemake's value for a resource that depends on a file that does not exist yet."""
 
 
 class Destinations:
@@ -52,6 +58,7 @@ class Destinations:
     def __init__(self, run: Run) -> None:
         self.run = run
         self.invocation = run.invocation
+        self._trials = Trials()
         self._sites: dict[str, Site] = {}
         self._requests: dict[str, Request] = {}
         self._accesses: dict[str, list[Access]] = {}
@@ -80,6 +87,7 @@ class Destinations:
         """Return the resources that we add for a rule."""
         stated = self._stated(rule)
         request = self._request(rule)
+        request = replace(request, partition=request.named_partition)
         keys = [key for key in OPEN_KEYS if getattr(request, key) != getattr(stated, key)]
         if self.invocation.slurm_settings.get("no_account"):
             keys = [key for key in keys if key != "account"]
@@ -105,40 +113,53 @@ class Destinations:
     def clusters(self) -> set[str]:
         """Return the clusters to which Snakemake submits jobs; that of this machine is ""."""
         given = [self.given(rule) for rule in self.run.rules]
-        return {slurm.cluster_of(one) for one in given if one.get("launcher") != "submitit"}
+        return {slurm.cluster_of(one) for one in given if not is_training(one)}
+
+    def site_routes_jobs(self) -> bool:
+        """Return whether the jobs of any rule leave their partition to the site."""
+        return any(self._request(rule).is_routed for rule in self.run.rules)
+
+    def stuck_minutes(self, rule: str = "") -> int:
+        """Return the time after which a job that cannot start is cancelled, for a rule or by default."""
+        given = self.given(rule) if rule else self.invocation.default_resources
+        return minutes_of((self.invocation.limits | given).get("stuck_minutes", str(STUCK_MINUTES)))
 
     def check(self, planned: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
-        """Refuse what could never start, given the resources of a job of each rule, or warn if in doubt."""
+        """Try the resources of a job of each rule. Stop if SLURM refuses any, and yield our own doubts."""
         self._require_followed_clusters()
-        refusals: dict[tuple[str, object], str] = {}
+        refusals: dict[object, str] = {}
+        doubts: dict[object, str] = {}
         for rule, resources in planned.items():
-            site = self._site(slurm.cluster_of(resources))
-            if not site.partitions:
-                self._require_known_cluster(resources)
-            request = self._as_request(resources)
-            if self._plugin_chooses() and not request.partition:
+            request = as_request(resources, self.invocation.slurm_settings)
+            if not self._can_be_tried(request):
                 continue
-            obstacle = find_obstacle(site, request)
-            if obstacle is None:
-                continue
-            advice = self._advice(rule, resources, obstacle)
-            has_partition = request.partition in site.partitions
-            if site.rewrites_jobs and has_partition:
-                yield f"The rule {rule} may never start, as {obstacle.reason}: {advice}"
-            else:
-                mistake = obstacle.key, getattr(request, obstacle.key)
-                refusals.setdefault(mistake, f"the rule {rule} cannot run, as {obstacle.reason}: {advice}")
+            verdict = self._verdict(request, resources)
+            if not request.partition:
+                expected = verdict.partition or self._request(rule).partition
+                request = replace(request, partition=expected, is_routed=True)
+            obstacle = find_obstacle(self._site(request.cluster), request)
+            mistake = (obstacle.key, getattr(request, obstacle.key)) if obstacle else verdict.words
+            if verdict.refuses(obstacle):
+                if mistake not in refusals:
+                    explanation = self._explain_refusal(rule, resources, request, obstacle)
+                    refusals[mistake] = f"SLURM refuses the rule {rule} ({verdict.words}){explanation}"
+            elif obstacle:
+                advice = self._advice(rule, resources, obstacle)
+                doubts.setdefault(mistake, f"The rule {rule} may never start, as {obstacle.reason}: {advice}")
+            elif verdict.outcome == "no nodes":
+                doubts.setdefault(mistake, f"SLURM has no node for the rule {rule} now ({verdict.words}).")
+        yield from doubts.values()
         if refusals:
             raise ConfigError("; ".join(refusals.values()))
-        for cluster in set(map(slurm.cluster_of, planned.values())):
-            self._require_reservation(cluster)
 
     def remarks(self, rule: str) -> Iterator[str]:
         """Yield what the user should know about our choice for a rule, and about GPUs that stay unused."""
         site = self._site_of(rule)
         request = self._request(rule)
-        if partition := self.chosen(rule).get("slurm_partition"):
-            kind = "with a GPU" if request.gpus else "without a GPU"
+        kind = "with a GPU" if request.gpus else "without a GPU"
+        if request.is_routed:
+            yield f"Jobs {kind} name no partition, so that the site chooses it."
+        elif partition := self.chosen(rule).get("slurm_partition"):
             others = [name for name in suitable_partitions(site, request) if name != partition]
             alternatives = f"; `slurm_partition` can also be {either(others)}" if others else ""
             yield f"Jobs {kind} run in the partition {partition}{alternatives}."
@@ -158,25 +179,43 @@ class Destinations:
         if any(partition.gpu_models for partition in site.partitions.values()):
             yield f"The rule {rule} runs without a GPU, as no partition with GPUs is open to you."
 
-    def _require_known_cluster(self, resources: Mapping[str, Any]) -> None:
-        cluster = slurm.cluster_of(resources)
-        if not (cluster and self._site("").has_accounting):
-            return
-        known = ask_clusters()
-        if known and not {*known, "all"}.issuperset(cluster.split(",")):
-            key = next(key for key in slurm.CLUSTER_RESOURCES if resources.get(key))
-            advice = f"set `{key}` to {either(known)}{self._lines(key, cluster)}"
-            raise ConfigError(f"this site has no cluster {cluster}: {advice}")
+    def _can_be_tried(self, request: Request) -> bool:
+        """Return whether SLURM answers, and the request is the one that it will get."""
+        if UNDETERMINED in str(request) or (self._plugin_chooses() and not request.partition):
+            return False
+        return bool(self._site(request.cluster).partitions or self._site("").partitions)
 
-    def _require_reservation(self, cluster: str) -> None:
-        wanted = str(self.invocation.slurm_settings.get("reservation") or "")
-        if not (wanted and self._site(cluster).settings):
-            return
-        known = ask_reservations(cluster)
-        if known is not None and not set(known).issuperset(wanted.split(",")):
-            advice = f"set `slurm-reservation` to {either(known)}" if known else "remove `slurm-reservation`"
-            lines = self._lines("slurm-reservation", wanted)
-            raise ConfigError(f"this cluster has no reservation {wanted}: {advice}{lines}")
+    def _verdict(self, request: Request, resources: Mapping[str, Any]) -> Verdict:
+        """Try a request with the changes that it undergoes at its submission."""
+        if self.invocation.slurm_settings.get("no_account"):
+            request = replace(request, account="")
+        if not (request.partition or is_training(resources)):
+            request = replace(request, partition=self._imposed_partition, is_routed=False)
+        return self._trials.verdict(request)
+
+    @cached_property
+    def _imposed_partition(self) -> str:
+        return imposed_partition()
+
+    def _explain_refusal(
+        self, rule: str, resources: Mapping[str, Any], request: Request, obstacle: Obstacle | None
+    ) -> str:
+        """Return the end of the sentence about a refusal: its cause, if we see one, and the remedy."""
+        if obstacle:
+            return f", as {obstacle.reason}: {self._advice(rule, resources, obstacle)}"
+        if request.cluster and self._site("").has_accounting and not self._site(request.cluster).partitions:
+            key = next(key for key in slurm.CLUSTER_RESOURCES if resources.get(key))
+            if known := ask_clusters():
+                return f": set `{key}` to {either(known)}{self._lines(key, request.cluster)}"
+        if self._trials.verdict(replace(request, is_routed=True)).outcome != "accepted":
+            return f": change its resources (under `set-resources`, for `{self.run.name_of(rule)}`)"
+        if self._imposed_partition and request.is_routed:
+            return (
+                f", as Snakemake's plugin names the partition {self._imposed_partition}: ask your "
+                "administrator which `slurm_partition` you may name, or use profiles/local within one job"
+            )
+        lines = self._lines("slurm_partition", request.partition)
+        return f', but accepts it without a partition: set `slurm_partition` to ""{lines}'
 
     def _require_followed_clusters(self) -> None:
         """Refuse clusters whose jobs the plugin would not find."""
@@ -188,22 +227,21 @@ class Destinations:
                 + self._lines("slurm-status-command", "squeue")
             )
 
-    def _stated(self, rule: str) -> Request:
+    def _stated(self, rule: str, takes_gpu: bool = True) -> Request:
         """Return what the profile says about a rule, of which `GPU_RULES` take a GPU if there is one."""
         given = self.given(rule)
-        declared = {"gpu": int(rule in GPU_RULES and not slurm.names_gpus(given))}
-        return self._as_request(declared | given)
+        declared = {"gpu": int(takes_gpu and rule in GPU_RULES and not slurm.names_gpus(given))}
+        request = as_request(declared | given, self.invocation.slurm_settings)
+        return replace(request, minutes=0)  # the time will follow from the limits of our choice
 
     def _request(self, rule: str) -> Request:
         if rule not in self._requests:
             site = self._site_of(rule)
             request = self._stated(rule)
             if self.invocation.is_for_slurm and not self._plugin_chooses():
-                gpu_is_optional = "gpu" not in self.given(rule) and not slurm.names_gpus(self.given(rule))
-                choice = completed(site, request)
-                if gpu_is_optional and not choice.partition:
-                    choice = completed(site, replace(request, gpus=0))
-                request = choice
+                request = completed(site, request, self._trials)
+                if not request.partition:
+                    request = completed(site, self._stated(rule, takes_gpu=False), self._trials)
             self._requests[rule] = request
         return self._requests[rule]
 
@@ -214,39 +252,14 @@ class Destinations:
             self._accesses[rule] = [] if is_unknown else granted(self._site_of(rule), request)
         return self._accesses[rule]
 
-    def _as_request(self, resources: Mapping[str, Any]) -> Request:
-        """Translate the resources of a job. What is still an expression counts as left to SLURM."""
-
-        def number(name: str) -> int:
-            text = str(resources.get(name, ""))
-            return int(text) if text.isdecimal() else 0
-
-        settings = self.invocation.slurm_settings
-        gpus = slurm.gpu_count(resources)
-        cores_of_gpus = number("cpus_per_gpu") * gpus
-        cores = number("cpus_per_task") or cores_of_gpus or number("_cores")
-        if resources.get("launcher") == "submitit" and not number("cpus_per_gpu"):
-            cores *= max(gpus, 1)  # it has a task for each GPU
-        accounts = str(resources.get("slurm_account", "")).replace(",", " ").split()
-        request = Request(
-            partition=str(resources.get("slurm_partition", "")),
-            account=next(iter(accounts), ""),
-            qos=str(settings.get("qos") or resources.get("qos", "")),
-            constraint=str(resources.get("constraint", "")),
-            gpu_model=slurm.gpu_model(resources),
-            gpus=gpus,
-            nodes=number("nodes") or 1,
-            cores=cores,
-            megabytes=number("mem_mb_per_cpu") * cores or number("mem_mb"),
-            minutes=number("runtime"),
-        )
-        return with_login_defaults(request)
-
     def _advice(self, rule: str, resources: Mapping[str, Any], obstacle: Obstacle) -> str:
         """Return the setting to change, with the values that would work and its lines in the profile."""
         name = self.run.name_of(rule)
-        if not obstacle.values and obstacle.key in ("constraint", "gpu_model"):
-            return f"remove `{obstacle.key}`{self._lines(obstacle.key, resources.get(obstacle.key))}"
+        if obstacle.key == "reservation":
+            resources = {"slurm-reservation": self.invocation.slurm_settings.get("reservation")}
+        if not obstacle.values and obstacle.key in ("constraint", "gpu_model", "reservation"):
+            key = RESOURCES[obstacle.key]
+            return f"remove `{key}`{self._lines(key, resources.get(key))}"
         if not obstacle.values:
             return "ask your administrator"
         if obstacle.key == "cores":
@@ -262,6 +275,8 @@ class Destinations:
         place = self._lines(key, value) or f" (under `set-resources`, for `{name}`)"
         if key == "slurm_account" and value is None:
             place = " (under `default-resources`)"
+        if obstacle.key == "reservation":  # an option of the plugin, and no resource
+            place = self._lines(key, value)
         return f"set `{key}` to {obstacle.values}{place}"
 
     def _advice_on_cores(self, name: str, resources: Mapping[str, Any], values: str) -> str:

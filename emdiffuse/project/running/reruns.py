@@ -6,7 +6,8 @@ gone, and no public interface turns them off for single rules. So `DAG.reason` i
 Snakemake lacks what this needs, its own triggers decide, after a warning.
 
 Snakemake also reruns every job behind one that runs. An intermediate store that is made again only because it
-was deleted changes no result, so `DAG.update_needrun` is wrapped to hide the jobs behind it.
+was deleted changes no result, so `DAG.update_needrun` is wrapped to hide the jobs behind it. If
+that is impossible, those jobs run, also after a warning.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ Judge = Callable[[str, Mapping[str, str], list[Path]], str | None]
 """Given a rule, and the wildcards and outputs of its job, says why the job must run again, if it must."""
 TRIGGERS = ("params_changed", "input_changed", "code_changed", "software_stack_changed")
 NOTES = ("no_metadata", "outdated_metadata")
+GRAPH = ("jobs", "depending", "forcerules", "forcefiles", "job_dependencies")
+"""What the wrapper of `DAG.update_needrun` uses. Most of it exists only once the graph is built."""
 UNKNOWN = "emdiffuse does not know this version of Snakemake ({})"
 
 
@@ -105,7 +108,10 @@ class Reruns:
         """Let a deleted store that is made again trigger no job; `judged` gives the `Reason` of ours."""
         from snakemake.dag import DAG
 
-        original = DAG.update_needrun
+        original = getattr(DAG, "update_needrun", None)
+        if not inspect.iscoroutinefunction(original):
+            _warn_of_followers("DAG.update_needrun")
+            return
         # The first verdict stands: Snakemake asks again once it has chained unrelated jobs into groups.
         unchanged: dict[tuple[str, ...], bool] = {}
 
@@ -127,6 +133,10 @@ class Reruns:
             return unchanged[key]
 
         async def update_needrun(dag: Any, *arguments: Any, **options: Any) -> None:
+            if missing := [name for name in GRAPH if not hasattr(dag, name)]:
+                _warn_of_followers(f"DAG.{missing[0]}")
+                await original(dag, *arguments, **options)
+                return
             stores = [job for job in dag.jobs if self.original_name(job.name) in INTERMEDIATE]
             hidden = {job: dag.depending[job] for job in stores if is_unchanged(dag, job)}
             for job, followers in hidden.items():
@@ -169,6 +179,14 @@ class Reruns:
         self._is_known = False
         self.rules.update({name: UsedRule(name, "result") for name in RULES})
         self._originals = {name: name for name in RULES}
+
+
+@cache
+def _warn_of_followers(name: str) -> None:
+    cause = UNKNOWN.format(f"{name} has changed")
+    logger.warning(
+        f"{cause}, so Snakemake's own triggers decide what runs after a deleted store is made again"
+    )
 
 
 def _is_forced(dag: Any, job: Any) -> bool:

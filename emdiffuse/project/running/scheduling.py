@@ -116,6 +116,7 @@ class Scheduling:
     def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
         """Return what a submitted training requests, given the resources of its rule."""
         request = slurm.training_request(resources, self.invocation.slurm_settings, threads)
+        request["stuck_minutes"] = self.destinations.stuck_minutes("train")
         return request | {"minutes": min(request["minutes"], self.time_limit("train") or math.inf)}
 
     def minutes(self, rule: str, wildcards: Mapping[str, str], attempt: int, skipped: float = 0.0) -> int:
@@ -141,7 +142,7 @@ class Scheduling:
     def require_valid_resources(self) -> None:
         """Refuse values of our own resources that mean nothing; Snakemake checks only those that it knows."""
         for given in (self.invocation.limits, *map(self._resources, RULES)):
-            for name in given.keys() & {"time_limit", "group_minutes"}:
+            for name in given.keys() & {"time_limit", "group_minutes", "stuck_minutes"}:
                 try:
                     minutes_of(given[name])
                 except WorkflowError:
@@ -153,7 +154,7 @@ class Scheduling:
                     raise ConfigError(f"resource `{name}`: '{given[name]}' is not valid; give {description}")
 
     def check_requests(self, jobs: Mapping[int, Job]) -> Iterator[str]:
-        """Refuse requests that would fail or wait forever, and yield warnings about others."""
+        """Stop at requests that would fail, and yield warnings about those that may wait forever."""
         examples = {job.rule: number for number, job in jobs.items() if job.state != "done"}
         if self.invocation.is_for_slurm:
             submitted = [rule for rule in examples if not self._is_local(rule)]
@@ -180,6 +181,9 @@ class Scheduling:
             resources["_cores"] = int(threads)
         if resources.get("launcher") == "submitit":
             resources["runtime"] = self.training_request(resources, 1)["minutes"]
+        elif not isinstance(resources.get("runtime"), int) or not resources["runtime"]:
+            # It shares the time of its group, or its plan is still to be made.
+            resources["runtime"] = min(workload.requested_minutes(0), self.time_limit(rule) or math.inf)
         return resources
 
     def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:

@@ -29,8 +29,18 @@ from emdiffuse.project.running.destinations import Destinations
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
 from emdiffuse.project.running.jobs import NEVER_STARTS, NOT_REQUEUED
 from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.sbatch import as_request, hide_default_partition
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, OWN_JOBS, Queued, queued_jobs, remedy_for
+from emdiffuse.runtime.slurm.jobs import (
+    FULL_QUEUE,
+    OWN_JOBS,
+    Queued,
+    Suspicion,
+    patience_for,
+    queued_jobs,
+    remedy_for,
+)
+from emdiffuse.runtime.slurm.trials import Trials
 from emdiffuse.training import slurm
 
 SUBMITTED = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
@@ -39,8 +49,6 @@ SHORTEST_PAUSE, LONGEST_PAUSE = 5.0, 60.0
 """Seconds between two queries, which grow while nothing is submitted."""
 SUBMISSION_SECONDS = 30.0
 """Longest wait for the plugin to submit the previous job."""
-OWN_JOB_SECONDS = 120.0
-"""Time after which SLURM has surely looked again at a job that waited for another one of the user."""
 USUAL_REASONS = ("None", "BeginTime", "Cleaning", "Prolog")
 """Reasons that pass within moments, and are not worth a message."""
 SUBMISSIONS = layout.workflow_state(Path()) / "submissions.txt"
@@ -54,6 +62,7 @@ class QueueWatch:
         self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")  # the plugin will remove the variable
         self._invocation = invocation
         self._runs: list[Run] = []
+        self._destinations: list[Destinations] = []
         self._clusters: set[str] = set()
         self._submitted: dict[str, str] = {}  # the cluster of each job that is not known to have ended
         self._latest_cluster = ""
@@ -64,13 +73,16 @@ class QueueWatch:
         self._full_queue = ""  # the reason, while a job is held back
         self._pause = SHORTEST_PAUSE
         self._said: set[str] = set()
-        self._suspects: dict[str, str] = {}
-        self._blocked_since: float | None = None
+        self._suspects: dict[str, Suspicion] = {}
+        self._preempted: set[str] = set()
         self._gives_up = False
 
     def add(self, run: Run, destinations: Destinations) -> None:
         """Watch the jobs of a run, which is about to start."""
         self._runs.append(run)
+        self._destinations.append(destinations)
+        if destinations.site_routes_jobs():
+            hide_default_partition()
         self._clusters |= destinations.clusters()
         self._asks_for_room |= destinations.limits_the_queue()
         if len(self._runs) > 1:
@@ -138,14 +150,8 @@ class QueueWatch:
 
     def _limit_reached(self, resources: Mapping[str, Any]) -> str:
         """Return the limit on queued jobs by which sbatch would refuse a job now, if any."""
-        request = slurm.training_request(resources, self._invocation.slurm_settings, 1)
-        options = [f"--{key}={request[key]}" for key in ("partition", "account", "qos") if key in request]
-        if request["gpus"]:  # a QOS may refuse jobs without
-            options.append(f"--gpus={request['gpus']}")
-        trial = commands.run(
-            "sbatch", "--test-only", "--time=1", *options, "--wrap=true", cluster=self._latest_cluster
-        )
-        limit = FULL_QUEUE.search(trial.stderr) if trial else None
+        request = as_request(resources, self._invocation.slurm_settings)
+        limit = FULL_QUEUE.search(Trials().verdict(request).words)
         return limit[0] if limit else ""
 
     def _record_submission(self, number: str) -> None:
@@ -201,28 +207,54 @@ class QueueWatch:
         return any(job.is_stuck for job in jobs) and not is_busy
 
     def _give_up_if_stuck(self, queued: Queued, cluster: str) -> bool:
-        """Say why a job waits. If it was stuck at two queries in a row, cancel it and return True."""
-        cause = ""
-        if queued.state == "PREEMPTED":
-            cause = f"{NOT_REQUEUED}; start again to resume, or change `slurm_partition`"
-        elif queued.state == "PENDING":
-            if remedy := remedy_for(queued.reason, queued.partition):
-                cause = f"{NEVER_STARTS} in the partition {queued.partition} ({queued.reason}); {remedy}"
-            elif queued.reason not in USUAL_REASONS:
-                reason = queued.reason.partition(",")[0]  # without a list of nodes
-                self._say_once(f"Jobs are waiting in the partition {queued.partition} ({reason}).")
-        was_suspect = self._suspects.pop(queued.number, None) == cause
+        """Cancel a job and return True if waiting for it has proved to be in vain."""
+        cause = self._lasting_cause(queued, cluster) or self._final_preemption(queued)
         if not cause:
-            return False
-        if not was_suspect:
-            self._suspects[queued.number] = cause
-            self._pause = SHORTEST_PAUSE
             return False
         logger.warning(f"SLURM job {queued.number} {cause}.")
         self._record_failure(queued.comment, cause)
         commands.run("scancel", queued.number, cluster=cluster)  # it takes up room in the queue
         del self._submitted[queued.number]
         return True
+
+    def _lasting_cause(self, queued: Queued, cluster: str) -> str:
+        """Say at once why a job waits, and return why it is given up once that has lasted."""
+        suspicion = self._suspects.pop(queued.number, None)
+        if queued.state != "PENDING" or queued.reason in USUAL_REASONS:
+            return ""
+        remedy = remedy_for(queued.reason, queued.partition)
+        if remedy is None:
+            reason = queued.reason.partition(",")[0]  # without a list of nodes
+            self._say_once(f"Jobs are waiting in the partition {queued.partition} ({reason}).")
+            return ""
+        where = f"in the partition {queued.partition} ({queued.reason})"
+        if suspicion is None or suspicion.reason != queued.reason:
+            minutes = patience_for(queued.reason, self._stuck_minutes(queued.comment), cluster)
+            suspicion = Suspicion(queued.reason, time.monotonic(), minutes)
+            self._say_once(f"A job is waiting {where}; {suspicion.advice(remedy)}.")
+        self._suspects[queued.number] = suspicion
+        if suspicion.is_confirmed(time.monotonic()):
+            return f"{NEVER_STARTS} {where}; {remedy}"
+        return ""
+
+    def _final_preemption(self, queued: Queued) -> str:
+        """Return why a job is given up if two queries in a row show that SLURM has ended it."""
+        if queued.state != "PREEMPTED":
+            self._preempted.discard(queued.number)
+        elif queued.number in self._preempted:
+            return f"{NOT_REQUEUED}; start again to resume, or change `slurm_partition`"
+        else:
+            self._preempted.add(queued.number)
+            self._pause = SHORTEST_PAUSE
+        return ""
+
+    def _stuck_minutes(self, comment: str) -> int:
+        """Return the setting for the job with this comment, or the general one if it is not ours."""
+        for destinations in self._destinations:
+            for job in list(destinations.run.jobs.values()):
+                if job.runs_in(comment):
+                    return destinations.stuck_minutes(job.rule)
+        return self._destinations[0].stuck_minutes()
 
     def _record_failure(self, comment: str, cause: str) -> None:
         """Blame the job with this comment, or the first of its group."""
@@ -241,13 +273,16 @@ class QueueWatch:
         reasons = [job.reason for job in others] or [self._full_queue]
         is_blocked = all(job.state == "PENDING" for job in others) and all(map(OWN_JOBS.match, reasons))
         if not is_blocked:
-            self._blocked_since = None
-        elif self._blocked_since is None:
-            self._blocked_since = time.monotonic()
-        elif time.monotonic() - self._blocked_since > OWN_JOB_SECONDS:
+            self._suspects.pop(self._enclosing_job, None)
+            return
+        now = time.monotonic()
+        suspicion = Suspicion(reasons[0], now, self._destinations[0].stuck_minutes())
+        suspicion = self._suspects.setdefault(self._enclosing_job, suspicion)
+        remedy = "run Snakemake on the login node, or lower the resources of its jobs"
+        self._say_once(f"Snakemake's own job holds up the others ({reasons[0]}); {suspicion.advice(remedy)}.")
+        if suspicion.is_confirmed(now):
             logger.error(
-                f"error: no job can start beside the one that runs Snakemake ({reasons[0]}); run Snakemake "
-                "on the login node, or lower the resources of its jobs"
+                f"error: no job can start beside the one that runs Snakemake ({reasons[0]}); {remedy}"
             )
             commands.run("scancel", self._enclosing_job)
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.slurm import commands
+from emdiffuse.runtime.wording import plural
 
 LASTING_REASONS = {
     r"(QOS|Assoc)Max(WallDuration|\w+Minutes)PerJob|PartitionTimeLimit": "lower `time_limit` or `runtime`",
@@ -31,7 +32,9 @@ LASTING_REASONS = {
     r"DependencyNeverSatisfied": "remove the dependency from `slurm_extra`",
     r"launch.failed.requeued.held|JobHoldMaxRequeue": "list faulty nodes in `slurm-exclude-failed-nodes`",
 }
-"""The beginnings of reasons that waiting does not end, with the remedy in a profile."""
+"""The beginnings of reasons that waiting seldom ends, with the remedy in a profile."""
+STUCK_MINUTES = 5
+"""Time for which such a reason must last. By default, SLURM looks at every waiting job once a minute."""
 FULL_QUEUE = re.compile(r"\w*(?:Max|Grp)SubmitJob\w*")
 """The reasons with which sbatch refuses a job while too many are in the queue."""
 OWN_JOBS = re.compile(r"QOSMax\w+PerUser|AssocMax(Submit)?Job")
@@ -109,10 +112,43 @@ def queued_jobs(cluster: str = "", states: str = "") -> list[Queued]:
 
 
 def remedy_for(reason: str, partition: str) -> str | None:
-    """Return what to change if a pending job can never start, or None if it may."""
+    """Return what to change if the reason of a pending job lasts, or None if waiting will do."""
     if "," in partition:  # the reason may concern only one of them
         return None
     return next((remedy for pattern, remedy in LASTING_REASONS.items() if re.match(pattern, reason)), None)
+
+
+def patience_for(reason: str, minutes: int, cluster: str = "") -> int:
+    """Return the `minutes` after which a job with a lasting reason is cancelled, or 0 if it never is.
+
+    Where accounts are not enforced, SLURM 23.11 shows InvalidAccount for as long as an ordinary job waits.
+    """
+    if reason != "InvalidAccount":
+        return minutes
+    settings = commands.parse_settings(commands.output("scontrol", "show", "config", cluster=cluster) or "")
+    return minutes if "associations" in settings.get("AccountingStorageEnforce", "") else 0
+
+
+@dataclass(frozen=True)
+class Suspicion:
+    """A `reason` that a job has shown `since` a time of the monotonic clock, and may for some `minutes`."""
+
+    reason: str
+    since: float
+    minutes: int
+
+    def is_confirmed(self, now: float) -> bool:
+        """Return whether the job is to be cancelled, which with 0 minutes it never is."""
+        return 0 < 60 * self.minutes <= now - self.since
+
+    def advice(self, remedy: str) -> str:
+        """Return what to do, and what will happen, if the reason lasts."""
+        if not self.minutes:
+            return f"if this lasts, {remedy}"
+        duration = plural(self.minutes, "minute")
+        return (
+            f"if this lasts for {duration} (`stuck_minutes`), the job is cancelled, and you should {remedy}"
+        )
 
 
 def is_preempted(job: str) -> bool:

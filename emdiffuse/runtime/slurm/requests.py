@@ -1,4 +1,7 @@
-"""Choose where a job goes unless the user has chosen, and find what would keep it from ever starting."""
+"""The request of a job, the partitions that suit it, and what may keep it from starting.
+
+All this follows from our reading of the site, so it only advises; `trials` asks SLURM itself.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +17,18 @@ from emdiffuse.runtime.slurm.site import GPU, Access, Site
 from emdiffuse.runtime.wording import plural
 
 Key = Literal[
-    "partition", "account", "qos", "constraint", "gpu_model", "gpus", "nodes", "cores", "megabytes", "minutes"
-]
+    "partition", "account", "qos", "reservation", "constraint", "gpu_model", "gpus", "nodes", "cores",
+    "megabytes", "minutes",
+]  # fmt: skip
 
 
 @dataclass(frozen=True)
 class Request:
-    """What a job requests. Sizes are per node, and what is empty or 0 is left to SLURM."""
+    """What a job requests. Sizes are per node, and what is empty or 0 is left to SLURM.
+
+    A job that `is_routed` names no partition, and `partition` is where we expect the site to send it.
+    `options` spell the sizes as sbatch gets them, and add those of the user.
+    """
 
     partition: str = ""
     account: str = ""
@@ -32,6 +40,15 @@ class Request:
     cores: int = 0
     megabytes: int = 0
     minutes: int = 0
+    cluster: str = ""
+    reservation: str = ""
+    is_routed: bool = False
+    options: tuple[str, ...] = ()
+
+    @property
+    def named_partition(self) -> str:
+        """The partition that sbatch is given, if any."""
+        return "" if self.is_routed else self.partition
 
 
 class Obstacle(NamedTuple):
@@ -43,10 +60,11 @@ class Obstacle(NamedTuple):
 
 
 def with_login_defaults(request: Request) -> Request:
-    """Add the account and the QOS that sbatch takes from the environment."""
+    """Add the account, the QOS and the reservation that sbatch takes from the environment."""
     account = request.account or os.environ.get("SBATCH_ACCOUNT", "")
     qos = request.qos or os.environ.get("SBATCH_QOS", "")
-    return replace(request, account=account, qos=qos)
+    reservation = request.reservation or os.environ.get("SBATCH_RESERVATION", "")
+    return replace(request, account=account, qos=qos, reservation=reservation)
 
 
 def suitable_partitions(site: Site, request: Request) -> list[str]:
@@ -63,27 +81,12 @@ def suitable_partitions(site: Site, request: Request) -> list[str]:
         drawbacks = [wastes_gpus, partition.is_down, partition.preempts]
         return access.is_doubtful, unpreferred, drawbacks, -(access.minutes or inf)
 
-    accesses = _suitable(site, replace(request, partition=""))
+    accesses = suitable_accesses(site, replace(request, partition=""))
     ordinary = [access for access in accesses if not access.partition.is_special]
     with_model = [access for access in ordinary if request.gpu_model in access.partition.gpu_models]
     if request.gpu_model and with_model:
         ordinary = with_model
     return list(dict.fromkeys(access.partition.name for access in sorted(ordinary, key=rank)))
-
-
-def completed(site: Site, request: Request) -> Request:
-    """Fill in the account and the partition, and the QOS if the default does not work but one other does."""
-    if not request.account:
-        accounts = site.accounts
-        request = replace(request, account=accounts[0] if len(accounts) == 1 else site.default_account)
-    is_routed = site.rewrites_jobs and not site.default_partition
-    if not (request.partition or is_routed):
-        request = replace(request, partition=next(iter(suitable_partitions(site, request)), ""))
-    if request.partition and not request.qos:
-        accesses = _suitable(site, request)
-        if len(accesses) == 1 and not accesses[0].has_default_qos:
-            request = replace(request, qos=accesses[0].qos)
-    return request
 
 
 def granted(site: Site, request: Request) -> list[Access]:
@@ -99,13 +102,21 @@ def granted(site: Site, request: Request) -> list[Access]:
 
 
 def find_obstacle(site: Site, request: Request) -> Obstacle | None:
-    """Return why a job could never start, if the site shows a reason."""
+    """Return why a job may never start, if the site shows a reason."""
     if not site.partitions:
         return None
     names = _partition_names(site, request)
     unknown = [name for name in names if name not in site.partitions]
     if unknown:
         return _other_partition(site, request, f"this cluster has no partition {unknown[0]}")
+    reserved = site.reservations.get(request.reservation)
+    if reserved and reserved not in names:
+        return Obstacle(
+            "partition", f"the reservation {request.reservation} is in another partition", reserved
+        )
+    if request.reservation and site.reservations.keys().isdisjoint(request.reservation.split(",")):
+        reason = f"this cluster shows no reservation {request.reservation}"
+        return Obstacle("reservation", reason, _names(site.reservations))
     if not names and site.rewrites_jobs:
         return None
     accesses = granted(site, request)
@@ -120,7 +131,8 @@ def _partition_names(site: Site, request: Request) -> list[str]:
     return names.split(",") if names else []
 
 
-def _suitable(site: Site, request: Request) -> list[Access]:
+def suitable_accesses(site: Site, request: Request) -> list[Access]:
+    """Return what the user may combine with the names in a request, for a job with or without GPUs."""
     accesses = site.accesses(request.partition, request.account or site.default_account, request.qos)
     return [access for access in accesses if access.suits(bool(request.gpus))]
 
@@ -159,7 +171,7 @@ def _unsuited(site: Site, request: Request, access: Access) -> Obstacle:
     name = access.partition.name
     lack = "offers you no GPU" if request.gpus else "is only for jobs with a GPU"
     reason = f"the partition {name} {lack}"
-    if others := _suitable(site, replace(request, partition=name, qos="")):
+    if others := suitable_accesses(site, replace(request, partition=name, qos="")):
         return Obstacle("qos", f"{reason} with the QOS {access.qos}", _names(other.qos for other in others))
     if request.gpus and not suitable_partitions(site, request):
         return Obstacle("gpus", reason, "0")

@@ -3,7 +3,7 @@
 Conventions
 -----------
 * Every query is open to ordinary users, and all of them together take at most `PATIENCE` seconds.
-* What SLURM does not tell restricts nothing. A job that then cannot start is noticed in the queue.
+* What we read chooses defaults and explains SLURM's refusals. It never refuses a job itself.
 * The rules are those of https://slurm.schedmd.com/resource_limits.html.
 """
 
@@ -163,7 +163,7 @@ class Association:
 
 @dataclass(frozen=True)
 class Access:
-    """A partition, an account and a QOS that the user may combine, and the limits that then apply.
+    """A partition, an account and a QOS that the user may combine, with the limits and flags that apply.
 
     It `is_doubtful` if the partition is restricted, and it is unknown whether that concerns the user.
     """
@@ -172,9 +172,24 @@ class Access:
     account: str
     qos: str
     has_default_qos: bool
-    minutes: int | None
     limits: Limits
+    flags: tuple[str, ...]
     is_doubtful: bool
+
+    @property
+    def minutes(self) -> int | None:
+        """The longest time of a job, if it is limited."""
+        minutes = self.limits.get(("job", "minutes"))
+        if minutes is not None and "PartitionTimeLimit" in self.flags:
+            return minutes
+        return _lowest([minutes, self.partition.minutes])
+
+    @property
+    def most_nodes(self) -> int | None:
+        """The most nodes of a job, if they are limited."""
+        if "PartitionMaxNodes" in self.flags:
+            return self.total("node")
+        return _lowest([self.partition.max_nodes, self.total("node")])
 
     def most(self, resource: str, nodes: int = 1) -> int | None:
         """Return the most of a resource that a job gets on each of its nodes, if that is limited."""
@@ -193,11 +208,6 @@ class Access:
         """Return the amount of a resource that each job must request."""
         return self.limits.get(("minimum", resource), 0)
 
-    @property
-    def most_nodes(self) -> int | None:
-        """The most nodes of a job, if they are limited."""
-        return _lowest([self.partition.max_nodes, self.total("node")])
-
     def suits(self, uses_gpu: bool) -> bool:
         """Return whether it is open to jobs with a GPU, or to those without."""
         return self.most(GPU) != 0 if uses_gpu else not self.least(GPU)
@@ -208,6 +218,7 @@ class Site:
     """A cluster as this user finds it. Without `partitions` there is none, or it does not answer.
 
     `associations` is empty unless SLURM enforces them. `groups` are the user's own, and None for root.
+    `reservations` has the partition of each, or "" if it is bound to none.
     """
 
     partitions: Mapping[str, Partition] = field(default_factory=dict)
@@ -215,6 +226,7 @@ class Site:
     associations: tuple[Association, ...] = ()
     qualities: Mapping[str, Quality] = field(default_factory=dict)
     groups: frozenset[str] | None = None
+    reservations: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def has_accounting(self) -> bool:
@@ -223,7 +235,7 @@ class Site:
 
     @property
     def rewrites_jobs(self) -> bool:
-        """Whether a script of the site may change a request, so that we cannot judge it for certain."""
+        """Whether a script of the site may change a request."""
         return bool(parse_names(self.settings.get("JobSubmitPlugins", "")))
 
     @property
@@ -279,11 +291,9 @@ class Site:
             if name and not partition.qualities.admits([name]):
                 continue
             limits = self._limits(partition, association, name)
-            minutes = limits.get(("job", "minutes"))
-            if minutes is None or "PartitionTimeLimit" not in self._quality(name).flags:
-                minutes = _lowest([minutes, partition.minutes])
+            flags = self._quality(name).flags
             is_default = name == association.default_qos
-            access = Access(partition, association.account, name, is_default, minutes, limits, is_doubtful)
+            access = Access(partition, association.account, name, is_default, limits, flags, is_doubtful)
             # Sites close an account or a QOS by allowing it no jobs or cores.
             if all(access.total(resource) != 0 for resource in ("queued", "running", "cpu")):
                 yield access
@@ -322,7 +332,8 @@ def ask_site(cluster: str = "") -> Site:
         return Site(partitions)  # the two commands have answered for different clusters
     partitions = {name: with_details(entry, details.get(name, {})) for name, entry in partitions.items()}
     settings = commands.parse_settings(inquiry.ask("scontrol", "show", "config"))
-    site = Site(partitions, settings, groups=own_groups())
+    reservations = parse_reservations(inquiry.ask("scontrol", "--oneliner", "show", "reservation"))
+    site = Site(partitions, settings, groups=own_groups(), reservations=reservations)
     if not (site.has_accounting and site.enforces("associations")):
         return site  # without accounting, sacctmgr would wait for a database
     listed = inquiry.ask_database(ASSOCIATION_COLUMNS, "user", getpass.getuser(), "withassoc")
@@ -334,15 +345,6 @@ def ask_site(cluster: str = "") -> Site:
 def ask_clusters() -> list[str]:
     """Return the names of all clusters of a site with accounting."""
     return _Inquiry("").ask_database(("Cluster",), "cluster").split()
-
-
-def ask_reservations(cluster: str = "") -> list[str] | None:
-    """Return the names of the reservations that the user can see, or None if SLURM does not answer."""
-    listed = commands.output("scontrol", "--oneliner", "show", "reservation", cluster=cluster)
-    if listed is None:
-        return None
-    records = map(commands.parse_record, listed.splitlines())
-    return [record["ReservationName"] for record in records if "ReservationName" in record]
 
 
 class _Inquiry:
@@ -390,6 +392,15 @@ def parse_details(text: str) -> dict[str, dict[str, str]]:
     """Parse the output of ``scontrol --oneliner show partition`` into records by name."""
     records = map(commands.parse_record, text.splitlines())
     return {record["PartitionName"]: record for record in records if "PartitionName" in record}
+
+
+def parse_reservations(text: str) -> dict[str, str]:
+    """Parse the output of ``scontrol --oneliner show reservation`` into the partition of each."""
+    partitions = {}
+    for record in map(commands.parse_record, text.splitlines()):
+        if name := record.get("ReservationName"):
+            partitions[name] = record.get("PartitionName", "").replace("(null)", "")
+    return partitions
 
 
 def _agree(partition: Partition, details: Mapping[str, Mapping[str, str]]) -> bool:
@@ -451,8 +462,14 @@ def parse_associations(text: str, cluster: str) -> tuple[Association, ...]:
 
 def parse_qualities(text: str) -> dict[str, Quality]:
     """Parse the `QOS_COLUMNS` of sacctmgr."""
-    rows = commands.parse_table(text, QOS_COLUMNS)
-    return {row["Name"]: Quality(_parse_limits(row, QOS_LIMITS), parse_names(row["Flags"])) for row in rows}
+    qualities = {}
+    for row in commands.parse_table(text, QOS_COLUMNS):
+        flags = parse_names(row["Flags"])
+        columns = QOS_LIMITS
+        if "Relative" in flags:  # its cores, memory and GPUs are percentages, which we leave to SLURM
+            columns = {name: (scope, resource) for name, (scope, resource) in columns.items() if resource}
+        qualities[row["Name"]] = Quality(_parse_limits(row, columns), flags)
+    return qualities
 
 
 def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[Scope, str]]) -> Limits:

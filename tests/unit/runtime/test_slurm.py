@@ -9,9 +9,10 @@ from slurm_answers import answer
 
 from emdiffuse.project.creation.cluster import Cluster, complete_cluster
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm import commands, jobs, site
-from emdiffuse.runtime.slurm.requests import Request, completed, find_obstacle, granted
+from emdiffuse.runtime.slurm import choice, commands, jobs, site
+from emdiffuse.runtime.slurm.requests import Request, find_obstacle, granted
 from emdiffuse.runtime.slurm.site import ask_site
+from emdiffuse.runtime.slurm.trials import Trials, parse_verdict
 
 quick = settings(max_examples=40)
 NAMES = st.from_regex(r"[a-z][a-z0-9_.-]{0,8}", fullmatch=True).filter(lambda name: name != "none")
@@ -45,6 +46,10 @@ LAB = {"Cluster": "hpc", "Account": "lab", "DefaultAccount": "lab", "QOS": "gpu,
 ASSOCIATIONS = [LAB, LAB | {"Account": "grant"}, LAB | {"Cluster": "annex", "Account": "physics"}]
 
 
+def completed(found, request):
+    return choice.completed(found, request, Trials())
+
+
 def table(columns, rows):
     return "".join("|".join(row.get(column, "") for column in columns) + "\n" for row in rows)
 
@@ -54,19 +59,20 @@ def university(monkeypatch):
     """A function that simulates a cluster with accounting, and returns what its user finds."""
     monkeypatch.setattr(site, "own_groups", lambda: frozenset(["users"]))
 
-    def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, config="", parents=""):
+    def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, sbatch="", parents=""):
         listed, records = "CLUSTER: hpc\n", ""
         for name, (gres, access, qos) in PARTITIONS.items():
             label = "main*" if name == "main" else name
             listed += f"{label}|7-00:00:00|{gres}|16|64000|intel,avx2\n"
             records += RECORDS[version].format(name=name, access=access, qos=qos) + "\n"
         answers = {
+            "sbatch": sbatch,
             "sinfo": listed,
             "show partition": records,
             "show config": "Configuration data as of 2026-01-01T00:00:00\n"
             "AccountingStorageEnforce = associations,limits,qos,safe\n"
             "AccountingStorageType   = accounting_storage/slurmdbd\nClusterName             = hpc\n"
-            f"JobSubmitPlugins        = (null)\nSLURM_VERSION           = {version}.1\n{config}",
+            f"JobSubmitPlugins        = (null)\nSLURM_VERSION           = {version}.1\n",
             "show user": table(site.ASSOCIATION_COLUMNS, associations),
             "show qos": table(site.QOS_COLUMNS, qualities),
             "show assoc": parents,
@@ -132,6 +138,36 @@ def test_one_working_partition_of_several_is_enough(university):
     assert find_obstacle(university(), Request("theirs,main")) is None
 
 
+@pytest.mark.parametrize("names", ["accel,main", "main,accel"])
+def test_one_large_enough_partition_of_several_is_enough(university, names):
+    found = university(qualities=[{"Name": "accel", "MaxTRES": "cpu=8"}])
+    assert find_obstacle(found, Request(names, qos="gpu", cores=16)) is None
+    assert find_obstacle(found, Request(names, qos="gpu", cores=17)).key == "cores"
+
+
+def test_percentages_are_not_read_as_amounts(university):
+    quality = {
+        "Name": "normal",
+        "Flags": "Relative",
+        "MaxTRESPerUser": "cpu=5,mem=25M",
+        "MaxWall": "01:00:00",
+    }
+    (access,) = granted(university(qualities=[quality]), Request("main"))
+    assert (access.most("cpu"), access.most("mem"), access.minutes) == (16, 64000, 60)
+
+
+@pytest.mark.parametrize(("flags", "nodes"), [("", 1), ("PartitionMaxNodes", 3)])
+def test_qos_may_lift_the_partitions_limit_on_nodes(university, monkeypatch, flags, nodes):
+    monkeypatch.setitem(RECORDS, "22.05", RECORDS["22.05"].replace("MaxNodes=UNLIMITED", "MaxNodes=1"))
+    found = university(qualities=[{"Name": "normal", "Flags": flags, "MaxTRES": "node=3"}])
+    assert granted(found, Request("main"))[0].most_nodes == nodes
+
+
+def test_qos_is_left_to_a_script_that_forbids_naming_it(university):
+    found = university(sbatch=lambda line: (int("--qos" in line), "the site sets the QOS"))
+    assert completed(found, Request(gpus=1)) == Request("accel", "lab", gpus=1)
+
+
 @pytest.mark.parametrize(
     ("flags", "job_limit", "partition_limit", "minutes"),
     [
@@ -177,18 +213,20 @@ def test_hidden_parent_accounts_refuse_nothing_and_are_the_last_choice(universit
     assert completed(found, Request(gpus=1)).partition == "accel"
 
 
-def test_init_writes_the_limits_of_the_user_and_refuses_what_cannot_work(university):
+def test_init_writes_the_limits_of_the_user_and_explains_a_refusal(university):
     university()
     assert complete_cluster(Cluster(), None) == Cluster("main", "accel", "lab", True, 2880, 240, 4)
+    university(sbatch=lambda line: (1, "allocation failure: Access/permission denied"))
     with pytest.raises(ConfigError, match=r"^--gpu-partition: .*theirs is not open to you; use accel$"):
         complete_cluster(Cluster(gpu_partition="theirs"), None)
     with pytest.raises(ConfigError, match=r"^--account: .*; use grant$"):
         complete_cluster(Cluster(partition="bigmem"), None)
 
 
-def test_init_only_warns_where_the_site_may_rewrite_a_request(university):
-    university(config="JobSubmitPlugins = lua\n")
-    assert complete_cluster(Cluster(gpu_partition="main"), None).gpu_partition == "main"
+@pytest.mark.parametrize("name", ["main", "theirs,staff", "alias"])
+def test_init_takes_whatever_slurm_accepts(university, name):
+    university()
+    assert complete_cluster(Cluster(gpu_partition=name), None).gpu_partition == name
 
 
 def test_database_is_not_asked_without_accounting(monkeypatch):
@@ -278,3 +316,5 @@ def test_no_output_crashes_a_parser(text):
     row = "|".join([text.replace("|", "").replace("\n", "")] * len(site.QOS_COLUMNS))
     assert len(site.parse_qualities(row)) == 1
     assert len(site.parse_associations(text, "a")) <= len(text.splitlines())
+    assert parse_verdict(0, text).outcome == "accepted" != parse_verdict(1, text).outcome
+    assert not site.parse_reservations(text)

@@ -149,8 +149,6 @@ def test_slurm_job_state_is_parsed():
         (job("OUT_OF_MEMORY", "OutOfMemory", "0:125"), "`mem_mb`"),
         (job("NODE_FAIL", "NodeDown", "1:0"), "node.*lost"),
         (job("TIMEOUT", "TimeLimit", "0:15"), "`runtime`"),
-        (job("PENDING", "launch_failed_requeued_held"), "launch_failed_requeued_held"),
-        (job("PENDING", "QOSMaxWallDurationPerJobLimit"), "never start.*`time_limit`"),
     ],
 )
 def test_job_outcome_is_described(state, said):

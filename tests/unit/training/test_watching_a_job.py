@@ -28,6 +28,7 @@ def cluster(tmp_path, monkeypatch):
         watch.poll(now)
 
     cluster.report = report
+    cluster.watch = watch
     return cluster
 
 
@@ -56,3 +57,30 @@ def test_job_that_failed_by_preemption_is_submitted_again(cluster):
     cluster.report(preempted, 1)
     with pytest.raises(submission.Preempted):
         cluster.report(preempted, LATE)
+
+
+@pytest.mark.parametrize(
+    ("reason", "setting"),
+    [("QOSMaxWallDurationPerJobLimit", "`time_limit`"), ("launch_failed_requeued_held", "failed-nodes`")],
+)
+def test_waiting_job_is_cancelled_only_if_its_reason_lasts(cluster, monkeypatch, reason, setting):
+    warnings = []
+    monkeypatch.setattr(submission.logger, "warning", lambda text, *values: warnings.append(text % values))
+    stuck = replace(REQUEUED, reason=reason)
+    cluster.report(stuck, 1)
+    assert setting in warnings[0]
+    cluster.report(REQUEUED, 200)
+    cluster.report(stuck, 400)
+    cluster.report(stuck, 699)
+    assert not cluster.cancelled
+    with pytest.raises(LaunchError, match=f"never start.*{reason}.*{setting}"):
+        cluster.report(stuck, 700)
+    assert cluster.cancelled == ["7"]
+
+
+def test_cancelling_can_be_turned_off_without_replacing_the_job(cluster):
+    cluster.watch.stuck_minutes = 0
+    for now in (1, 10**6):
+        cluster.report(replace(REQUEUED, reason="BadConstraints"), now)
+    assert not cluster.cancelled
+    assert submission.Resources(stuck_minutes=0).request() == submission.Resources().request()

@@ -1,0 +1,41 @@
+"""A Snakemake that has renamed a part of its graph keeps its own behaviour."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+import snakemake.api  # noqa: F401 (its other modules cannot be imported first)
+from snakemake.dag import DAG
+
+from emdiffuse.project.running import reruns
+
+
+@pytest.fixture
+def warnings(monkeypatch):
+    said = []
+    monkeypatch.setattr(reruns, "logger", SimpleNamespace(warning=said.append))
+    monkeypatch.setattr(DAG, "reason", DAG.reason)  # so that it is restored
+    reruns._warn_of_followers.cache_clear()
+    return said
+
+
+@pytest.mark.parametrize("name", ["jobs", "depending", "forcerules", "forcefiles", "job_dependencies"])
+def test_renamed_attribute_is_named_once_and_snakemake_decides(name, warnings, monkeypatch):
+    updated = []
+
+    async def update_needrun(dag):
+        updated.append(dag)
+
+    monkeypatch.setattr(DAG, "update_needrun", update_needrun)
+    reruns.Reruns(None, judge=None)
+    graph = SimpleNamespace(**{known: () for known in reruns.GRAPH if known != name})
+    for _ in range(2):
+        asyncio.run(DAG.update_needrun(graph))
+    assert updated == [graph, graph]
+    assert len(warnings) == 1 and f"DAG.{name} has changed" in warnings[0]
+
+
+def test_method_that_is_no_longer_a_coroutine_is_left_alone(warnings, monkeypatch):
+    monkeypatch.setattr(DAG, "update_needrun", print)
+    reruns.Reruns(None, judge=None)
+    assert DAG.update_needrun is print and len(warnings) == 1
