@@ -190,7 +190,8 @@ def check(
     from emdiffuse.runtime.mentions import python_wording
 
     if isinstance(source, Restored) and (settings or model is not DEFAULT_MODEL):
-        model = source.settings.model if model is DEFAULT_MODEL and source.settings.model_named else model
+        if model is DEFAULT_MODEL and source.settings.named_model:
+            model = source.settings.named_model.as_typed
         source = source.scan
     restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
     with python_wording():

@@ -23,11 +23,10 @@ import shutil
 import sys
 from pathlib import Path
 
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, newest
+from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, TABLE, ShippedFile, read_table
 from emdiffuse.models.description import SOURCES_FILE, WEIGHTS_FILE, read_description, training_sources
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.shipped import SUMS
 from emdiffuse.models.specs import FILTERS
 
 SWITCHES = {"denoiser", "keeps_texture", "neighbours", "student"}
@@ -45,14 +44,28 @@ def main() -> None:
     if options.stage:
         ship(options.name, options.stage, *rounds)
         return
-    if options.name and not options.replace:
-        shutil.copytree(
-            SHIPPED_FOLDER / options.name, SHIPPED_FOLDER / f"{options.name}@{newest(options.name)}"
-        )
+    rows = list(read_table(SHIPPED_FOLDER))
     if options.name:
-        ship(options.name, SHIPPED_FOLDER / options.name, *rounds)
-        drop_duplicates(options.name)
-    write_checksums()
+        rows = add_version(rows, options.name, rounds, options.replace)
+    write_table(rows)
+
+
+def add_version(rows: list[ShippedFile], name: str, rounds: list[Path], replace: bool) -> list[ShippedFile]:
+    """Ship the next version of a model, or `replace` the newest; return the new rows of the table."""
+    version = max(row.version for row in rows if row.name == name)
+    if replace:
+        rows = [row for row in rows if (row.name, row.version) != (name, version)]
+    else:
+        version += 1
+    rows = [set_aside(row, name, f"{name}@{version - 1}") for row in rows]
+    ship(name, SHIPPED_FOLDER / name, *rounds)
+    for path in sorted((SHIPPED_FOLDER / name).glob("[!.]*")):
+        file = f"{name}/{path.name}"
+        new = ShippedFile(name, version, file, checksum(file))
+        if path.name in (WEIGHTS_FILE, SOURCES_FILE):
+            rows = [shared(row, new) for row in rows]
+        rows.append(new)
+    return rows
 
 
 def ship(name: str, out: Path, *rounds: Path) -> None:
@@ -81,14 +94,22 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
     save_model(out, network.half(), shipped)
 
 
-def drop_duplicates(name: str) -> None:
-    """Delete the large files of the previous version that it can share with the newest."""
-    for file in (WEIGHTS_FILE, SOURCES_FILE):
-        previous, current = (
-            SHIPPED_FOLDER / folder / file for folder in (f"{name}@{newest(name) - 1}", name)
-        )
-        if previous.exists() and current.exists() and previous.read_bytes() == current.read_bytes():
-            previous.unlink()
+def set_aside(row: ShippedFile, folder: str, earlier: str) -> ShippedFile:
+    """Copy a file that lies in the `folder` of the newest version to that of an `earlier` one."""
+    file = Path(row.file)
+    if file.parent.name != folder:
+        return row
+    (SHIPPED_FOLDER / earlier).mkdir(exist_ok=True)
+    shutil.copy(SHIPPED_FOLDER / file, SHIPPED_FOLDER / earlier)
+    return row._replace(file=f"{earlier}/{file.name}")
+
+
+def shared(row: ShippedFile, new: ShippedFile) -> ShippedFile:
+    """Let an earlier version use a new file, if its own is the same."""
+    if (row.name, row.sha256) != (new.name, new.sha256):
+        return row
+    (SHIPPED_FOLDER / row.file).unlink(missing_ok=True)
+    return row._replace(file=new.file)
 
 
 def in_raw(path: str) -> str:
@@ -97,14 +118,18 @@ def in_raw(path: str) -> str:
     return raw + inner
 
 
-def write_checksums() -> None:
-    """Write the checksums of all shipped files."""
-    files = sorted(file for file in SHIPPED_FOLDER.glob("*/*") if not file.name.startswith("."))
-    lines = [
-        f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.relative_to(SHIPPED_FOLDER)}\n"
-        for file in files
-    ]
-    (SHIPPED_FOLDER / SUMS).write_text("".join(lines), encoding="utf-8")
+def checksum(file: str) -> str:
+    """Return the SHA-256 of a shipped file."""
+    return hashlib.sha256((SHIPPED_FOLDER / file).read_bytes()).hexdigest()
+
+
+def write_table(rows: list[ShippedFile]) -> None:
+    """Write the table of the shipped files, with their current checksums."""
+    lines = ["\t".join(ShippedFile._fields)]
+    for name, version, file, _ in sorted(rows):
+        lines.append(f"{name}\t{version}\t{file}\t{checksum(file)}")
+    (SHIPPED_FOLDER / TABLE).write_text("\n".join(lines) + "\n", encoding="utf-8", newline="\n")
+    read_table.cache_clear()
 
 
 if __name__ == "__main__":

@@ -20,7 +20,6 @@ from typing import Annotated, Any, TypeVar
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from emdiffuse.config.shipped import keeping_version
 from emdiffuse.config.sources import ENDINGS, source_text
 from emdiffuse.config.text import read_file
 from emdiffuse.runtime import system
@@ -153,7 +152,7 @@ def _with_local_paths(value: Any) -> Any:
     """Return the value of an argument or option, with its paths treated as by `local_path`."""
     if isinstance(value, list):
         return [_with_local_paths(item) for item in value]
-    return keeping_version(value) if isinstance(value, Path) else value
+    return local_path(value) if isinstance(value, Path) else value
 
 
 app = Application(

@@ -10,7 +10,7 @@ from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import selection_options
 from emdiffuse.cli.values import parse_range
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import ModelRef, model_folder, model_ref
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError
@@ -26,10 +26,10 @@ MODEL_FORMATS: dict[str, Format] = {".zip": "bioimageio", ".pt2": "torch"}
 @app.command(rich_help_panel=TOOLS)
 def import_weights(
     source: Annotated[
-        Path,
+        ModelRef,
         typer.Argument(
             metavar="SOURCE",
-            parser=model_folder,
+            parser=model_ref,
             help="A published checkpoint (.pth), a shipped model, or a model's folder.",
         ),
     ],

@@ -1,7 +1,6 @@
 """The options that several commands share, and the records that they become."""
 
 from fractions import Fraction
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypedDict
 
 import typer
@@ -13,7 +12,7 @@ from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.restorations import Precision
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import ModelRef, model_ref
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 
 if TYPE_CHECKING:
@@ -77,12 +76,17 @@ selection_options = section_options(
 )
 
 
+# Typer passes these defaults to the parser, like the names that users type.
+DENOISER: Any = "emdiffuse-n"
+FILLER: Any = "vemdiffuse"
+
+
 def _model_option(name: str, help: str) -> Any:
-    return typer.Option(name, parser=model_folder, metavar="MODEL", help=help, show_default=False)
+    return typer.Option(name, parser=model_ref, metavar="MODEL", help=help, show_default=False)
 
 
 Model = Annotated[
-    Path,
+    ModelRef,
     _model_option(
         "--model",
         "A shipped model (see `emdiffuse models`), or the folder of a trained one. Without it or "
@@ -90,10 +94,10 @@ Model = Annotated[
     ),
 ]
 Denoiser = Annotated[
-    Path | None, _model_option("--denoiser", "The model of the denoising step; the other steps stay.")
+    ModelRef | None, _model_option("--denoiser", "The model of the denoising step; the other steps stay.")
 ]
 StartingModel = Annotated[
-    Path,
+    ModelRef,
     _model_option(
         "--model",
         "The model to start from. Without it, this is vemdiffuse if the volume has gaps to fill, and "
@@ -101,7 +105,7 @@ StartingModel = Annotated[
     ),
 ]
 ViewedModel = Annotated[
-    Path | None,
+    ModelRef | None,
     _model_option(
         "--model", "Also restore what is on screen, with a shipped model or the folder of a trained one."
     ),
@@ -243,7 +247,7 @@ def input_options(
 def enhancement_options(
     context: typer.Context,
     *,
-    model: Model = Path("emdiffuse-n"),
+    model: Model = DENOISER,
     denoiser: Denoiser = None,
     sampler: Sampler,
     fields: InputFields,
@@ -285,33 +289,36 @@ def viewing_options(
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
-    from emdiffuse.models.description import read_description
-
     if not (model or denoiser or fields["instrument"]):
         restoring = [key.name for key in SAMPLER_KEYS]
         restoring += ["even", "uncertainty", "thickness", "repair", "tissue_mask", "device"]
         warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
-    if not was_given(context, "even"):  # with an instrument, the view shows what `enhance` writes
-        thin = not (fields["instrument"] or denoiser) and fields["thickness"] != 1
-        even = model is not None and thin and read_description(model).fills_gaps
+    is_open = not was_given(context, "even")
     if uncertainty and sampler.samples == 1:
         sampler = sampler.but(uncertainty=True)
-    folder = model or denoiser or Path()
     return _enhancement(
-        context, folder, even, frames, sampler=sampler, align=align, denoiser=denoiser, **fields
+        context,
+        model or denoiser,
+        even and not is_open,
+        frames,
+        even_if_thin=is_open,
+        sampler=sampler,
+        align=align,
+        denoiser=denoiser,
+        **fields,
     )
 
 
 @with_options(fields=input_options)
 def volume_options(
-    context: typer.Context, *, model: StartingModel = Path("vemdiffuse"), fields: InputFields
+    context: typer.Context, *, model: StartingModel = FILLER, fields: InputFields
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
     return _enhancement(context, model, even=False, frames=False, **fields)
 
 
 def _enhancement(
-    context: typer.Context, model: Path, even: bool, frames: bool, **fields: Any
+    context: typer.Context, model: ModelRef | None, even: bool, frames: bool, **fields: Any
 ) -> "Enhancement":
     """Return a request in which only the options that were typed override those of the instrument."""
     from emdiffuse.enhance.settings import Enhancement, with_settings

@@ -132,7 +132,7 @@ def watch(
     """Restore each image that arrives in a folder, until Ctrl-C."""
     from emdiffuse.enhance.watch import watch as run
 
-    if not settings.model.name:
+    if settings.model is None:
         raise ConfigError(
             "--instrument: a watch restores all files with one model; also name it with --model"
         )

@@ -283,7 +283,7 @@ def decide(
     out: Path,
     settings: Settings,
 ) -> None:
-    """Choose the steps and models for a volume, from its instrument, voxel size and noise."""
+    """Choose the steps and models for a volume, from its instrument and voxel size."""
     from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
 
     decide_restoration(dataset, parse(ProjectRequest, settings, "restoration"), run, out)
@@ -308,9 +308,10 @@ def plan(
     from emdiffuse.restoration.planning.planner import make_plan
 
     restoration = parse(Restoration, settings, "restoration")
+    denoiser_folder = denoiser.folder if denoiser else None
     denoising = None
     if decision is not None:
-        restoration, model, denoiser = _as_decided(decision, restoration, model)
+        restoration, model, denoiser_folder = _as_decided(decision, restoration, model)
         denoising = read_decision(decision).denoising
     make_plan(
         dataset,
@@ -319,7 +320,7 @@ def plan(
         out,
         calibration,
         tissue_mask=tissue_mask,
-        denoiser=denoiser,
+        denoiser=denoiser_folder,
         denoising=denoising,
     )
 
@@ -451,9 +452,10 @@ def check_dataset(
 
     keep_freed_memory()
     restoration = parse(Restoration, settings)
+    denoiser_folder = denoiser.folder if denoiser else None
     if decision is not None:
-        restoration, model, denoiser = _as_decided(decision, restoration, model)
-    run(dataset, model, restoration, out, device, tissue_mask, denoiser)
+        restoration, model, denoiser_folder = _as_decided(decision, restoration, model)
+    run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder)
 
 
 @app.command(rich_help_panel=STAGES)

@@ -1,9 +1,7 @@
 """Recognise what earlier versions left behind, where their files do not state it.
 
 * `model_versions` finds the version of a shipped model with which earlier work began.
-* `rules` gives the defaults by which stopped work and old models decide on their steps.
-* `unrecorded` knows the defaults of folders that do not record their settings, and results without a stamp.
-* `noisy_sample` decides for earlier models whether all slices are denoised.
+* `unrecorded` recognises folders that do not record their settings, and results without a stamp.
 * `checks`, `training_states` and `adaptations` translate the records of these names.
 * `run_folders` protects the results in a workflow folder that lack a kept copy or a provenance.
 

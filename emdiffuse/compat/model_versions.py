@@ -5,14 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from emdiffuse.config.shipped import model_folder, newest, versions
+from emdiffuse.config.shipped import ModelRef, model_folder, model_ref, newest, versions
 from emdiffuse.runtime.progress import logger
 
 IsRecorded = Callable[[Path], bool]
 """Tells whether existing work was made with the model in a folder."""
+LAST_TO_RUN_ALONE = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
+"""Commands that name one of these versions, or an earlier one, ask for it alone. The numbers are final."""
 
 
-def version_used(model: Path | str, is_recorded: IsRecorded) -> str | None:
+def runs_alone(model: ModelRef) -> bool:
+    """Return whether an instrument adds no steps to a model."""
+    if model.version is None or not model.pinned:
+        return False
+    return model.version <= LAST_TO_RUN_ALONE.get(model.name, 0)
+
+
+def version_used(model: ModelRef | str, is_recorded: IsRecorded) -> str | None:
     """Return the version of a shipped model that existing work was made with, or None."""
     return next((name for name in versions(model) if is_recorded(model_folder(name))), None)
 
@@ -33,7 +42,7 @@ def announce(version: str, work: Path | str, instruction: str) -> bool:
     return bool(notice)
 
 
-def continued_model(model: Path, is_recorded: IsRecorded, work: Path | str, instruction: str) -> Path:
-    """Return the folder of the model with which some `work` continues, and say so if it is an older one."""
+def continued_model(model: ModelRef, is_recorded: IsRecorded, work: Path | str, instruction: str) -> ModelRef:
+    """Return the model with which some `work` continues, and say so if it is an older one."""
     version = version_used(model, is_recorded)
-    return model_folder(version) if version and announce(version, work, instruction) else model
+    return model_ref(version) if version and announce(version, work, instruction) else model

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-from emdiffuse.config import Tiling
-from emdiffuse.config.shipped import model_folder, versions
+from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config.shipped import ModelRef, model_ref, versions
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import Link, made_by, read_link
 
@@ -25,22 +26,8 @@ def unstamped_kind(history: str) -> str:
     return "export" if CONVERTED_PHRASE in history else ""
 
 
-class Defaults(NamedTuple):
-    """The defaults of `enhance` and `watch` that have changed, as values of `Enhancement`."""
-
-    switches: tuple[str, ...]
-    tiling: Tiling
-    looks_for_odd_slices: bool
-
-
-def earlier_defaults(tiling: Tiling) -> Iterator[Defaults]:
-    """Yield the defaults of all versions that did not record them, the latest first."""
-    yield Defaults(("hide_annotations", "neighbours", "denoise_first", "smooth_uncertainty"), tiling, True)
-    yield Defaults((), Tiling() if tiling.fit else tiling, False)
-
-
-def watch_hash(settings: Any, defaults: Defaults, model: Link) -> str:
-    """Return the hash by which a watch with these defaults recorded an `Enhancement`, without `repair`."""
+def watch_hashes(settings: Any, model: Link) -> list[str]:
+    """Return the two hashes by which watches have recorded an `Enhancement`, without `repair`."""
     keys = {
         "sampler": settings.sampler.model_dump(mode="json"),
         "factor": str(settings.factor),
@@ -49,11 +36,31 @@ def watch_hash(settings: Any, defaults: Defaults, model: Link) -> str:
         "thickness": settings.thickness,
         "reading": settings.reading.model_dump(mode="json"),
     }
-    if defaults.tiling != Tiling():
-        keys["tile"] = "fit" if defaults.tiling.fit else defaults.tiling.tile
-    if defaults.switches:
-        keys |= {"model_named": settings.model_named, "align": settings.align}
-    return made_by("enhance", "", keys, model).hash
+    if not settings.tiling.fit and settings.tiling != Tiling():
+        keys["tile"] = settings.tiling.tile
+    later_keys = keys | {"model_named": settings.model_named, "align": settings.align}
+    if settings.tiling.fit:
+        later_keys["tile"] = "fit"
+    return [made_by("enhance", "", each, model).hash for each in (keys, later_keys)]
+
+
+def was_planned_for(settings: Any, resolved: Sampler, sampler: Sampler, tiling: Tiling) -> bool:
+    """Return whether the `sampler` and `tiling` of a plan without a recorded request suit an `Enhancement`.
+
+    What the user leaves open may have any value. `resolved` has the user's keys as the model reads them.
+    """
+    left_open = {key: getattr(sampler, key) for key, value in settings.sampler if value is None}
+    same_sampler = resolved.but(**left_open) == sampler and resolved.draws == sampler.draws
+    same_tiling = settings.tiling.fit or settings.tiling == tiling
+    return same_sampler and same_tiling and not (settings.instrument or settings.denoiser)
+
+
+def denoiser_as_typed(recorded: str) -> str:
+    """Return the name of a shipped denoiser that a request has recorded by its path, or else the text."""
+    _, inside, name = recorded.replace("\\", "/").rpartition("emdiffuse/models/weights/")
+    if pinned := re.fullmatch(r"(.+)@(\d+)/\.\./\1", name):  # the newest, by way of the one before
+        return f"{pinned[1]}@{int(pinned[2]) + 1}"
+    return name if inside else recorded
 
 
 def start_of_checkpoint(
@@ -88,7 +95,7 @@ def was_cropped(made: Link | None) -> bool:
     return any(isinstance(reading, dict) and reading.get("crop") for reading in readings)
 
 
-def first_version(model: Path) -> Path:
-    """Return the folder of the model that an adaptation used before it recorded its model."""
+def first_version(model: ModelRef) -> ModelRef:
+    """Return the model that an adaptation used before it recorded its model."""
     names = versions(model)
-    return model_folder(names[-1]) if names else model
+    return model_ref(names[-1]) if names else model

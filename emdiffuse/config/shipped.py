@@ -1,17 +1,20 @@
 """The shipped models and their versions, which can be named wherever a model folder is expected.
 
-``weights/NAME`` holds the newest version and ``weights/NAME@N`` an earlier one. New work uses the newest;
-existing work keeps the version that it recorded (`compat.model_versions`).
-
-A name with a number pins that version. To keep a pinned newest version distinguishable as a path, it is
-spelled through the previous version's folder: ``NAME@1/../NAME``.
+The table ``weights/models.tsv`` lists every file of every version, with its checksum. Versions with the same
+weights list the same file. New work uses the newest version; existing work keeps the one that it recorded
+(`compat.model_versions`), unless the user names another by its number.
 """
 
 from __future__ import annotations
 
+import os
+from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
-from emdiffuse.runtime.paths import absolute, local_path
+from emdiffuse.runtime.errors import ModelError
+from emdiffuse.runtime.paths import PathLike, absolute, local_path
 
 SHIPPED = {
     "emdiffuse-n": "emdiffuse-n",
@@ -22,6 +25,73 @@ SHIPPED = {
 """Tasks of the shipped models, by name."""
 
 SHIPPED_FOLDER = Path(__file__).parents[1] / "models" / "weights"
+TABLE = "models.tsv"
+
+
+class ShippedFile(NamedTuple):
+    """A row of the table; `file` is a path within the `SHIPPED_FOLDER`."""
+
+    name: str
+    version: int
+    file: str
+    sha256: str
+
+
+@dataclass(frozen=True)
+class ModelRef:
+    """A model. A shipped one has a `version`, and is `pinned` if the user has named that too."""
+
+    name: str
+    folder: Path
+    version: int | None = None
+    pinned: bool = False
+
+    @property
+    def is_shipped(self) -> bool:
+        """Whether the model comes with emdiffuse."""
+        return self.version is not None
+
+    @property
+    def label(self) -> str:
+        """The name in messages and results, which has a number only for an earlier version."""
+        return name_of(self.folder)
+
+    @property
+    def as_typed(self) -> str:
+        """The text for which `model_ref` gives this model, from any working directory."""
+        if not self.is_shipped:
+            return str(self.folder.resolve())
+        return f"{self.name}@{self.version}" if self.pinned else self.name
+
+    def __str__(self) -> str:
+        return self.as_typed if self.is_shipped else str(self.folder)
+
+    def __fspath__(self) -> str:
+        return str(self.folder)
+
+
+@cache
+def read_table(folder: Path) -> tuple[ShippedFile, ...]:
+    """Read the table of the shipped models in a folder."""
+    path = folder / TABLE
+    try:
+        _, *rows = map(str.split, path.read_text(encoding="utf-8").splitlines())
+        return tuple(ShippedFile(name, int(version), file, sha256) for name, version, file, sha256 in rows)
+    except (OSError, ValueError):
+        raise ModelError(f"{path} is missing or damaged; install emdiffuse again", path) from None
+
+
+@cache
+def _by_name(folder: Path) -> dict[str, ModelRef]:
+    """Return the shipped models in a folder by all their names, with and without a number."""
+    models = {}
+    for row in sorted(read_table(folder)):  # so that a name without a number ends up with the newest
+        file = folder / row.file
+        if file.name == "model.json":
+            model = ModelRef(row.name, file.parent, row.version)
+            models[row.name] = model
+            models[f"{row.name}@{row.version}"] = replace(model, pinned=True)
+    return models
 
 
 def shipped_model_for(task: str) -> str:
@@ -31,78 +101,74 @@ def shipped_model_for(task: str) -> str:
 
 def is_shipped_name(name: str) -> bool:
     """Return whether a name is that of a shipped model, or of one of its versions."""
-    return name in SHIPPED or name in versions(name.partition("@")[0])
+    return name in _by_name(SHIPPED_FOLDER)
 
 
-def model_folder(name: Path | str) -> Path:
-    """Return the folder of a model, given by name, weights file, folder, or folder of its experiment.
+def model_ref(name: PathLike) -> ModelRef:
+    """Return the model that is given by name, weights file, folder, or folder of its experiment.
 
-    Any other path stays as it is. Write ``./vemdiffuse`` for your own folder if it has the name of a
-    shipped model.
+    Write ``./vemdiffuse`` for your own folder if it has the name of a shipped model.
     """
-    model, _, number = str(name).partition("@")
-    if model in SHIPPED and number in ("", "1") and newest(model) == 1:
-        return SHIPPED_FOLDER / model
-    if model in SHIPPED and number == str(newest(model)):
-        return SHIPPED_FOLDER / f"{model}@{newest(model) - 1}" / ".." / model
-    if model in SHIPPED and (SHIPPED_FOLDER / name).is_dir():
-        return SHIPPED_FOLDER / name
-    path = keeping_version(name)
-    if str(path).partition("@")[0] in SHIPPED and path.is_dir():  # must not become a name again
+    if isinstance(name, ModelRef):
+        return name
+    if is_shipped_name(str(name)):
+        return _by_name(SHIPPED_FOLDER)[str(name)]
+    path = local_path(name)
+    if is_shipped_name(str(path)) and path.is_dir():  # must not become a name again
         path = absolute(path)
-    if path.name == "model.json" or (
-        path.name == "model.safetensors" and (path.parent / "model.json").is_file()
-    ):
-        return path.parent
-    best = path / "best"
-    return best if (best / "model.json").is_file() and not (path / "model.json").exists() else path
+    is_weights_file = path.name == "model.safetensors" and (path.parent / "model.json").is_file()
+    if path.name == "model.json" or is_weights_file:
+        return model_in(path.parent)
+    if (path / "best" / "model.json").is_file() and not (path / "model.json").exists():
+        return model_in(path / "best")
+    return model_in(path)
+
+
+def model_in(folder: Path) -> ModelRef:
+    """Return the model in a folder."""
+    shipped = _by_name(SHIPPED_FOLDER).get(folder.name)
+    if shipped and shipped.folder.resolve() == folder.resolve():
+        return shipped
+    return ModelRef(name_of(folder), folder)
+
+
+def model_folder(name: PathLike) -> Path:
+    """Return the folder of a model; see `model_ref`. Any other path stays as it is."""
+    return model_ref(name).folder
 
 
 def name_of(model: Path) -> str:
     """Return the name of a model: that of its folder, or of its experiment."""
-    folder = model.resolve()
+    folder = Path(os.path.realpath(model))  # `resolve` raises for a loop of links
     return (folder.parent if folder.name == "best" else folder).name
 
 
-def as_typed(model: Path) -> str:
-    """Return the name or the path for which `model_folder` gives this folder."""
-    if not model.is_relative_to(SHIPPED_FOLDER):
-        return str(model.resolve())
-    return versions(model.name)[0] if ".." in model.parts else model.name
+def shipped_file(folder: PathLike, name: str) -> ShippedFile | None:
+    """Return the row of the table for a file of a model; None if the model is not a shipped one."""
+    model = model_in(Path(folder))
+    for row in read_table(SHIPPED_FOLDER):
+        if (row.name, row.version) == (model.name, model.version) and Path(row.file).name == name:
+            return row
+    return None
 
 
-def is_pinned(model: Path) -> bool:
-    """Return whether a folder is that of a shipped model which was named with its version."""
-    return model.is_relative_to(SHIPPED_FOLDER) and not versions(model)
-
-
-def keeping_version(path: Path | str) -> Path:
-    """Return a path as `local_path` does, but keep the ``..`` that pins the version of a shipped model."""
-    return Path(path) if Path(path).is_relative_to(SHIPPED_FOLDER) else local_path(path)
-
-
-def model_file(folder: Path | str, name: str) -> Path:
-    """Return a file of a model; a shipped version that lacks it shares that of the next version."""
-    path = Path(folder) / name
-    model, _, number = path.parent.name.partition("@")
-    if number.isdigit() and not path.exists() and path.parent.parent.resolve() == SHIPPED_FOLDER.resolve():
-        later = int(number) + 1
-        return model_file(SHIPPED_FOLDER / (f"{model}@{later}" if later < newest(model) else model), name)
-    return path
+def model_file(folder: PathLike, name: str) -> Path:
+    """Return the path of a file of a model."""
+    row = shipped_file(folder, name)
+    return SHIPPED_FOLDER / row.file if row else Path(folder) / name
 
 
 def newest(model: str) -> int:
     """Return the number of the newest version of a shipped model."""
-    return 1 + len(list(SHIPPED_FOLDER.glob(f"{model}@*")))
+    return max(row.version for row in read_table(SHIPPED_FOLDER) if row.name == model)
 
 
-def versions(model: Path | str) -> list[str]:
+def versions(model: ModelRef | str) -> list[str]:
     """Return the names of all versions of a shipped model that was given without a number, the newest first.
 
-    `model` is its name, or the folder that `model_folder` returns for it. Any other model has no versions.
+    Any other model has none.
     """
-    path = Path(model)
-    name = model if isinstance(model, str) and model in SHIPPED else path.name
-    if name not in SHIPPED or not (name == model or path.parent == SHIPPED_FOLDER):
+    name = model_ref(model).as_typed
+    if name not in SHIPPED:
         return []
     return [f"{name}@{number}" for number in range(newest(name), 0, -1)]

@@ -11,31 +11,31 @@ Enlarge  the `model` does so                          `model`
 =======  ===========================================  ====================================
 
 The decision depends on the request, the descriptions of its models, and the survey. It reads no pixel.
-Single slices are judged within the steps, because a survey looks at only a few.
+Single slices are judged within the steps.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
 from fractions import Fraction
-from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.compat.noisy_sample import is_noisy_sample
-from emdiffuse.config import MINIMUM_FACTOR, Sampler
+from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
-from emdiffuse.config.shipped import SHIPPED_FOLDER, is_pinned, model_folder, name_of
-from emdiffuse.decision.request import Request, switched
+from emdiffuse.config.shipped import ModelRef, model_ref
+from emdiffuse.decision.keys import denoising_in_keys, with_keys_of
+from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import (
     Align,
     Asked,
+    Chain,
     Correct,
     Decision,
     Denoise,
     DenoiseForNetwork,
+    DenoisingStep,
     Enlarge,
     Fill,
-    Reason,
     Step,
 )
 from emdiffuse.decision.unused import unused_options
@@ -45,17 +45,15 @@ from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
 
-DENOISER = model_folder("emdiffuse-n")
-FILLER = model_folder("vemdiffuse")
-FARTHEST = 8
-"""Largest distance, in pixels, at which earlier models denoise slices together before they fill the gaps."""
+DENOISER = model_ref("emdiffuse-n")
+FILLER = model_ref("vemdiffuse")
 
 
 class DefaultModels(NamedTuple):
     """The models for which the user names no others. A project has its own copies of the shipped ones."""
 
-    denoiser: Path
-    filler: Path
+    denoiser: ModelRef
+    filler: ModelRef
 
 
 def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None) -> Decision[Asked]:
@@ -63,31 +61,54 @@ def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None
     if defaults is None:
         defaults = DefaultModels(default_denoiser(request), FILLER)
     if request.denoiser and read_description(request.denoiser).task != "emdiffuse-n":
-        raise ConfigError(f"--denoiser: {name_of(request.denoiser)} is no denoiser; name it with `--model`")
+        raise ConfigError(f"--denoiser: {request.denoiser.label} is no denoiser; name it with `--model`")
 
-    folder = request.model
-    if folder == Path():  # which stands for no model
-        folder = defaults.filler if needs_filling(survey) else defaults.denoiser
-    if request.denoiser and read_description(folder).task == "emdiffuse-n":
-        folder = request.denoiser
-    model = read_description(folder)
-
-    steps: list[Step | None] = [_correct(request, survey, model), _align(request, survey, model)]
-    if model.fills_gaps:
-        denoise = _denoise_before_filling(request, survey, model, request.denoiser or defaults.denoiser)
-        is_denoised = isinstance(denoise, Denoise)
-        narrow = has_narrow_gaps(model, request.sampler, survey.factor, survey.uneven, is_denoised)
-        steps += [denoise, Fill(folder, narrow)]
-    elif model.task == "emdiffuse-n":
-        steps.append(_denoise(request, survey, folder))
+    model = _last_model(request, survey, defaults)
+    description = read_description(model)
+    steps: list[Step | None] = [_correct(request, survey, description), _align(request, survey, description)]
+    if description.fills_gaps:
+        request = _with_evening(request)
+        denoise = _denoise_before_filling(request, survey, description, request.denoiser or defaults.denoiser)
+        steps += [denoise, filling(model, request.sampler, survey, isinstance(denoise, Denoise))]
+    elif description.task == "emdiffuse-n":
+        steps.append(_denoise(request, survey, model))
     else:
-        steps.append(Enlarge(folder))
+        steps.append(Enlarge(model))
 
-    decision = Decision(request, tuple(step for step in steps if step is not None))
+    chain = Chain(tuple(filter(None, steps)))
+    decision = Decision(chain.steps, request, _sampler(request.sampler, chain))
     if request.sampler.uncertainty and request.sampler.samples == 1:
         for each in decision.models:
             read_description(each).require_variance()
     return replace(decision, lines=describe(decision, survey), unused=unused_options(decision, survey))
+
+
+def stated_chain(
+    model: ModelRef,
+    denoiser: ModelRef | None,
+    sampler: Sampler,
+    survey: Survey,
+    denoising: DenoisingStep | None = None,
+) -> Chain:
+    """Return the steps that some models and keys spell out, or that were saved as `denoising`."""
+    description = read_description(model)
+    if denoising is None:
+        denoising = denoising_in_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
+    # A model that knows only clean slices gets its denoiser only on request.
+    has_own_denoiser = description.corrects_slices or (description.noise and sampler.denoise_first)
+    steps: list[Step] = []
+    if denoiser:
+        steps.append(Denoise(denoiser, denoising.slices, denoising.neighbours))
+    elif description.fills_gaps and has_own_denoiser and denoising.slices != "none":
+        steps.append(DenoiseForNetwork(description.denoiser))
+
+    if description.fills_gaps:
+        steps.append(filling(model, sampler, survey, denoised=denoiser is not None))
+    elif description.task == "emdiffuse-n":
+        steps.append(Denoise(model, denoising.slices, denoising.neighbours))
+    else:
+        steps.append(Enlarge(model))
+    return Chain(tuple(steps))
 
 
 def needs_filling(survey: Survey) -> bool:
@@ -97,26 +118,63 @@ def needs_filling(survey: Survey) -> bool:
     return survey.stack and is_incomplete
 
 
-def default_model(survey: Survey) -> Path:
+def default_model(survey: Survey) -> ModelRef:
     """Return the shipped model for an input whose user names none."""
     return FILLER if needs_filling(survey) else DENOISER
 
 
-def default_denoiser(request: Request) -> Path:
+def default_denoiser(request: Request) -> ModelRef:
     """Return the shipped denoiser; a numbered version of vemdiffuse keeps the one that it came with."""
-    if request.rules.same_by_name and request.model_named and is_pinned(request.model):
-        own = read_description(request.model).denoiser
-        if own and request.adds_steps:
-            return model_folder(own)
+    model = request.named_model
+    if model and model.pinned and model.name == FILLER.name and request.adds_steps:
+        return model_ref(read_description(model).denoiser)
     return DENOISER
 
 
-def has_narrow_gaps(
-    model: Description, sampler: Sampler, factor: Fraction | float, uneven: bool, denoised: bool
-) -> bool:
-    """Return whether slices are closer than a model knows. Uneven ones count only if they are `denoised`."""
-    regular = factor > 1 and not uneven
-    return (regular or denoised) and model.interpolates(factor, sampler)
+def filling(model: ModelRef, sampler: Sampler, survey: Survey, denoised: bool) -> Fill:
+    """Return the step that fills gaps. Uneven slices count as close only if they are `denoised` before."""
+    factor = Fraction(survey.factor).limit_denominator(1000)  # as the grid of the result rounds it
+    regular = factor > 1 and not survey.uneven
+    return Fill(model, (regular or denoised) and read_description(model).interpolates(factor, sampler))
+
+
+def correction(request: Request) -> Correct:
+    """Return the step that makes a volume of the slices."""
+    reading = request.reading
+    return Correct(
+        blank_slices=reading.auto_correct,
+        odd_slices=reading.auto_correct and reading.odd_slices != "keep",
+        folds=request.repair,
+        marked_damage=bool(reading.damage_mask),
+    )
+
+
+def _last_model(request: Request, survey: Survey, defaults: DefaultModels) -> ModelRef:
+    """Return the model that sets the grid of the result."""
+    model = request.model
+    if model is None:
+        model = defaults.filler if needs_filling(survey) else defaults.denoiser
+    if request.denoiser and read_description(model).task == "emdiffuse-n":
+        return request.denoiser
+    return model
+
+
+def _with_evening(request: Asked) -> Asked:
+    """Return a request to fill gaps, with `even` if it wants that wherever raw slices would stand out."""
+    keeps_raw_slices = request.thickness != 1 and not (request.instrument or request.denoiser)
+    if request.even_if_thin and keeps_raw_slices:
+        return replace(request, sampler=request.sampler.but(even=True))
+    return request
+
+
+def _sampler(sampler: Sampler, chain: Chain) -> Sampler:
+    """Return the user's settings of the networks, with the defaults and the keys of a chain."""
+    if sampler.hide_annotations is None:
+        sampler = sampler.but(hide_annotations=True)
+    # The maps of models that users have trained must stay as they were.
+    if sampler.smooth_uncertainty is None and sampler.samples > 1 and chain.model.is_shipped:
+        sampler = sampler.but(smooth_uncertainty=True)
+    return with_keys_of(chain, sampler)
 
 
 def _correct(request: Request, survey: Survey, model: Description) -> Correct | None:
@@ -126,12 +184,7 @@ def _correct(request: Request, survey: Survey, model: Description) -> Correct | 
     model_needs_volume = model.fills_gaps or model.context
     if not (is_volume or model_needs_volume):
         return None
-    return Correct(
-        blank_slices=reading.auto_correct,
-        odd_slices=reading.auto_correct and reading.odd_slices != "keep",
-        folds=request.repair,
-        marked_damage=bool(reading.damage_mask),
-    )
+    return correction(request)
 
 
 def _align(request: Request, survey: Survey, model: Description) -> Align | None:
@@ -141,27 +194,23 @@ def _align(request: Request, survey: Survey, model: Description) -> Align | None
     return Align(IF_NEEDED if request.align == IF_NEEDED else "elastic")
 
 
-def _denoise(request: Request, survey: Survey, folder: Path) -> Denoise:
+def _denoise(request: Request, survey: Survey, model: ModelRef) -> Denoise:
     """Return the denoising of an input that keeps its grid."""
     sampler = request.sampler
     if sampler.denoise_first is False and request.adds_steps:
-        return Denoise(folder, "none", bool(sampler.neighbours))
+        return Denoise(model, "none", bool(sampler.neighbours))
+    if sampler.neighbours is not None:
+        return Denoise(model, "all", sampler.neighbours)
 
-    model = read_description(folder)
+    description = read_description(model)
     chosen = _has_chosen_model(request) and not request.denoiser
     # Neighbours help unless a model was chosen to run as it is, or has learned from noisy images alone.
-    suits_neighbours = model.neighbours or not (chosen or model.learned_from)
-    by_default = request.rules.neighbours and survey.stack and model.denoises_images and suits_neighbours
-    neighbours = bool(switched(sampler.neighbours, bool(by_default)))
-
-    leaves_gaps = request.model_named and not request.denoiser and needs_filling(survey)
-    if chosen or leaves_gaps:
-        return Denoise(folder, "all", neighbours, Reason.MODEL_NAMED)
-    return Denoise(folder, "all", neighbours)
+    suits_neighbours = description.neighbours or not (chosen or description.learned_from)
+    return Denoise(model, "all", survey.stack and description.denoises_images and suits_neighbours)
 
 
 def _denoise_before_filling(
-    request: Request, survey: Survey, filler: Description, denoiser: Path
+    request: Request, survey: Survey, filler: Description, denoiser: ModelRef
 ) -> Denoise | DenoiseForNetwork | None:
     """Return the denoising of the slices between which gaps are filled."""
     sampler = request.sampler
@@ -174,33 +223,17 @@ def _denoise_before_filling(
         has_own_denoiser = filler.corrects_slices or filler.noise
         return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
 
-    # Even distant neighbours show what the noise is like.
-    are_close = filler.revision >= 2 or survey.factor <= FARTHEST
-    neighbours = _uses_neighbours(request, denoiser, are_close)
+    neighbours = sampler.neighbours
+    if neighbours is None:  # even distant ones show what the noise is like
+        neighbours = read_description(denoiser).learned_from is None
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
     mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
     if sampler.denoise_first or mainly_denoises:
         return Denoise(denoiser, "all", neighbours)
-    if filler.revision >= 2:
-        return Denoise(denoiser, "noisy", neighbours)
-
-    # Earlier models go by the noise of the whole volume.
-    if is_noisy_sample(survey.noise, thick=request.thickness * survey.factor > 1):
-        return Denoise(denoiser, "all", neighbours, Reason.NOISY)
-    neighbours = _uses_neighbours(request, denoiser, are_close=survey.factor <= MINIMUM_FACTOR)
     return Denoise(denoiser, "noisy", neighbours)
-
-
-def _uses_neighbours(request: Request, denoiser: Path, are_close: bool) -> bool:
-    """Return whether slices are denoised together with their neighbours before their gaps are filled."""
-    if request.sampler.neighbours is not None:
-        return request.sampler.neighbours
-    is_self_supervised = read_description(denoiser).learned_from is not None
-    return request.rules.neighbours and are_close and not is_self_supervised
 
 
 def _has_chosen_model(request: Request) -> bool:
     """Return whether the user has named a model, other than one that the instrument would bring anyway."""
-    is_shipped = request.model.is_relative_to(SHIPPED_FOLDER)
-    comes_anyway = request.rules.same_by_name and request.adds_steps and is_shipped
-    return request.model_named and request.model != Path() and not comes_anyway
+    model = request.named_model
+    return model is not None and not (request.adds_steps and model.is_shipped)

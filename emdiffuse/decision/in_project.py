@@ -8,20 +8,17 @@ from pathlib import Path
 
 from pydantic import Field
 
-from emdiffuse.compat.rules import BEFORE_THE_CHAIN
 from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import Name
 from emdiffuse.config.settings import Section
-from emdiffuse.config.shipped import is_pinned, model_folder
-from emdiffuse.decision.decision import DefaultModels, decide
+from emdiffuse.config.shipped import ModelRef, model_in, model_ref, newest
+from emdiffuse.decision.decision import DENOISER, FILLER, DefaultModels, decide
 from emdiffuse.decision.record import SavedDecision
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision, Enlarge
-from emdiffuse.decision.survey import survey
 from emdiffuse.models.description import model_link
 from emdiffuse.models.importing import shipped_version
-from emdiffuse.readers import open_source
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.mentions import announce
@@ -53,15 +50,15 @@ class ProjectRequest(Section):
         names = (self.model, self.denoiser, self.default_denoiser, self.default_filler)
         return list(dict.fromkeys(name for name in names if name))
 
-    def as_request(self, folder_of: Callable[[str], Path]) -> Request:
-        """Return the request of `enhance` with the same options; `folder_of` finds a model."""
+    def as_request(self, model_of: Callable[[str], ModelRef]) -> Request:
+        """Return the request of `enhance` with the same options; `model_of` finds a model."""
         dataset = self.dataset
         method = dataset.alignment.method
         aligns = dataset.alignment.moves_slices
         return Request(
-            model=folder_of(self.model) if self.model else Path(),
+            model=model_of(self.model) if self.model else None,
             model_named=self.model is not None,
-            denoiser=folder_of(self.denoiser) if self.denoiser else None,
+            denoiser=model_of(self.denoiser) if self.denoiser else None,
             sampler=self.sampler,
             instrument=Instrument(dataset.instrument) if dataset.instrument else None,
             thickness=dataset.slice_thickness,
@@ -103,8 +100,8 @@ def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Pa
     folders = {entry: layout.model(run, entry) for entry in request.models}
     known_as = {entry: _known_as(folder, entry in request.pinned) for entry, folder in folders.items()}
     defaults = DefaultModels(
-        denoiser=known_as.get(request.default_denoiser or "", Path()),
-        filler=known_as.get(request.default_filler or "", Path()),
+        denoiser=known_as.get(request.default_denoiser or "", DENOISER),
+        filler=known_as.get(request.default_filler or "", FILLER),
     )
 
     decision = decide(request.as_request(known_as.__getitem__), _survey_of(volume, request), defaults)
@@ -123,19 +120,20 @@ def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Pa
     write_json(out, saved.as_json())
 
 
-def _known_as(folder: Path, pinned: bool) -> Path:
+def _known_as(folder: Path, pinned: bool) -> ModelRef:
     """Return the shipped model of which a folder holds a copy, so that both get the same steps."""
     version = shipped_version(folder)
     if version is None:
-        return folder
-    if version in BEFORE_THE_CHAIN and not pinned:  # only a user who names such a version wants it alone
-        return folder
-    return model_folder(version)
+        return model_in(folder)
+    return replace(model_ref(version), pinned=pinned)
 
 
 def is_numbered(weights: str | None) -> bool:
-    """Return whether the `weights` of a model are a numbered version of a shipped one."""
-    return weights is not None and is_pinned(model_folder(weights))
+    """Return whether the `weights` of a model name one of several versions of a shipped one."""
+    if weights is None:
+        return False
+    model = model_ref(weights)
+    return model.pinned and newest(model.name) > 1
 
 
 def _survey_of(volume: Volume, request: ProjectRequest) -> Survey:
@@ -147,5 +145,5 @@ def _survey_of(volume: Volume, request: ProjectRequest) -> Survey:
         return Survey(stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_size(pixel))
     if facts.survey is not None:
         return facts.survey
-    measured = survey(open_source(str(volume.path)), spacing / pixel, pixel_size=known_size(pixel))
-    return replace(measured, uneven=bool(facts.positions), missing=bool(facts.missing))
+    is_stack = volume.array.shape[0] > 1
+    return Survey(is_stack, spacing / pixel, bool(facts.positions), bool(facts.missing), known_size(pixel))

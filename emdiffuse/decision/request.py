@@ -9,12 +9,14 @@ from fractions import Fraction
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from emdiffuse.compat.rules import DEFAULT_SWITCHES, Rules, rules_for
+from emdiffuse.compat.model_versions import runs_alone
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import LONGEST_NAME
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import keeping_version, model_folder, name_of
+from emdiffuse.config.shipped import ModelRef, model_in, model_ref
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.paths import local_path
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
@@ -24,7 +26,7 @@ if TYPE_CHECKING:
 class Request:
     """How a file is restored.
 
-    * model: folder of the model; `Path()` for none, or if the voxel size is to decide (`decision`).
+    * model: the model, or its folder; None if there is none, or if the voxel size is to decide.
     * sampler: how the network is run.
     * factor: anisotropy factor, slice spacing over pixel size.
     * voxel_size: voxel size (z, y, x) in nanometers; None to take it from the file.
@@ -40,12 +42,13 @@ class Request:
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
     * tissue_mask: path of a mask outside which nothing is restored, or an `ArrayName`.
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
-    * default_switches: the defaults with which the work began; `rules` says what they mean.
+    * default_switches: accepted for earlier programs, and without effect.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
-    * denoiser: folder of the model of the denoising step.
+    * denoiser: the model of the denoising step.
+    * even_if_thin: whether `sampler.even` is wanted where a model alone fills the gaps between thin slices.
     """
 
-    model: Path
+    model: ModelRef | None
     sampler: Sampler = field(default_factory=Sampler)
     factor: Fraction | None = None
     voxel_size: tuple[float, float, float] | None = None
@@ -60,61 +63,60 @@ class Request:
     place: tuple[float, float, float] | None = None
     model_named: bool = True
     precision: str = "auto"
-    default_switches: tuple[str, ...] = DEFAULT_SWITCHES
+    default_switches: tuple[str, ...] = ()
     tissue_mask: str | None = None
     instrument: Instrument | None = None
-    denoiser: Path | None = None
+    denoiser: ModelRef | None = None
+    even_if_thin: bool = False
 
     def __post_init__(self) -> None:
-        if self.model != Path():  # which stands for no model
-            object.__setattr__(self, "model", keeping_version(self.model))
+        # Programs give folders, and an empty path for no model.
+        if self.model is not None and not isinstance(self.model, ModelRef):
+            model = None if self.model == Path() else model_in(local_path(self.model))
+            object.__setattr__(self, "model", model)
         if self.denoiser:
-            object.__setattr__(self, "denoiser", model_folder(self.denoiser))
+            object.__setattr__(self, "denoiser", model_ref(self.denoiser))
 
     @property
     def restores(self) -> bool:
         """Whether there is a model, or an instrument that chooses one."""
-        return bool(self.model.name or self.instrument)
+        return bool(self.model or self.instrument)
+
+    @property
+    def given_model(self) -> ModelRef:
+        """The model of a request that must have one."""
+        if self.model is None:
+            raise ConfigError("no model is given; name one with `--model`")
+        return self.model
+
+    @property
+    def named_model(self) -> ModelRef | None:
+        """The model, if the user has chosen it."""
+        return self.model if self.model_named else None
 
     @property
     def model_name(self) -> str:
         """Name of the model: that of its folder, or of its experiment."""
-        return name_of(self.model)
+        return self.given_model.label
 
     def load_model(self) -> RestorationModel:
         """Load the model on its device, and with it PyTorch."""
         from emdiffuse.models.devices import resolve_device
         from emdiffuse.models.inference import RestorationModel
 
-        return RestorationModel.load(self.model, resolve_device(self.device), self.precision)
-
-    @property
-    def rules(self) -> Rules:
-        """The defaults of the decision, which are today's except for earlier work and old models."""
-        names_one_model = self.model_named and not self.denoiser
-        return rules_for(self.default_switches, self.model if names_one_model else None)
+        return RestorationModel.load(self.given_model.folder, resolve_device(self.device), self.precision)
 
     @property
     def adds_steps(self) -> bool:
         """Whether there is an instrument, which corrects every volume and denoises noisy ones."""
-        return self.instrument is not None and self.rules.instrument_adds_steps
-
-    @property
-    def depends_on_noise(self) -> bool:
-        """Whether the noise of the input can change the steps."""
-        return self.rules.judges_noise and (self.instrument is not None or self.adjusts_denoising)
+        if self.named_model and runs_alone(self.named_model) and not self.denoiser:
+            return False
+        return self.instrument is not None
 
     @property
     def adjusts_denoising(self) -> bool:
         """Whether an option is given that needs a denoising step."""
         return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
-
-
-def switched(given: bool | None, default: bool) -> bool | None:
-    """Return a switch of the sampler as the user set it, or else on if that is its default."""
-    if given is None and default:
-        return True
-    return given
 
 
 def plain_name(text: str, otherwise: str) -> str:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from enum import Enum, auto
-from pathlib import Path
+from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
 
 from emdiffuse.config import Restoration, Sampler
-from emdiffuse.config.shipped import SHIPPED_FOLDER, name_of
-from emdiffuse.decision.request import Request, plain_name, switched
+from emdiffuse.config.shipped import ModelRef
+from emdiffuse.decision.request import Request, plain_name
 
 Asked = TypeVar("Asked", bound=Request)
 
@@ -31,21 +29,13 @@ class Align:
     method: Literal["elastic", "if-needed"]
 
 
-class Reason(Enum):
-    """Why all slices are denoised, where the user might expect otherwise."""
-
-    MODEL_NAMED = auto()
-    NOISY = auto()
-
-
 @dataclass(frozen=True)
 class Denoise:
     """Denoise some `slices`, each alone or with its `neighbours`; the result shows them denoised."""
 
-    model: Path
+    model: ModelRef
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
-    reason: Reason | None = None
 
 
 @dataclass(frozen=True)
@@ -57,9 +47,9 @@ class DenoiseForNetwork:
 
 @dataclass(frozen=True)
 class Fill:
-    """Reconstruct the slices between the measured ones; see `has_narrow_gaps`."""
+    """Reconstruct the slices between the measured ones; see `decision.filling`."""
 
-    model: Path
+    model: ModelRef
     narrow_gaps: bool
 
 
@@ -67,7 +57,7 @@ class Fill:
 class Enlarge:
     """Increase the resolution of each image."""
 
-    model: Path
+    model: ModelRef
 
 
 @dataclass(frozen=True)
@@ -86,30 +76,27 @@ Kind = TypeVar("Kind", bound=Step)
 
 
 @dataclass(frozen=True)
-class Decision(Generic[Asked]):
-    """The steps for a request, also as `lines` of text, and each `unused` option with the reason."""
+class Chain:
+    """The steps of a restoration, in order. The planner executes those that run networks."""
 
-    request: Asked
     steps: tuple[Step, ...]
-    lines: tuple[str, ...] = ()
-    unused: tuple[tuple[str, str], ...] = ()
 
     def step(self, kind: type[Kind]) -> Kind | None:
         """Return the step of a kind, if there is one."""
         return next((step for step in self.steps if isinstance(step, kind)), None)
 
     @property
-    def models(self) -> list[Path]:
+    def models(self) -> list[ModelRef]:
         """The models of the steps, in order."""
         return [step.model for step in self.steps if isinstance(step, Denoise | Fill | Enlarge)]
 
     @property
-    def model(self) -> Path:
+    def model(self) -> ModelRef:
         """The model of the last step, which sets the grid of the result."""
         return self.models[-1]
 
     @property
-    def denoiser(self) -> Path | None:
+    def denoiser(self) -> ModelRef | None:
         """The model of the step before it."""
         return self.models[0] if len(self.models) > 1 else None
 
@@ -117,6 +104,12 @@ class Decision(Generic[Asked]):
     def fills_gaps(self) -> bool:
         """Whether the result has more slices than the input."""
         return self.step(Fill) is not None
+
+    @property
+    def narrow_gaps(self) -> bool:
+        """Whether gaps are filled that are narrower than the model knows."""
+        fill = self.step(Fill)
+        return fill is not None and fill.narrow_gaps
 
     @property
     def images(self) -> bool:
@@ -131,7 +124,7 @@ class Decision(Generic[Asked]):
 
     @property
     def denoising(self) -> DenoisingStep:
-        """The denoising, for the planner."""
+        """The denoising, as a plan records it."""
         denoise = self.step(Denoise)
         if denoise is not None:
             return DenoisingStep(denoise.slices, denoise.neighbours, shown_in_result=True)
@@ -139,56 +132,25 @@ class Decision(Generic[Asked]):
             return DenoisingStep("noisy", neighbours=False, shown_in_result=False)
         return NO_DENOISING
 
-    @property
-    def sampler(self) -> Sampler:
-        """The settings of the networks. They also name the denoising, so that their hash covers it."""
-        asked = self.request.sampler
-        rules = self.request.rules
-        # The maps of models that users have trained must stay as they were.
-        smoothable = asked.samples > 1 and self.model.is_relative_to(SHIPPED_FOLDER)
-        sampler = asked.but(
-            hide_annotations=switched(asked.hide_annotations, rules.hide_annotations),
-            smooth_uncertainty=switched(asked.smooth_uncertainty, rules.smooth_uncertainty and smoothable),
-        )
-        denoise = self.step(Denoise)
-        if denoise is not None:
-            return self._with_denoising(sampler, denoise)
-        if asked.neighbours and not self.step(DenoiseForNetwork):
-            sampler = sampler.but(neighbours=None)
-        if not self.fills_gaps:
-            return sampler
-        denoise_first = switched(asked.denoise_first, rules.denoise_first) if asked.strength else False
-        return sampler.but(denoise_first=denoise_first, strength=1.0)
 
-    def _with_denoising(self, sampler: Sampler, denoise: Denoise) -> Sampler:
-        if denoise.slices == "none":
-            return sampler.but(strength=0.0)
-        if denoise.neighbours:
-            sampler = sampler.but(neighbours=True)
-        if self.fills_gaps and denoise.slices == "all":
-            return sampler.but(denoise_first=True)
-        if sampler.denoise_first:  # nothing follows the denoising
-            return sampler.but(denoise_first=None)
-        return sampler
+@dataclass(frozen=True)
+class Decision(Chain, Generic[Asked]):
+    """The steps for a request, also as `lines` of text, and each `unused` option with the reason.
+
+    `sampler` has the settings of the networks.
+    """
+
+    request: Asked
+    sampler: Sampler
+    lines: tuple[str, ...] = ()
+    unused: tuple[tuple[str, str], ...] = ()
 
     def restoration(self, dataset: str) -> Restoration:
-        """Return the entry of a configuration that spells out the steps that run networks."""
+        """Return the names and settings that the provenance of the result records."""
         return Restoration(
             dataset=dataset,
-            model=plain_name(name_of(self.model), "model"),
-            denoiser=plain_name(name_of(self.denoiser), "denoiser") if self.denoiser else None,
+            model=plain_name(self.model.label, "model"),
+            denoiser=plain_name(self.denoiser.label, "denoiser") if self.denoiser else None,
             sampler=self.sampler,
             tiling=self.request.tiling,
-        )
-
-    def spelled_out(self) -> Asked:
-        """Return a request for these very networks and settings, whatever part of the input it is given."""
-        return replace(
-            self.request,
-            model=self.model,
-            model_named=True,
-            denoiser=self.denoiser,
-            sampler=self.sampler,
-            instrument=None,
-            default_switches=(),
         )

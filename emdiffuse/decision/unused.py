@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from pathlib import Path
 
-from emdiffuse.config.shipped import name_of
 from emdiffuse.decision.steps import Asked, Decision, Denoise, DenoiseForNetwork
 from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
@@ -35,7 +33,7 @@ def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
         # Voxels that are nearly cubic keep their grid, which the user need not foresee.
         is_nearly_cubic = survey.factor > 1 and not request.model_named
         yield from _given(
-            f"{name_of(decision.model)} fills no gaps between slices; vemdiffuse does",
+            f"{decision.model.label} fills no gaps between slices; vemdiffuse does",
             thickness=request.thickness != default_thickness and not is_nearly_cubic,
             positions=reading.positions,
             even=request.sampler.even,
@@ -65,8 +63,8 @@ def _of_denoising(decision: Decision[Asked]) -> Unused:
     if switched_off:
         yield from _given("no step denoises", strength=sampler.strength < 1)
     if is_only_step:
-        yield from _given(f"{name_of(decision.model)} is the only step", no_denoise_first=forbidden)
-    if request.model_named and request.model not in (Path(), decision.model):
+        yield from _given(f"{decision.model.label} is the only step", no_denoise_first=forbidden)
+    if request.named_model and request.named_model.folder != decision.model.folder:
         yield "model", "`--denoiser` replaces it"
 
 
@@ -77,7 +75,7 @@ def _of_the_model(decision: Decision[Asked]) -> Unused:
 
     if isinstance(model.network, LinearSpec):
         yield from _given(
-            f"{name_of(decision.model)} only interpolates",
+            f"{decision.model.label} only interpolates",
             ensemble=sampler.ensemble > 1,
             precision=request.precision != "auto",
         )

@@ -1,16 +1,12 @@
 """The steps of a decision in words, one line each.
 
-The lines are for microscopists. Lengths are in nanometres if the voxel size is known, and a step has a reason
-only if that is a finding about the data.
+The lines are for microscopists. Lengths are in nanometres if the voxel size is known.
 """
 
 from __future__ import annotations
 
-from statistics import median
-
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
-from emdiffuse.config.shipped import name_of
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import (
     Align,
@@ -21,7 +17,6 @@ from emdiffuse.decision.steps import (
     DenoiseForNetwork,
     Enlarge,
     Fill,
-    Reason,
     Step,
 )
 from emdiffuse.models.description import read_description
@@ -48,7 +43,10 @@ def _line(step: Step, request: Request, survey: Survey) -> str:
             return _denoising(step, request, survey)
         case DenoiseForNetwork():
             means = f" with {step.denoiser}" if step.denoiser else ""
-            return f"denoise the noisy slices{means}, but only as the input of the next step"
+            line = f"denoise the noisy slices{means}, but only as the input of the next step"
+            if request.instrument and not request.adds_steps:
+                line += "; to denoise the result too, name a model with `--denoiser`"
+            return line
         case Fill():
             return "; ".join([_reconstruction(step, request, survey), *_exceptions(step, request, survey)])
         case Enlarge():
@@ -73,7 +71,7 @@ def _correction(step: Correct) -> str:
 def _denoising(step: Denoise, request: Request, survey: Survey) -> str:
     if step.slices == "none":
         return "keep the slices as they were measured, without denoising"
-    means = f"with {name_of(step.model)}"
+    means = f"with {step.model.label}"
     if not survey.stack:
         return f"denoise the image {means}"
     if step.neighbours:
@@ -82,16 +80,15 @@ def _denoising(step: Denoise, request: Request, survey: Survey) -> str:
         return f"denoise the noisy slices {means}, and keep the clean ones"
 
     line = f"denoise all slices {means}"
-    if step.reason is Reason.NOISY:
-        return f"{line}, because the noise is {100 * median(survey.noise):.0f} % of the contrast"
     # without an instrument, a hint says that the gaps remain
-    if step.reason is Reason.MODEL_NAMED and request.instrument and has_gaps(survey.factor):
+    is_only_model = request.named_model == step.model and not request.denoiser
+    if is_only_model and request.instrument and has_gaps(survey.factor):
         return f"{line}; to fill the gaps too, name this model with `--denoiser`"
     return line
 
 
 def _reconstruction(step: Fill, request: Request, survey: Survey) -> str:
-    means = f"with {name_of(step.model)}"
+    means = f"with {step.model.label}"
     if isinstance(read_description(step.model).network, LinearSpec):
         means = "by linear interpolation"
     if survey.factor <= 1 and not survey.uneven:
@@ -131,7 +128,7 @@ def _exceptions(step: Fill, request: Request, survey: Survey) -> list[str]:
     skips_resin = sampler.empty == "plain" or (sampler.empty is None and not restores_resin)
     if skips_resin and not isinstance(model.network, LinearSpec):
         exceptions.append("only interpolate empty regions such as resin, unless `empty: restore` is set")
-    if sampler.even:  # which `view --model` turns on by itself
+    if sampler.even:
         exceptions.append("give the measured slices the texture of the new ones, unless `even: false` is set")
     return exceptions
 
@@ -142,4 +139,4 @@ def _enlargement(step: Enlarge, survey: Survey) -> str:
     extent = f"{scale}-fold"
     if survey.pixel_size:
         extent = f"from {survey.pixel_size:.4g} nm to {survey.pixel_size / scale:.4g} nm pixels"
-    return f"enlarge {images} {extent} with {name_of(step.model)}"
+    return f"enlarge {images} {extent} with {step.model.label}"

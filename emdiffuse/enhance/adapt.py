@@ -36,7 +36,7 @@ from emdiffuse.config import Alignment, Augmentation, Model, anisotropy_factor
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse_record
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_ref
 from emdiffuse.decision.decision import DENOISER
 from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.adapt_settings import (
@@ -131,7 +131,7 @@ def _adapt_to_pairs(
     _, target = typical.at_scale(typical.scale, requested.reading.crop)
     task = "emdiffuse-r" if typical.scale > 1 else "emdiffuse-n"
     if not requested.model_named:
-        requested = replace(requested, model=model_folder(task))
+        requested = replace(requested, model=model_ref(task))
     settings = resumed_adaptation(requested, out)
     model = settings_for_pairs(task, settings, min(target.shape), limits)
     if model.augmentation.scan_noise and not _parts(out).other_noise:
@@ -189,8 +189,8 @@ def _adapt_to_volume(
     requested = _with_default_model(source, settings)
     settings = resumed_adaptation(requested, out)
     record = ResolvedSettings.of(requested, settings)
-    description = read_description(settings.model)
-    _require_adaptable(settings.model, description)
+    description = read_description(settings.given_model)
+    _require_adaptable(settings.given_model.folder, description)
     data = OpenedInput(source, settings)
     for option, reason in data.decision.unused:
         warn_no_effect([option], reason)
@@ -280,7 +280,7 @@ def _interrupted(out: Path) -> dict[str, Any] | None:
 def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
     """Train a denoiser on targets from neighbouring slices, and return a sentence on what it gained."""
     noisy = masked(open_volume(volume), settings.tissue_mask)
-    start = RestorationModel.load(settings.model, resolve_device(settings.device))
+    start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))
     with with_user_paths({}, quiet=True):
         cut_patches([write_pairs(noisy, start, volume.with_name("pairs.zarr"))], job.model, job.store)
         train_locally(job)
@@ -289,7 +289,7 @@ def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
 
 def _with_default_model(source: Path | str, settings: Enhancement) -> Enhancement:
     """Choose the network that restores most of a volume, unless the user has named one."""
-    data = OpenedInput(source, settings if settings.model_named else replace(settings, model=Path()))
+    data = OpenedInput(source, settings if settings.model_named else replace(settings, model=None))
     model = read_description(data.decision.model)
     factor = Fraction(data.survey.factor).limit_denominator(1000)
     if model.fills_gaps and not model.only_interpolates(factor, settings.sampler):
@@ -313,8 +313,8 @@ def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
         state = work_folder(out, "adapting") / STATE
         record = parse_record(ResolvedSettings, recorded["settings"], state, StoreError)
         return record.continued(settings, out, OTHER_MODEL) or settings
-    model = recorded.get("model") or model_link(first_version(settings.model)).hash
-    return replace(settings, model=model_with_hash(settings.model, model, out))
+    model = recorded.get("model") or model_link(first_version(settings.given_model)).hash
+    return replace(settings, model=model_with_hash(settings.given_model, model, out))
 
 
 def _require_free(out: Path, inputs: list[Path], overwrite: bool) -> None:

@@ -60,10 +60,12 @@ def usable_pairs(minutes: float, pixels: int, device: str) -> int:
 
 def settings_for_pairs(task: str, settings: Enhancement, side: int, limits: Limits) -> Model:
     """Return the recipe for fine-tuning on pairs whose clean images are at least `side` pixels wide."""
-    description = read_description(settings.model)
+    description = read_description(settings.given_model)
     spec = description.network
     if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
-        raise ConfigError(f"--model {settings.model}: it cannot learn from these pairs; use `--model {task}`")
+        raise ConfigError(
+            f"--model {settings.given_model}: it cannot learn from these pairs; use `--model {task}`"
+        )
     return parse(Model, {**_fine_tuning(task, settings, side, limits), "datasets": ("pairs",)})
 
 
@@ -87,7 +89,7 @@ def settings_for(
 
     `factor` and `shape` (z, y, x) are those of the data; images have no factor.
     """
-    description = read_description(settings.model)
+    description = read_description(settings.given_model)
     spec = description.network
     assert not isinstance(spec, PluginSpec)
     if factor is None:
@@ -111,7 +113,7 @@ def settings_for(
         ema=0.99,
         validate_every=50,
         checkpoint_minutes=0.5,
-        init_from=str(settings.model),
+        init_from=str(settings.given_model),
         **limits,
         **learning,
     )
@@ -136,10 +138,10 @@ def distils(description: Description) -> bool:
 
 def _fine_tuning(task: str, settings: Enhancement, side: int, limits: Limits) -> dict[str, Any]:
     """Return the keys that `init` proposes for fine-tuning a native model, with a limit on the time alone."""
-    spec = read_description(settings.model).network
+    spec = read_description(settings.given_model).network
     gpu = resolve_device(settings.device).startswith("cuda")
     assert isinstance(spec, NativeSpec)
-    sections = recipe(task, str(settings.model), "gpu" if gpu else this_cpu(), side)
+    sections = recipe(task, str(settings.given_model), "gpu" if gpu else this_cpu(), side)
     sections["training"] |= limits
     return {**sections, "task": task, "network": _network_like(spec)}
 

@@ -15,12 +15,14 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import LARGEST_FACTOR, Sampler, anisotropy_factor
+from emdiffuse.config import Sampler, anisotropy_factor
+from emdiffuse.config.instruments import has_gaps
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import model_folder, name_of, shipped_model_for
-from emdiffuse.config.tasks import TASKS
+from emdiffuse.config.shipped import ModelRef, model_ref, shipped_model_for
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
+from emdiffuse.decision.decision import correction, decide, filling, stated_chain
+from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, Enlarge, Step
 from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.distillation import FEWEST_SLICES
 from emdiffuse.enhance.lazy import Restored
@@ -36,7 +38,6 @@ from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.planning.planner import is_nearly_cubic
 from emdiffuse.restoration.planning.probes import SMALLEST, Window, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -44,6 +45,7 @@ from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.context import context_slices
+from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume
 
 WINDOWS = 12
@@ -61,6 +63,7 @@ REFERENCE = "emdiffuse-n@3"
 MAX_MEASURED = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
+Decided = Decision[Enhancement]
 
 
 def check(restored: Restored, second_scan: Any = None) -> GapCheck | NoiseCheck:
@@ -69,7 +72,7 @@ def check(restored: Restored, second_scan: Any = None) -> GapCheck | NoiseCheck:
     volume = replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
     restored.log_hint(partial(command_line, "check", [restored.given]))
     again = None if second is None else _measured(second)
-    result = check_volume(volume, restored.decision.spelled_out(), Path(volume.path).name, again)
+    result = check_volume(volume, restored.decision, Path(volume.path).name, again)
     if isinstance(result, GapCheck):
         result = replace(result, displaced=restored.is_displaced)
     return result if restored.voxel_size else replace(result, pixel_size=None)
@@ -87,56 +90,46 @@ def _measured(restored: Restored) -> Volume:
 
 
 def check_volume(
-    volume: Volume, settings: Enhancement, name: str, second: Volume | None = None
+    volume: Volume, decision: Decided, name: str, second: Volume | None = None
 ) -> GapCheck | NoiseCheck:
     """Test a model on the data that it is to restore; a denoiser may be given a `second` scan of them."""
-    description = read_description(settings.model)
-    task = TASKS[description.task]
-    # the regions lie within the mask of the volume, are aligned already, and are restored as bare arrays
-    settings = replace(settings, tissue_mask=None, align=False)
-    settings = replace(settings, factor=None, voxel_size=None, place=None, override=False)
-    if task.volumetric and second is not None:
+    if decision.fills_gaps and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
-    if task.volumetric and _is_judged_by_denoising(volume, settings):
-        return check_interpolation(volume, settings, name)
-    if task.volumetric:
-        return check_gaps(volume, settings, name)
-    if task.scale > 1:
-        raise ConfigError(f"{settings.model_name}: there is no test yet for models that enlarge images")
-    result = check_noise(volume, settings, name, second)
-    gains = _gains(volume, settings, [removal.window for removal in result.removals])
+    if decision.narrow_gaps and not _asks_about_own_network(volume, decision):
+        return check_interpolation(volume, decision, name)
+    if decision.fills_gaps:
+        return check_gaps(volume, decision, name)
+    if decision.step(Enlarge):
+        raise ConfigError(f"{decision.model.label}: there is no test yet for models that enlarge images")
+    result = check_noise(volume, decision, name, second)
+    gains = _gains(volume, decision, [removal.window for removal in result.removals])
     usable = volume.array.shape[0] - len(volume.facts.missing)
     return replace(result, gains=gains, adaptable=gains is not None and usable >= FEWEST_SLICES)
 
 
-def _is_judged_by_denoising(volume: Volume, settings: Enhancement) -> bool:
-    """Return whether the gaps are so narrow that the denoising matters more than their filling."""
-    model = read_description(settings.model)
-    if _has_gaps(volume):
-        is_users_own = shipped_version(settings.model) is None
-        if is_users_own and model.helps_in_narrow_gaps:  # the user has asked about this network
-            return False
-    elif not settings.denoiser:
-        return False
-    return is_nearly_cubic(volume, model, settings.sampler, settings.denoiser)
+def _asks_about_own_network(volume: Volume, decision: Decided) -> bool:
+    """Return whether a lab's own network has a part in narrow gaps, where otherwise the denoising matters."""
+    is_own = shipped_version(decision.model.folder) is None
+    factor = volume.voxel_size[0] / volume.voxel_size[2]
+    return is_own and read_description(decision.model).helps_in_narrow_gaps and has_gaps(factor)
 
 
-def _has_gaps(volume: Volume) -> bool:
-    """Return whether the slices lie at a distance at which their gaps can be filled."""
-    return 1 < volume.voxel_size[0] / volume.voxel_size[2] <= LARGEST_FACTOR
+def _variant(decision: Decided, model: ModelRef, denoiser: ModelRef | None, sampler: Sampler) -> Decided:
+    """Return other networks or settings to test on the same data."""
+    return Decision(stated_chain(model, denoiser, sampler, Survey()).steps, decision.request, sampler)
 
 
-def check_interpolation(volume: Volume, settings: Enhancement, name: str) -> NoiseCheck:
+def check_interpolation(volume: Volume, decision: Decided, name: str) -> NoiseCheck:
     """Test the denoiser of a model for slices that are so close that interpolation does most of the rest."""
-    if settings.sampler.denoise_first is False:
+    if decision.sampler.denoise_first is False:
         raise DataError(
             f"{name}: there is nothing to test, because for slices that are less than two pixels apart only "
             "the denoising can be tested; omit `denoise_first: false`"
         )
-    denoiser = settings.denoiser or model_folder(read_description(settings.model).denoiser)
-    sampler = Sampler(neighbours=bool(settings.sampler.neighbours), strength=settings.sampler.strength)
-    result = check_noise(volume, replace(settings, model=denoiser, denoiser=None, sampler=sampler), name)
-    return replace(result, interpolator=_name(settings))
+    denoiser = decision.denoiser or model_ref(read_description(decision.model).denoiser)
+    sampler = Sampler(neighbours=bool(decision.sampler.neighbours), strength=decision.sampler.strength)
+    result = check_noise(volume, _variant(decision, denoiser, None, sampler), name)
+    return replace(result, interpolator=_name(decision))
 
 
 def _windows(volume: Volume, usable: list[int], count: int, name: str, slices: str) -> list[Window]:
@@ -151,20 +144,20 @@ def _windows(volume: Volume, usable: list[int], count: int, name: str, slices: s
     )
 
 
-def _name(settings: Enhancement) -> str:
+def _name(decision: Decided) -> str:
     """Return the name of a model; a project's copy of a shipped one goes by the name of its original."""
-    version = shipped_version(settings.model)
-    return name_of(model_folder(version)) if version else settings.model_name
+    version = shipped_version(decision.model.folder)
+    return model_ref(version).label if version else decision.model.label
 
 
-def _with_shipped_model(settings: Enhancement, task: str, **switches: bool) -> Enhancement:
-    """Return the settings with which the user would restore the same data without training."""
-    kept = {"hide_annotations", *(("denoise_first", "neighbours", "strength") if settings.denoiser else ())}
-    sampler = Sampler.model_validate(settings.sampler.model_dump(include=kept) | switches)
-    return replace(settings, model=model_folder(shipped_model_for(task)), sampler=sampler)
+def _with_shipped_model(decision: Decided, task: str, **switches: bool) -> Decided:
+    """Return the steps with which the user would restore the same data without training."""
+    kept = {"hide_annotations", *(("denoise_first", "neighbours", "strength") if decision.denoiser else ())}
+    sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept) | switches)
+    return _variant(decision, model_ref(shipped_model_for(task)), decision.denoiser, sampler)
 
 
-def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume | None = None) -> NoiseCheck:
+def check_noise(volume: Volume, decision: Decided, name: str, second: Volume | None = None) -> NoiseCheck:
     """Denoise parts of images, and measure whether more than noise was removed."""
     if second is not None and second.array.shape != volume.array.shape:
         sizes = (" x ".join(map(str, scan.array.shape)) for scan in (second, volume))
@@ -174,36 +167,36 @@ def check_noise(volume: Volume, settings: Enhancement, name: str, second: Volume
     texture = TextureTest(volume)
     dense = texture.densest_windows(sorted({window.z for window in windows}), SIDE, DENSE_REGIONS)
 
-    def test(settings: Enhancement) -> NoiseCheck:
+    def test(decision: Decided) -> NoiseCheck:
         with _quiet():
-            measured = on_all_cores(partial(_measure, texture, second, settings), windows)
+            measured = on_all_cores(partial(_measure, texture, second, decision), windows)
             removals = tuple(progress(measured, len(windows), "check", "region"))
-            lost = _lost_texture(texture, settings, removals, dense)
-        neighbours = bool(settings.sampler.neighbours)
-        strength = settings.sampler.strength
+            lost = _lost_texture(texture, decision, removals, dense)
+        neighbours = bool(decision.sampler.neighbours)
+        strength = decision.sampler.strength
         pixel = volume.voxel_size[2]
-        return NoiseCheck(name, _name(settings), removals, None, neighbours, strength, pixel, texture=lost)
+        return NoiseCheck(name, _name(decision), removals, None, neighbours, strength, pixel, texture=lost)
 
-    result = test(settings)
+    result = test(decision)
     if second is not None and (distance := displacement(result.second_scans)) > ALIGNED:
         raise DataError(
             f"{second.path}: this scan is displaced by {distance:.1f} pixels from the first; align it with "
             "`emdiffuse align SECOND FIRST ALIGNED`"
         )
-    if shipped_version(settings.model) is None:
-        shipped = _with_shipped_model(settings, "emdiffuse-n", neighbours=len(usable) > 1)
+    if shipped_version(decision.model.folder) is None:
+        shipped = _with_shipped_model(decision, "emdiffuse-n", neighbours=len(usable) > 1)
         result = replace(result, shipped=test(shipped))
     return result
 
 
 def _lost_texture(
-    texture: TextureTest, settings: Enhancement, removals: Sequence[Removal], dense: list[Window]
+    texture: TextureTest, decision: Decided, removals: Sequence[Removal], dense: list[Window]
 ) -> LostTexture | None:
     """Return the largest loss of dense texture, in the tested regions and in some `dense` ones."""
 
     def denoise(window: Window) -> tuple[Window, Image, Image]:
         image = _read(window, texture.volume)
-        return window, image, _denoise(texture, settings, window, image)
+        return window, image, _denoise(texture, decision, window, image)
 
     results = [(removal.window, removal.scan, removal.restored) for removal in removals]
     tested = [removal.window for removal in removals]
@@ -213,55 +206,55 @@ def _lost_texture(
     return texture.worst_loss(results)
 
 
-def _measure(texture: TextureTest, second: Volume | None, settings: Enhancement, window: Window) -> Removal:
+def _measure(texture: TextureTest, second: Volume | None, decision: Decided, window: Window) -> Removal:
     """Measure what is removed from a window of the volume that `texture` knows."""
     volume = texture.volume
-    reference = Enhancement(model_folder(REFERENCE), device=settings.device)
+    reference = decide(Enhancement(model_ref(REFERENCE), device=decision.request.device), Survey())
 
     def denoise_alone(field: Image) -> Image:  # neighbours would lend it real structure
-        if read_description(settings.model).context:
-            return _restore([random_field(field, 1), field, random_field(field, 2)], 1, settings, volume)
-        return _restore([field], 0, settings, volume)
+        if read_description(decision.model).context:
+            return _restore([random_field(field, 1), field, random_field(field, 2)], 1, decision, volume)
+        return _restore([field], 0, decision, volume)
 
     image = _read(window, volume)
-    denoise = partial(_denoise, texture, settings, window)
+    denoise = partial(_denoise, texture, decision, window)
     removal = measure_removal(window, image, denoise, lambda scan: _restore([scan], 0, reference, volume))
     tissue = np.where(removal.usable, image, image.mean(where=removal.usable))
     removal = replace(removal, invention=measure_invention(tissue, denoise_alone))
     if second is None:
         return removal
     again = _read(window, second)
-    restored = removal.restored, _denoise(texture, settings, window, again, second)
+    restored = removal.restored, _denoise(texture, decision, window, again, second)
     return replace(removal, second=compare_scans(image, again, restored))
 
 
 def _denoise(
-    texture: TextureTest, settings: Enhancement, window: Window, image: Image, scan: Volume | None = None
+    texture: TextureTest, decision: Decided, window: Window, image: Image, scan: Volume | None = None
 ) -> Image:
     """Denoise an image in the place of a window, with the slices that its restoration uses.
 
     These come from the volume that `texture` knows, unless another `scan` of it is given.
     """
     volume = texture.volume
-    description = read_description(settings.model)
+    description = read_description(decision.model)
     count = volume.array.shape[0]
     slices = [window.z]
-    if settings.sampler.neighbours:
+    if decision.sampler.neighbours:
         slices = [z for z in neighbourhood(window.z, count) if z not in volume.facts.missing]
     elif description.context:
         slices = list(context_slices(window.z, count, volume.facts.missing))
     index = slices.index(window.z)
     stack = [_read(window._replace(z=z), scan or volume) for z in slices]
     stack[index] = image
-    restored = _restore(stack, index, settings, volume)
+    restored = _restore(stack, index, decision, volume)
     return texture.as_in_the_slice(window, image, restored) if description.keeps_texture else restored
 
 
-def _restore(stack: list[Image], z: int, settings: Enhancement, volume: Volume) -> Image:
+def _restore(stack: list[Image], z: int, decision: Decided, volume: Volume) -> Image:
     """Return one restored slice of a stack that was cut from a volume."""
-    settings = replace(settings, reading=Reading(data_bar=0, odd_slices="keep"))
+    decision = _for_region(decision, Reading(data_bar=0, odd_slices="keep"))
     images = np.array(stack, np.float32)
-    return restored_slices(images, settings, slice(z, z + 1), volume.intensity.invert)[0].astype(float)
+    return restored_slices(images, decision, slice(z, z + 1), volume.intensity.invert)[0].astype(float)
 
 
 def _read(window: Window, volume: Volume) -> Image:
@@ -270,10 +263,10 @@ def _read(window: Window, volume: Volume) -> Image:
     return np.nan_to_num(image, nan=float(np.nan_to_num(image).sum() / max(np.isfinite(image).sum(), 1)))
 
 
-def _gains(volume: Volume, settings: Enhancement, windows: list[Window]) -> dict[str, float] | None:
+def _gains(volume: Volume, decision: Decided, windows: list[Window]) -> dict[str, float] | None:
     """Compare ways to denoise a stack, if its slices are close enough; see `compare_denoisers`."""
     count = volume.array.shape[0]
-    if count < 3 or not read_description(settings.model).denoises_images:
+    if count < 3 or not read_description(decision.model).denoises_images:
         return None
     stacks = []
     for window in windows:
@@ -283,10 +276,10 @@ def _gains(volume: Volume, settings: Enhancement, windows: list[Window]) -> dict
         stack = np.nan_to_num(np.stack([window._replace(z=z).read(volume) for z in slices]).astype(float))
         padding = [(0, 0), *((0, -side % TILE_MULTIPLE) for side in stack.shape[1:])]
         stacks.append(np.pad((stack - stack.mean()) / (3 * stack.std() or 1), padding, mode="symmetric"))
-    return compare_denoisers(stacks, RestorationModel.load(settings.model))
+    return compare_denoisers(stacks, RestorationModel.load(decision.model.folder))
 
 
-def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
+def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
     """Leave out slices of a volume, and compare their restoration with interpolation."""
     count = volume.array.shape[0]
     missing = set(volume.facts.missing)
@@ -301,25 +294,25 @@ def check_gaps(volume: Volume, settings: Enhancement, name: str) -> GapCheck:
         logger.warning("%s: this test assumes evenly spaced slices, so its result is approximate", name)
     factor = volume.voxel_size[0] / volume.voxel_size[2]
 
-    def restore(settings: Enhancement, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
-        settings = replace(settings, factor=grid.factor, thickness=float(grid.thickness), repair=True)
-        settings = replace(settings, reading=Reading(odd_slices="keep"))
-        return restored_slices(kept, settings, zs, volume.intensity.invert)
+    def restore(decision: Decided, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
+        geometry = {"factor": grid.factor, "thickness": float(grid.thickness), "repair": True}
+        decision = _for_region(decision, Reading(odd_slices="keep"), **geometry)
+        return restored_slices(kept, decision, zs, volume.intensity.invert)
 
-    def test(settings: Enhancement) -> GapCheck:
-        compare = partial(compare_with_interpolation, volume, factor, partial(restore, settings))
+    def test(decision: Decided) -> GapCheck:
+        compare = partial(compare_with_interpolation, volume, factor, partial(restore, decision))
         compared = tuple(progress(on_all_cores(compare, windows), len(windows), "check", "region"))
-        return GapCheck(name, _name(settings), factor, compared, pixel_size=volume.voxel_size[2])
+        return GapCheck(name, _name(decision), factor, compared, pixel_size=volume.voxel_size[2])
 
     with _quiet():
-        result = test(settings)
-        if shipped_version(settings.model) is None:
-            result = replace(result, shipped=test(_with_shipped_model(settings, "vemdiffuse-i")))
-        if not _has_gaps(volume):
+        result = test(decision)
+        if shipped_version(decision.model.folder) is None:
+            result = replace(result, shipped=test(_with_shipped_model(decision, "vemdiffuse-i")))
+        if not has_gaps(factor):
             return result
         exact = anisotropy_factor(volume.voxel_size)
         typical = result.compared[result.typical]
-        side = side_view(volume, exact, partial(restore, settings), typical, result.baseline)
+        side = side_view(volume, exact, partial(restore, decision), typical, result.baseline)
         return replace(result, side=side)
 
 
@@ -332,12 +325,27 @@ def _quiet() -> AbstractContextManager[None]:
     return filtered(lambda record: record.levelno >= logging.ERROR or not shown.isdisjoint(vars(record)))
 
 
-def restored_slices(images: NDArray[Any], settings: Enhancement, zs: slice, invert: bool) -> NDArray[Any]:
+def _for_region(decision: Decided, reading: Reading, **geometry: Any) -> Decided:
+    """Return the same networks for a bare array, which is aligned already and lies within the tissue mask."""
+    asked = decision.request
+    request = Enhancement(decision.model, reading=reading, tiling=asked.tiling, **geometry)
+    request = replace(request, device=asked.device, precision=asked.precision, memory=asked.memory)
+    steps: list[Step] = [step for step in decision.steps if isinstance(step, Denoise | DenoiseForNetwork)]
+    if decision.fills_gaps:  # which are wider where slices are left out
+        survey = Survey(True, float(geometry["factor"]))
+        steps.append(filling(decision.model, decision.sampler, survey, bool(decision.denoiser)))
+    if decision.fills_gaps or read_description(decision.model).context:
+        steps.insert(0, correction(request))
+    return Decision(tuple(steps), request, decision.sampler)
+
+
+def restored_slices(images: NDArray[Any], decision: Decided, zs: slice, invert: bool) -> NDArray[Any]:
     """Return some slices of the restoration of an array (z, y, x), in its intensities.
 
     With `invert`, the network sees the contrast inverted.
     """
-    restored = Restored(negative(images) if invert else images, settings, quiet=True)[zs]
+    seen = negative(images) if invert else images
+    restored = Restored(seen, decision.request, quiet=True, decision=decision)[zs]
     return negative(restored) if invert else np.asarray(restored)
 
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.migrations import numbered
+from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.many_files import for_each_file, without_results
@@ -21,6 +22,7 @@ from emdiffuse.evaluation.provenance import check_link
 from emdiffuse.models.description import model_link
 from emdiffuse.readers import READABLE
 from emdiffuse.readers.tissue import masked
+from emdiffuse.restoration.planning.planner import chain_of_entry
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import set_aside
@@ -150,16 +152,11 @@ def check_dataset(
     if restore_from_copy(out, link, **names):
         logger.info("%s: already checked on the same data; nothing to do", out)
         return
-    settings = Enhancement(
-        model,
-        restoration.sampler,
-        device=device,
-        tiling=restoration.tiling,
-        default_switches=(),
-        denoiser=denoiser,
-    )
+    chain = chain_of_entry(volume, model, restoration, denoiser)
+    request = Enhancement(chain.model, device=device, tiling=restoration.tiling)
+    decision = Decision(chain.steps, request, restoration.sampler)
     try:
-        result = check_volume(volume, settings, restoration.dataset)
+        result = check_volume(volume, decision, restoration.dataset)
     except DataError as error:
         logger.warning("%s", error)
         content = {"kind": "none", "sentence": f"Not tested: {error}.", "remarks": []}

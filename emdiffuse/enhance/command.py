@@ -11,7 +11,6 @@ import numpy as np
 from emdiffuse.config import Tiling
 from emdiffuse.config.reading import ArrayName, Crop, Raw
 from emdiffuse.config.settings import Section
-from emdiffuse.config.shipped import as_typed
 from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.results import beside
 from emdiffuse.enhance.settings import Enhancement, defaults_of
@@ -52,9 +51,9 @@ def _changes(settings: Enhancement) -> dict[str, Any]:
     """Return the settings that can change a voxel and differ from the defaults of `enhance`."""
     default = defaults_of(settings.instrument)
     changes: dict[str, Any] = {"instrument": settings.instrument} if settings.instrument else {}
-    for key, model in (("model", settings.model_named and settings.model), ("denoiser", settings.denoiser)):
+    for key, model in (("model", settings.named_model), ("denoiser", settings.denoiser)):
         if model:
-            changes[key] = as_typed(model)
+            changes[key] = model.as_typed
     for key in (*OF_THE_INPUT, "device", "precision"):
         if getattr(settings, key) != getattr(default, key):
             changes[key] = getattr(settings, key)

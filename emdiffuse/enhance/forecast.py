@@ -50,13 +50,7 @@ class Forecast:
             positions=settings.reading.slice_positions(source.shape[0], source.name),
         )
         self.restoration = decision.restoration(data.name)
-        self.plan: Plan = RestoredVolume(
-            self.volume,
-            decision.model,
-            self.restoration,
-            denoiser=decision.denoiser,
-            denoising=decision.denoising,
-        ).plan
+        self.plan: Plan = RestoredVolume(self.volume, decision, self.restoration).plan
 
     def check_voxels(self) -> None:
         """Raise what the conversion would raise about the voxels; of a large stack, read only the ends."""

@@ -27,7 +27,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.core.boxes import central_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import plain_name
-from emdiffuse.decision.steps import Denoise
+from emdiffuse.decision.steps import Decision, Denoise
 from emdiffuse.decision.survey import survey
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
@@ -56,8 +56,15 @@ class OpenedInput:
     * work: the folder that keeps the alignment of files for a resumed run, if there is one.
     """
 
-    def __init__(self, given: Any, settings: Enhancement, lazy: bool = False, integers: bool = False) -> None:
-        named = read_description(settings.model) if settings.model != Path() else None
+    def __init__(
+        self,
+        given: Any,
+        settings: Enhancement,
+        lazy: bool = False,
+        integers: bool = False,
+        decision: Decision[Enhancement] | None = None,
+    ) -> None:
+        named = read_description(settings.model) if settings.model else None
         volumetric = named.fills_gaps if named else bool(settings.instrument or settings.reading.positions)
         self.given = given
         self.settings = settings
@@ -72,11 +79,11 @@ class OpenedInput:
         factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
-        self.survey = survey(raw, factor, settings.depends_on_noise, pixel_size)
-        self.decision = decision = decide(settings, self.survey)
+        self.survey = survey(raw, factor, pixel_size)
+        self.decision = decision = decision or decide(settings, self.survey)
         self.name = plain_name(Path(raw.name).stem, "image" if decision.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
-        self.inputs = [*paths, *raw.files, *decision.models]
+        self.inputs = [*paths, *raw.files, *map(Path, decision.models)]
         self._require_suitable()
         if decision.fills_gaps and raw.files and not lazy:
             _warn_of_labels(raw)
@@ -129,10 +136,10 @@ class OpenedInput:
 
     @property
     def _is_converted_first(self) -> bool:
-        """Whether slices are aligned after their conversion, as in a project; earlier work did it before."""
+        """Whether slices are aligned after their conversion, as in a project."""
         aligns_volume = self.decision.alignment is not None and not self.decision.images
         has_instrument = self.settings.instrument is not None
-        return aligns_volume and has_instrument and self.settings.rules.converts_before_aligning
+        return aligns_volume and has_instrument
 
     @property
     def source_size(self) -> tuple[float, float, float]:

@@ -27,9 +27,8 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config import Tiling
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.sources import source_text
-from emdiffuse.decision.decision import decide
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
@@ -130,10 +129,17 @@ class Scan(_Opened):
 class Restored(_Opened):
     """A restoration that is computed lazily, region by region; see `emdiffuse.restore`."""
 
-    def __init__(self, given: Any, settings: Enhancement, quiet: bool = False) -> None:
+    def __init__(
+        self,
+        given: Any,
+        settings: Enhancement,
+        quiet: bool = False,
+        decision: Decision[Enhancement] | None = None,
+    ) -> None:
         self.given = given
         self.settings = settings
         self.output = "restored"
+        self._decided = decision
         if not quiet:
             log_steps(self._data)
         plan = self.volume.plan
@@ -151,7 +157,7 @@ class Restored(_Opened):
                 given = _snapshot_of(source)
                 settings = _default_settings(source)
             settings = replace(
-                settings, model=model_folder(model), model_named=not isinstance(model, DefaultModel)
+                settings, model=model_ref(model), model_named=not isinstance(model, DefaultModel)
             )
             return cls(given, with_settings(settings, overrides))
 
@@ -175,7 +181,7 @@ class Restored(_Opened):
             return self
         viewed, data = copy(self), copy(self._data)  # without opening or aligning the data again
         viewed.settings = data.settings = replace(self.settings, tiling=Tiling())
-        data.decision = decide(data.settings, data.survey)
+        data.decision = replace(self.decision, request=replace(self.decision.request, tiling=Tiling()))
         viewed._data = data
         with filtered(lambda record: False):  # planning would repeat its warnings
             _ = viewed.volume
@@ -183,7 +189,7 @@ class Restored(_Opened):
 
     @cached_property
     def _data(self) -> OpenedInput:
-        return OpenedInput(self.given, self.settings, lazy=True)
+        return OpenedInput(self.given, self.settings, lazy=True, decision=self._decided)
 
     @property
     def scan(self) -> Scan:
@@ -214,14 +220,12 @@ class Restored(_Opened):
         )
         restored = RestoredVolume(
             volume,
-            decision.model,
+            decision,
             decision.restoration(data.name),
             settings.device,
             settings.memory,
             precision=settings.precision,
             tissue_mask=settings.tissue_mask,
-            denoiser=decision.denoiser,
-            denoising=decision.denoising,
         )
         if stored:
             _SHARED[token] = restored
@@ -274,7 +278,7 @@ class Restored(_Opened):
     @property
     def command(self) -> str | None:
         """The `emdiffuse enhance` command that writes these voxels; None for an array in memory."""
-        return enhance_command(self.given, self.settings, self.volume.source.header.array.dtype)
+        return enhance_command(self.given, self.decision.request, self.volume.source.header.array.dtype)
 
     def save(self, path: str | Path, *, overwrite: bool = False) -> None:
         """Compute all voxels, and write them; a call that was interrupted resumes.
@@ -343,7 +347,7 @@ def _snapshot_of(source: Any) -> Any:
 def _default_settings(source: Any) -> Enhancement:
     """Return the default settings, with the voxel size of a source that is one of our lazy arrays."""
     size = source.voxel_size if isinstance(source, LazyArray) else None
-    return with_settings(Enhancement(Path()), {"voxel_size": size})
+    return with_settings(Enhancement(None), {"voxel_size": size})
 
 
 def _image_or_labels(given: Any, settings: Enhancement) -> Source:

@@ -78,7 +78,9 @@ def keeps_names(source: str, output: Path, settings: Enhancement, plain: bool) -
 
 def _is_stack(settings: Enhancement) -> bool:
     """Return whether the settings take the files of a folder for slices or frames."""
-    return bool(settings.instrument or settings.reading.frames or read_description(settings.model).fills_gaps)
+    return bool(
+        settings.instrument or settings.reading.frames or read_description(settings.given_model).fills_gaps
+    )
 
 
 def _ends_with_output(paths: Sequence[str]) -> bool:
@@ -115,7 +117,7 @@ def enhance_several(
         outputs[output] = file
     if not dry_run:
         out.mkdir(parents=True, exist_ok=True)
-    model = settings.load_model() if settings.model.name and not dry_run else None  # or each gets its own
+    model = settings.load_model() if settings.model and not dry_run else None  # or each gets its own
 
     forecasts = []
 

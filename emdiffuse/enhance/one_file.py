@@ -12,23 +12,27 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.acquisition.repair import is_screened_in_parts
+from emdiffuse.config.shipped import model_in
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
 from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.results import stamp_store
-from emdiffuse.enhance.resuming import SETTINGS, ResolvedSettings, resumed_request
+from emdiffuse.enhance.resuming import (
+    record_request,
+    resumed_decision,
+)
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.procedure import methods_paragraph
+from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.output.stitch import describe_origin, pyramid, stitch
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, restored_origin, restored_voxel_size
-from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.planning.planner import plan_chain
 from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
@@ -79,10 +83,9 @@ def enhance(
     if uncertainty and how.sampler.samples == 1:
         how = with_settings(how, {"uncertainty": True})
     outputs = _outputs(output, format, local_path(uncertainty) if uncertainty else None, how)
-    opened = partial(OpenedInput, source, integers=outputs["restored"][1] is VolumeFormat.png)
-    asked = opened(how)
-    earlier = resumed_request(asked, output)
-    data = opened(earlier) if earlier else asked
+    data = OpenedInput(source, how, integers=outputs["restored"][1] is VolumeFormat.png)
+    earlier = resumed_decision(data, output)
+    data.decision = earlier or data.decision
     for path, kind in outputs.values():  # fail before the computation
         data.require_output(path, overwrite, kind)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
@@ -99,7 +102,6 @@ def enhance(
         _require_outputs(Forecast(data).plan, outputs, overwrite)
     with resumed(output, "restoring", _has_results) as work:
         data.work = work
-        write_json(work / SETTINGS, ResolvedSettings.of_decision(how, data.decision).as_json())
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _plan(data, work, outputs, overwrite)
             _compute(plan, how, model, None if earlier or is_screened_in_parts(data.raw) else computed)
@@ -163,16 +165,9 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
     decision = data.decision
     temporary = outputs["restored"][1] is not VolumeFormat.ome_zarr
     settings = decision.restoration(data.name)
-    plan = make_plan(
-        volume,
-        decision.model,
-        settings,
-        path,
-        temporary=temporary,
-        tissue_mask=data.settings.tissue_mask,
-        denoiser=decision.denoiser,
-        denoising=decision.denoising,
-    )
+    converted = masked(open_volume(volume), data.settings.tissue_mask)
+    plan = plan_chain(converted, decision, settings, path, temporary=temporary)
+    record_request(data.settings, plan)
     _require_outputs(plan, outputs, overwrite)
     return plan
 
@@ -194,8 +189,8 @@ def _compute(
     """Write what is missing of level 0 of a plan."""
     from emdiffuse.restoration.running.worker import restore
 
-    if model is None or plan.model != request.model:
-        model = computed.model if computed else replace(request, model=plan.model).load_model()
+    if model is None or request.model is None or plan.model != request.model.folder:
+        model = computed.model if computed else replace(request, model=model_in(plan.model)).load_model()
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)

@@ -1,84 +1,76 @@
-"""Continue work with the model version and the defaults that it began with.
+"""Continue stopped work with the versions of the models that it began with, and from its stored plan.
 
-A folder that can be resumed records what the user asked for, and what was decided for the rest
-(`ResolvedSettings`). For a folder of an earlier version, these decisions are found with `compat`.
+A folder that can be resumed records what the user asked for (`ResolvedSettings`). While that stays the same,
+nothing is decided again, so a new default or a new version of a model needs no code here.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import fields, replace
 from pathlib import Path
 
-from pydantic import JsonValue
+from pydantic import ConfigDict, JsonValue
 
 from emdiffuse.compat.model_versions import continued_model
-from emdiffuse.compat.unrecorded import Defaults, earlier_defaults, watch_hash
-from emdiffuse.config import Tiling
+from emdiffuse.compat.unrecorded import (
+    denoiser_as_typed,
+    was_planned_for,
+    watch_hashes,
+)
 from emdiffuse.config.settings import Record, Section, added_field, parse_record
-from emdiffuse.decision.decision import decide
-from emdiffuse.decision.steps import Decision
+from emdiffuse.config.shipped import ModelRef
+from emdiffuse.decision.decision import DENOISER, correction, stated_chain
+from emdiffuse.decision.steps import Align, Decision, Step
+from emdiffuse.decision.wording import describe
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import model_link
-from emdiffuse.restoration.planning.plan import Plan, read_plan
-from emdiffuse.restoration.planning.planner import prepare
+from emdiffuse.models.description import model_link, read_description
+from emdiffuse.restoration.planning.begun import begun_plan
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.work_folders import work_folder
-from emdiffuse.runtime.mentions import filtered
-from emdiffuse.stores.volume import open_volume
 
 NOT_REQUESTED = ("model", "default_switches", "device", "precision", "memory")
-"""Fields of `Enhancement` that are recorded otherwise, or change voxels only by rounding."""
+"""Fields of `Enhancement` that are recorded otherwise, or change voxels at most by rounding."""
 SETTINGS = "settings.json"
 OTHER_MODEL, OTHER_FOLDER = "add `--model {}`", "choose another folder"
 """How to get the newest version of a model."""
 
 
 class ResolvedSettings(Record):
-    """The settings that the user changed (`request`), the hash of the model, and the defaults in force."""
+    """The settings that the user changed (`request`), and the hashes of the model and of any plan."""
 
+    model_config = ConfigDict(extra="ignore")  # stored records may also list the defaults of their time
     request: dict[str, JsonValue]
     model: str
-    default_switches: tuple[str, ...]
-    tiling: Tiling
-    odd_slices: str
-    denoiser: str | None = added_field(None)
+    plan: str | None = added_field(None)
 
     @classmethod
     def of(cls, requested: Enhancement, resolved: Enhancement) -> ResolvedSettings:
-        """Return the record of some settings, and of those that are used for them."""
-        return cls(
-            request=_request(requested),
-            model=model_link(resolved.model).hash,
-            default_switches=resolved.default_switches,
-            tiling=resolved.tiling,
-            odd_slices=resolved.reading.odd_slices,
-        )
+        """Return the record of some settings, and of the model that is used for them."""
+        return cls(request=_request(requested), model=model_link(resolved.given_model).hash)
 
-    @classmethod
-    def of_decision(cls, requested: Enhancement, decision: Decision[Enhancement]) -> ResolvedSettings:
-        """Return the record of a request, and of the models that were chosen for it."""
-        denoiser = model_link(decision.denoiser).hash if decision.denoiser else None
-        record = cls.of(requested, replace(decision.request, model=decision.model))
-        return record.but(denoiser=denoiser)
+    def is_for(self, settings: Enhancement) -> bool:
+        """Return whether the same is requested now."""
+        recorded = dict(self.request)
+        if "denoiser" in recorded:
+            recorded["denoiser"] = denoiser_as_typed(str(recorded["denoiser"]))
+        return recorded == _request(settings)
 
     def continued(self, settings: Enhancement, work: Path, instruction: str) -> Enhancement | None:
         """Return the settings with which the work continues; None if others are requested now."""
-        if _request(settings) != self.request:
+        if not self.is_for(settings):
             return None
-        model = model_with_hash(settings.model, self.model, work, instruction)
+        model = model_with_hash(settings.given_model, self.model, work, instruction)
         if model_link(model).hash != self.model:
             return None
-        reading = settings.reading.but(odd_slices=self.odd_slices)
-        return replace(
-            settings, model=model, default_switches=self.default_switches, tiling=self.tiling, reading=reading
-        )
+        return replace(settings, model=model)
 
 
 def _request(settings: Enhancement) -> dict[str, JsonValue]:
     """Return every setting that differs from its default, so that a new one cannot be forgotten."""
-    default = Enhancement(Path())
+    default = Enhancement(None)
     request = dict[str, JsonValue]()
     for key in (field.name for field in fields(settings) if field.name not in NOT_REQUESTED):
         value = getattr(settings, key)
@@ -88,45 +80,56 @@ def _request(settings: Enhancement) -> dict[str, JsonValue]:
     return request
 
 
-def model_with_hash(model: Path, recorded: str, work: Path, instruction: str = OTHER_MODEL) -> Path:
+def model_with_hash(model: ModelRef, recorded: str, work: Path, instruction: str = OTHER_MODEL) -> ModelRef:
     """Return the version of a shipped model that has the recorded hash, or else the model itself."""
     return continued_model(model, lambda version: model_link(version).hash == recorded, work, instruction)
 
 
-def resumed_request(data: OpenedInput, output: Path) -> Enhancement | None:
-    """Return the request that finishes the interrupted work on an output, if it has other defaults."""
-    work = work_folder(output, "restoring")
-    denoiser = data.decision.denoiser
-    request = replace(data.settings, model=data.decision.model)
-    with suppress(StoreError, OSError):  # a missing or damaged file means new work
-        file = work / SETTINGS
-        if not file.exists():
-            return _request_of_plan(request, data, read_plan(work / "plan.json"), output)
-        record = parse_record(ResolvedSettings, file.read_bytes(), file, StoreError)
-        if record == ResolvedSettings.of_decision(data.settings, data.decision):
+def record_request(settings: Enhancement, plan: Plan) -> None:
+    """Record beside a plan which request it was made for."""
+    record = ResolvedSettings(request=_request(settings), model=plan.model_link.hash, plan=plan.hash)
+    write_json(plan.folder / SETTINGS, record.as_json())
+
+
+def resumed_decision(data: OpenedInput, output: Path) -> Decision[Enhancement] | None:
+    """Return the decision in the plan of the stopped work on an output; None if the work is new."""
+    plan = begun_plan(work_folder(output, "restoring") / "plan.json")
+    now = data.decision
+    if plan is None or not _is_plan_for(plan, data):
+        return None
+    model = model_with_hash(now.model, plan.model_link.hash, output)
+    if model_link(model).hash != plan.model_link.hash:
+        return None
+    denoiser = None
+    if plan.denoiser_link:
+        asked = now.denoiser or DENOISER
+        denoiser = model_with_hash(asked, plan.denoiser_link.hash, output, "add `--denoiser {}`")
+        if model_link(denoiser).hash != plan.denoiser_link.hash:
             return None
-        earlier = record.continued(request, output, OTHER_MODEL)
-        if earlier and denoiser and record.denoiser:
-            return replace(
-                earlier, denoiser=model_with_hash(denoiser, record.denoiser, output, "add `--denoiser {}`")
-            )
-        return earlier
-    return None
+
+    steps: list[Step] = []
+    if plan.facts.kind == "volume":
+        steps.append(correction(now.request))
+    if align := now.step(Align):
+        steps.append(align)
+    steps += stated_chain(model, denoiser, plan.sampler, data.survey, plan.denoising).steps
+    decision = Decision(tuple(steps), replace(now.request, tiling=plan.tiling), plan.sampler)
+    return replace(decision, lines=describe(decision, data.survey), unused=now.unused)
 
 
-def _request_of_plan(request: Enhancement, data: OpenedInput, plan: Plan, output: Path) -> Enhancement:
-    """Return the request for which an earlier version made a plan."""
-    model = model_with_hash(request.model, plan.restored_by.inputs[1].hash, output)
-    request = replace(request, model=model)
-    volume = open_volume(plan.folder / "input.ome.zarr")
-    for defaults in earlier_defaults(request.tiling):
-        earlier = replace(request, default_switches=defaults.switches, tiling=defaults.tiling)
-        decision = decide(earlier, data.survey)
-        with filtered(lambda record: False):  # planning repeats its warnings
-            planned = prepare(volume, model, decision.restoration(data.name), None, decision.denoiser)
-        if planned.hash == plan.hash:
-            return earlier
-    return request
+def _is_plan_for(plan: Plan, data: OpenedInput) -> bool:
+    """Return whether a plan was made for the same request. The planner notices a changed input."""
+    if plan.slices != data.raw.shape[0]:
+        return False
+    file = plan.folder / SETTINGS
+    if not file.exists():
+        sampler = read_description(data.decision.model).resolve(data.settings.sampler)
+        return not plan.denoiser_link and was_planned_for(data.settings, sampler, plan.sampler, plan.tiling)
+    try:
+        record = parse_record(ResolvedSettings, file.read_bytes(), file, StoreError)
+    except (StoreError, OSError):  # a damaged record means new work
+        return False
+    return record.is_for(data.settings) and record.plan in (None, plan.hash)
 
 
 def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhancement | None:
@@ -135,20 +138,8 @@ def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhanceme
         record = parse_record(ResolvedSettings, recorded, file, StoreError, OTHER_FOLDER)
         return record.continued(settings, file.parent, OTHER_FOLDER)
 
-    def defaults_with(model: Path) -> Defaults | None:
-        candidates = earlier_defaults(settings.tiling)
-        link = model_link(model)
-        return next((each for each in candidates if watch_hash(settings, each, link) == recorded), None)
+    def is_recorded(model: Path) -> bool:
+        return recorded in watch_hashes(settings, model_link(model))
 
-    model = continued_model(
-        settings.model, lambda version: bool(defaults_with(version)), file.parent, OTHER_FOLDER
-    )
-    defaults = defaults_with(model)
-    if defaults is None:
-        return None
-    reading = settings.reading
-    if not defaults.looks_for_odd_slices:
-        reading = reading.but(odd_slices="keep")
-    return replace(
-        settings, model=model, default_switches=defaults.switches, tiling=defaults.tiling, reading=reading
-    )
+    model = continued_model(settings.given_model, is_recorded, file.parent, OTHER_FOLDER)
+    return replace(settings, model=model) if is_recorded(model.folder) else None

@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from enum import StrEnum
 from fractions import Fraction
-from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Restoration, Sampler, Tiling
@@ -62,8 +61,8 @@ def _choice(name: str, choices: type[StrEnum], value: Any) -> StrEnum:
 def defaults_of(instrument: Instrument | None) -> Enhancement:
     """Return the settings that follow from an instrument alone."""
     if instrument is None:
-        return Enhancement(Path())
-    return Enhancement(Path(), thickness=instrument.thickness, align=instrument.align, instrument=instrument)
+        return Enhancement(None)
+    return Enhancement(None, thickness=instrument.thickness, align=instrument.align, instrument=instrument)
 
 
 def _mask(value: Any) -> str:
@@ -106,7 +105,7 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
         defaults = defaults_of(updates["instrument"])
         updates = {"thickness": defaults.thickness, "align": defaults.align} | updates
     if updates.get("instrument", settings.instrument) and not settings.model_named:
-        updates["model"] = Path()
+        updates["model"] = None
     if "tile" in updates:
         updates["tiling"] = updates.pop("tile")
     if "damage_mask" in overrides:

@@ -191,7 +191,7 @@ class _Watcher:
 
     def __post_init__(self) -> None:
         self.restored = self.set_aside = 0
-        self._model_hash = model_link(self.settings.model).hash
+        self._model_hash = model_link(self.settings.given_model).hash
         self._model = self.settings.load_model()
         self._first_seen: dict[FolderEntry, float] = {}
         self._handled: dict[str, FolderEntry] = {}
@@ -262,8 +262,8 @@ class _Watcher:
         self._handled[image.name] = image
 
     def _require_same_model(self) -> None:
-        if model_link(self.settings.model).hash != self._model_hash:
-            raise StoreError(f"{self.settings.model}: changed while in use; start again")
+        if model_link(self.settings.given_model).hash != self._model_hash:
+            raise StoreError(f"{self.settings.given_model}: changed while in use; start again")
 
     def _restore(self, path: Path, image: FolderEntry) -> None:
         """Write the outputs of an image atomically, with the image's modification time."""
@@ -278,7 +278,7 @@ class _Watcher:
             require_replaceable(
                 restored,
                 stamp(path, restored, self.settings.reading),
-                read_description(self.settings.model).task,
+                read_description(self.settings.given_model).task,
                 lambda: [file_checksums([path], path.name)[0].sha256],
                 remedy="move it",
             )

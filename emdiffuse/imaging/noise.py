@@ -167,29 +167,9 @@ def _band_covariances(first: NDArray[np.float64], second: NDArray[np.float64]) -
     return (_band_powers(first) + _band_powers(second) - _band_powers(first - second)) / 2
 
 
-def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = False) -> float | None:
-    """Return the forerunner of `tissue_noise_ratio`, by which models before revision 2 judge a slice.
-
-    It leaves out only padding, and has no bands along the axes. Without `coarse_grain`, it also misses noise
-    that hardly reaches the finest band.
-    """
-    from scipy.fft import dctn
-
-    blocks = _blocks(stack.astype(np.float64))
-    usable = np.isfinite(blocks).all((2, 3)) & ~_blocks(np.stack([fill(each) for each in stack])).any((2, 3))
-    if not (usable[0].any() and (variance := blocks[0, usable[0]].var())):
-        return None
-    own, *neighbours = dctn(blocks, axes=(2, 3), norm="ortho")
-    pairs = [(own[both], other[both]) for other, both in zip(neighbours, usable[1:] & usable[0], strict=True)]
-    noise = []
-    for band in BANDS:
-        power = _power(own[usable[0]], band)
-        shared = min((_covariance(*pair, band) for pair in pairs if len(pair[0])), default=0)
-        noise.append(np.clip(power - shared / SHARED, LEAST_NOISE * power, power))
-    weights = np.array(list(BANDS.values()))
-    if coarse_grain:
-        weights[1] = np.clip(np.sqrt(noise[1] / (noise[0] + TINY)) / GRAINY, weights[1], GRAIN_WEIGHT)
-    return float(np.sqrt(max(weights**2 * noise) / variance))
+def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = True) -> float | None:
+    """Return the `tissue_noise_ratio` in all `tissue_pixels`, for scripts; `coarse_grain` has no effect."""
+    return tissue_noise_ratio(stack, tissue_pixels(stack[0]))
 
 
 def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
@@ -214,17 +194,6 @@ def _blocks(images: NDArray[Any]) -> NDArray[Any]:
     rows, columns = (side // BLOCK for side in images.shape[1:])
     grid = images[:, : rows * BLOCK, : columns * BLOCK].reshape(len(images), rows, BLOCK, columns, BLOCK)
     return grid.swapaxes(2, 3).reshape(len(images), rows * columns, BLOCK, BLOCK)
-
-
-def _power(spectra: NDArray[np.float64], band: tuple[float, float]) -> float:
-    """Return the median power of spectra (block, y, x) in a band; for white noise it is the variance."""
-    frequency = np.hypot(*np.indices((BLOCK, BLOCK))) / BLOCK
-    return float(np.median(np.mean(spectra[:, (band[0] < frequency) & (frequency <= band[1])] ** 2, 1)))
-
-
-def _covariance(first: NDArray[np.float64], second: NDArray[np.float64], band: tuple[float, float]) -> float:
-    """Return the covariance of two sets of spectra in a band, from median powers."""
-    return (_power(first, band) + _power(second, band) - _power(first - second, band)) / 2
 
 
 def laplacian_noise_variance(image: NDArray[np.float32]) -> float:

@@ -25,11 +25,12 @@ from pydantic import Field, JsonValue, model_validator
 
 from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
-from emdiffuse.config.shipped import SHIPPED, model_file, shipped_model_for
+from emdiffuse.config.shipped import SHIPPED, model_file, shipped_file, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.specs import LinearSpec, NativeSpec, NetworkSpec, PluginSpec
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.files.disks import read_regular_file
+from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import Link, SourceFile, file_sha256, made_by
 
@@ -451,7 +452,7 @@ def _suggestion(name: str) -> str:
     return f"; give a folder with a {DESCRIPTION_FILE}, or a shipped model: {', '.join(SHIPPED)}"
 
 
-def read_description(directory: Path | str) -> Description:
+def read_description(directory: PathLike) -> Description:
     """Read ``model.json``."""
     path = Path(directory) / DESCRIPTION_FILE
     try:
@@ -474,10 +475,10 @@ def _parse(text: bytes, path: Path) -> Description:
     return parse_record(Description, content, path, ModelError)
 
 
-def training_sources(directory: Path | str) -> tuple[SourceFile, ...]:
+def training_sources(directory: PathLike) -> tuple[SourceFile, ...]:
     """Return the raw files that a model learned from."""
     path = model_file(directory, SOURCES_FILE)
-    if not path.exists():
+    if not (path.exists() or shipped_file(directory, SOURCES_FILE)):
         return read_description(directory).sources
     try:
         return tuple(SourceFile(**file) for file in json.loads(path.read_bytes()))
@@ -485,18 +486,21 @@ def training_sources(directory: Path | str) -> tuple[SourceFile, ...]:
         raise ModelError(f"{path} cannot be read; install or train the model again", path) from error
 
 
-def weights_hash(directory: Path | str) -> str:
-    """Return the SHA-256 of a model's weights."""
+def weights_hash(directory: PathLike) -> str:
+    """Return the SHA-256 of a model's weights; those of a shipped model must match its table."""
     path = model_file(directory, WEIGHTS_FILE)
+    shipped = shipped_file(directory, WEIGHTS_FILE)
+    remedy = "install emdiffuse again" if shipped else "train or import the model first"
     try:
-        return file_sha256(path)
+        checksum = file_sha256(path)
     except OSError as error:
-        raise ModelError(
-            f"{path} cannot be read: {error.strerror}; train or import the model first", path
-        ) from error
+        raise ModelError(f"{path} cannot be read: {error.strerror}; {remedy}", path) from error
+    if shipped and checksum != shipped.sha256:
+        raise ModelError(f"{path} differs from the file that was shipped; {remedy}", path)
+    return checksum
 
 
-def model_link(directory: Path | str) -> Link:
+def model_link(directory: PathLike) -> Link:
     """Return the link of a model: its network, weights and provenance."""
     description = read_description(directory)
     settings = description.model_dump(mode="json", exclude=UNHASHED_KEYS, exclude_none=True)

@@ -11,7 +11,12 @@ import numpy as np
 from safetensors import SafetensorError, safe_open
 
 from emdiffuse.compat.model_versions import continued_model, version_used
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_file, versions
+from emdiffuse.config.shipped import (
+    is_shipped_name,
+    model_file,
+    model_in,
+    model_ref,
+)
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.backups import FILES, keep_model, kept_model, link_files, restore_backup
 from emdiffuse.models.card import CARD_FILE, write_card
@@ -22,16 +27,18 @@ from emdiffuse.models.description import (
     Description,
     read_description,
     training_sources,
+    weights_hash,
 )
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.moving import set_aside
+from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, made_by, raw
 
 
-def import_model(source: Path, task: str, out: Path, overwrite: bool = False) -> None:
+def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False) -> None:
     """Import a ``.pth`` checkpoint or a model folder, writing its weights, description and card.
 
     A folder that holds an earlier version of a shipped model keeps this version, unless another is given by
@@ -41,7 +48,10 @@ def import_model(source: Path, task: str, out: Path, overwrite: bool = False) ->
     from emdiffuse.models.networks.build import load_network
     from emdiffuse.models.networks.weights import import_published, require_model_folder, save_model
 
-    source = continued_model(source, partial(_holds, out), out, "give `{}`")
+    given = continued_model(model_ref(model), partial(_holds, out), out, "give `{}`")
+    source = given.folder
+    if given.is_shipped:
+        weights_hash(source)  # refuses a damaged installation, whose copy would pass for a lab's own model
     kept_whole = source.is_dir() and (kept_model(out) / WEIGHTS_FILE).exists()
     if kept_whole and restore_backup(
         out, lambda backup: is_copy(backup, source) and read_description(backup).task == task
@@ -89,16 +99,18 @@ def import_link(name: str, task: str, checkpoint: Link) -> Link:
     return made_by("import", name, {"task": task}, checkpoint)
 
 
-def imported_version(source: Path | str, out: Path) -> str | None:
+def imported_version(source: str, out: Path) -> str | None:
     """Return the version of a shipped model that a folder, or the kept copy of this folder, holds."""
     return version_used(source, partial(_holds, out))
 
 
 def shipped_version(folder: Path) -> str | None:
     """Return the name and version of a shipped model, or of a copy of it; None for any other model."""
-    if folder.is_relative_to(SHIPPED_FOLDER):
-        return (versions(folder.name) or [folder.name])[0]
-    return imported_version(read_description(folder).name or "", folder)
+    model = model_in(folder)
+    if model.is_shipped:
+        return f"{model.name}@{model.version}"
+    name = read_description(folder).name or ""
+    return imported_version(name, folder) if is_shipped_name(name) else None
 
 
 def _holds(out: Path, source: Path) -> bool:

@@ -2,11 +2,9 @@
 
 Conventions
 -----------
-* Each is a folder in ``weights``: ``model.safetensors``, ``model.json`` and the card, ``README.md``. Versions
-  with the same weights store them once, in the latest of them (`emdiffuse.config.shipped.model_file`).
-* ``weights/SHA256SUMS`` contains the checksums of all these files, in the format of `sha256sum`. Nothing is
-  ever downloaded.
-* `emdiffuse.config.shipped.model_folder` finds a model by its name.
+* Each is a folder in ``weights``: ``model.safetensors``, ``model.json`` and the card, ``README.md``.
+* `emdiffuse.config.shipped` reads the table of these files, and finds a model by its name. Nothing is ever
+  downloaded.
 """
 
 from __future__ import annotations
@@ -16,11 +14,9 @@ from pathlib import Path
 
 import yaml
 
-from emdiffuse.config.shipped import SHIPPED_FOLDER
+from emdiffuse.config.shipped import SHIPPED_FOLDER, read_table
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.runtime.errors import ModelError
-
-SUMS = "SHA256SUMS"
 
 
 def licences(folder: Path) -> tuple[str, list[str]]:
@@ -34,13 +30,12 @@ def licences(folder: Path) -> tuple[str, list[str]]:
 
 def verify_shipped(folder: Path = SHIPPED_FOLDER) -> int:
     """Compare the files of the shipped models with their checksums; return their number."""
-    lines = _read(folder / SUMS).decode(errors="replace").splitlines()
-    for line in lines:
-        expected, _, name = line.partition("  ")
+    files = sorted({(row.file, row.sha256) for row in read_table(folder)})
+    for name, expected in files:
         if hashlib.sha256(_read(folder / name)).hexdigest() != expected:
             path = folder / name
             raise ModelError(f"{path} differs from the file that was shipped; install emdiffuse again", path)
-    return len(lines)
+    return len(files)
 
 
 def _read(path: Path) -> bytes:

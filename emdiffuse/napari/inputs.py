@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import napari
@@ -99,7 +98,7 @@ def _file_of(layer: Image) -> Scan | None:
     """Return the file that a layer was read from, if emdiffuse can read it too."""
     path, settings = layer.metadata.get(OPENED_FROM) or (layer.source.path, None)
     try:
-        return Scan(path, replace(settings or Enhancement(Path()), sampler=Sampler())) if path else None
+        return Scan(path, replace(settings or Enhancement(None), sampler=Sampler())) if path else None
     except EmdiffuseError:
         return None
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from emdiffuse.config.reading import Reading
@@ -48,7 +47,7 @@ def _layers(source: str) -> list[dict[str, Any]]:
     return [
         layer | {"name": f"{layer['name']} channel {channel}", "visible": channel == 0}
         for channel in range(count)
-        for layer in napari_layers(source, Enhancement(Path(), reading=Reading(channel=channel)))
+        for layer in napari_layers(source, Enhancement(None, reading=Reading(channel=channel)))
     ]
 
 

@@ -63,7 +63,7 @@ class RestoreWidget(qt.QWidget):
         self._pair: tuple[Image, Image] | None = None  # before and after
         self._worker: FunctionWorker[Any] | None = None
         self._cancelled = False
-        self._preselected: str | None = str(DENOISER)  # None once the user has chosen a model
+        self._preselected: str | None = str(DENOISER.folder)  # None once the user has chosen a model
 
         self.layers = qt.QComboBox()
         self.models = qt.QComboBox()
@@ -162,9 +162,9 @@ class RestoreWidget(qt.QWidget):
 
     def choose(self, settings: Enhancement) -> None:
         """Set the model and the options to those of a restoration."""
-        if settings.model_named:
+        if settings.named_model:
             self._preselected = None
-            self.add_model(settings.model)
+            self.add_model(settings.named_model.folder)
         self.options.choose(settings)
 
     def _on_model_activated(self, index: int) -> None:
@@ -233,7 +233,7 @@ class RestoreWidget(qt.QWidget):
             return
         is_stack = layer.ndim > 2 and layer.data.shape[-3] > 1
         factor = self.options.factor or spacing_of(layer)
-        self._preselected = str(default_model(Survey(is_stack, factor)))
+        self._preselected = str(default_model(Survey(is_stack, factor)).folder)
         self.models.setCurrentIndex(self.models.findData(self._preselected))
 
     @property
@@ -298,7 +298,7 @@ class RestoreWidget(qt.QWidget):
         if layer is None or not model:
             return
         settings = self.options.settings()
-        default = self._preselected if self.options.instrument else str(DENOISER)
+        default = self._preselected if self.options.instrument else str(DENOISER.folder)
         if model != default:  # an unnamed denoiser may also use neighbouring slices
             settings["model"] = model
         resize(self.viewer, layer, self.options.pixel_size.length, self.options.spacing.length)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
-from pathlib import Path
 from typing import ClassVar
 
 from pydantic import Field
@@ -17,9 +16,9 @@ from pydantic import Field
 from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import SHIPPED, as_typed, model_folder, shipped_model_for
+from emdiffuse.config.shipped import SHIPPED, ModelRef, model_folder, model_ref, shipped_model_for
 from emdiffuse.config.slice_positions import mean_spacing
-from emdiffuse.decision.decision import DENOISER, decide, default_denoiser
+from emdiffuse.decision.decision import decide, default_denoiser
 from emdiffuse.decision.in_project import ProjectRequest, is_numbered
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
@@ -97,7 +96,7 @@ def stated_survey(dataset: Dataset) -> Survey:
 def expected_decision(
     request: ProjectRequest, models: Mapping[str, Model], survey: Survey | None = None
 ) -> Decision[Request]:
-    """Return the decision for a dataset; without a `survey`, it is as its entry says, and has no noise."""
+    """Return the decision for a dataset; without a `survey`, it is as its entry says."""
     asked = request.as_request(lambda name: _stand_in(models[name]))
     return _decide(asked, survey or stated_survey(request.dataset))
 
@@ -107,11 +106,11 @@ def _decide(request: Request, survey: Survey) -> Decision[Request]:
     return decide(request, survey)
 
 
-def _stand_in(model: Model) -> Path:
-    """Return the folder of a model, or of a shipped one for the same task if it has none yet."""
+def _stand_in(model: Model) -> ModelRef:
+    """Return a model, or a shipped one for the same task if it has no folder yet."""
     if model.weights and model_folder(model.weights).is_dir():
-        return model_folder(model.weights)
-    return model_folder(shipped_model_for(model.task))
+        return model_ref(model.weights)
+    return model_ref(shipped_model_for(model.task))
 
 
 class _Completion:
@@ -217,8 +216,7 @@ class _Completion:
             request = request.but(default_filler=self._entry_of("vemdiffuse"))
         only_denoises = request.model is None and (is_uncertain or not decision.fills_gaps)
         if request.denoiser is None and (only_denoises or decision.denoiser):
-            folder = default_denoiser(decision.request)
-            weights = "emdiffuse-n" if folder == DENOISER else as_typed(folder)
+            weights = default_denoiser(decision.request).as_typed
             request = request.but(default_denoiser=self._entry_of(weights))
         return request
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pydantic import ConfigDict, with_config
 
+
+@with_config(ConfigDict(extra="ignore"))  # stored surveys may also have a sample of the `noise`
 @dataclass(frozen=True)
 class Survey:
     """What was measured of an input; see `decision.survey`.
@@ -12,7 +15,6 @@ class Survey:
     * stack: whether there are several slices; the frames of a movie are no stack.
     * factor: mean distance between the slices in pixels; 1 if it is unknown.
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
-    * noise: noise relative to the contrast in some windows; none if no step could depend on it.
     * pixel_size: in nanometers, if it is known. No step depends on it, but their description does.
     """
 
@@ -20,5 +22,4 @@ class Survey:
     factor: float = 1.0
     uneven: bool = False
     missing: bool = False
-    noise: tuple[float, ...] = ()
     pixel_size: float | None = None

@@ -49,7 +49,7 @@ from emdiffuse.patches.held_out import Region, write_region_image
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 from emdiffuse.restoration.output.assembly import assemble, blend
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.planning.planner import prepare, with_noise
+from emdiffuse.restoration.planning.planner import chain_of_entry, prepare, with_noise
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
@@ -133,7 +133,8 @@ class Trial:
         """Return the result of a model and any uncertainty, in the form of the truth."""
         volume = self.input
         settings = Restoration(dataset="held_out", model="m", sampler=sampler, tiling=Tiling(fit=True))
-        plan = with_noise(prepare(volume, model.directory, settings), volume)
+        chain = chain_of_entry(volume, model.directory, settings)
+        plan = with_noise(prepare(volume, chain, settings), volume)
         box = tuple(slice(0, length) for length in plan.shape)
         tiles = needed_tiles(plan, volume, box)
         parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))

@@ -98,7 +98,7 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
     added = [viewer.add_image(**layer) for layer in layers]
     if restored is not None:
         _, widget = viewer.window.add_plugin_dock_widget("emdiffuse", "Restore")
-        widget.choose(restored.settings)
+        widget.choose(restored.decision.request)
         widget.show_restored(added[0], restored)
         for message in messages:
             widget.show_message(message)

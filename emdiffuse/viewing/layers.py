@@ -70,7 +70,7 @@ def layers_of(source: Path | str | Scan, settings: Enhancement | None = None) ->
             images = []
         if images:
             return [_image_layer(Path(source), image) | {"visible": not n} for n, image in enumerate(images)]
-    return [_scan_layer(list(_levels_of(source, settings or Enhancement(Path()))))]
+    return [_scan_layer(list(_levels_of(source, settings or Enhancement(None))))]
 
 
 def _levels_of(source: Path | str, settings: Enhancement) -> Iterator[Scan]:

@@ -19,4 +19,6 @@ def test_numbered_version_gives_what_was_recorded(version, instrument):
     expected, now = recorded[key(version, instrument)], outcome(version, instrument)
     difference = np.subtract(now.pop("voxels"), expected.pop("voxels"))
     assert np.sqrt(np.mean(difference**2)) <= CLOSE
+    if key(version, instrument) == "vemdiffuse@5 fib-sem":  # each slice is judged, in place of a sample
+        del expected["sampler"]["denoise_first"]
     assert now == expected

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 import tifffile
+from helpers import list_as_shipped
 from learning import model_settings
 from restoring import image_model
 
 from emdiffuse.compat.model_versions import version_used
-from emdiffuse.config.shipped import model_folder, versions
+from emdiffuse.config.shipped import model_ref, versions
 from emdiffuse.enhance import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import ResolvedSettings
@@ -51,7 +52,7 @@ PROMISED = {
 
 @pytest.mark.parametrize("name", PROMISED)
 def test_recorded_model_versions_are_still_shipped(name):
-    known = {model_link(model_folder(version)).hash for version in versions(name)}
+    known = {model_link(model_ref(version)).hash for version in versions(name)}
     assert known >= set(PROMISED[name])
 
 
@@ -69,6 +70,7 @@ def two_versions(small_model, tmp_path, monkeypatch):
         file = tmp_path / "weights" / name / "model.json"
         made = {"stage": "train", "settings": {"maker": maker}}
         file.write_text(json.dumps({**json.loads(file.read_text()), "made": made}))
+    list_as_shipped(tmp_path / "weights")
     monkeypatch.setattr("emdiffuse.config.shipped.SHIPPED_FOLDER", tmp_path / "weights")
 
 
@@ -115,19 +117,19 @@ def test_interrupted_training_keeps_its_starting_model(store, tmp_path, remainin
 def test_imported_model_keeps_its_version(tmp_path, caplog):
     caplog.set_level("INFO", "emdiffuse")
     best = tmp_path / "experiments/given/best"
-    import_model(model_folder("vemdiffuse@1"), "vemdiffuse-i", best)
+    import_model(model_ref("vemdiffuse@1"), "vemdiffuse-i", best)
     shutil.rmtree(best.parent / ".best.kept")  # which efc07a6 did not make
     back_up_records(tmp_path)
     before = model_link(best).hash
     remove_outputs(best)
-    import_model(model_folder("vemdiffuse"), "vemdiffuse-i", best)
+    import_model(model_ref("vemdiffuse"), "vemdiffuse-i", best)
     assert model_link(best).hash == before and "vemdiffuse@2" in caplog.text
     remove_outputs(best)
     (best.parent / ".best.kept/model.safetensors").unlink()  # as for a forced job
     caplog.clear()
-    import_model(model_folder("vemdiffuse"), "vemdiffuse-i", best)
+    import_model(model_ref("vemdiffuse"), "vemdiffuse-i", best)
     assert model_link(best).hash == before and "nothing to do" not in caplog.text
-    import_model(model_folder("vemdiffuse@2"), "vemdiffuse-i", best)
+    import_model(model_ref("vemdiffuse@2"), "vemdiffuse-i", best)
     assert model_link(best).hash != before
     assert version_used("vemdiffuse", lambda folder: read_link(folder).hash == read_link(best).hash)
 
@@ -138,11 +140,11 @@ def test_watched_folder_keeps_its_model_version(specimen, tmp_path, caplog):
     (tmp_path / "in").mkdir()
     tifffile.imwrite(tmp_path / "in/a.tif", specimen[0, :48, :48])
     once = {"once": True, "settle": 0, "poll": 0}
-    watch(tmp_path / "in", tmp_path / "out", Enhancement(model_folder("emdiffuse-n@1")), **once)
-    watch(tmp_path / "in", tmp_path / "out", Enhancement(model_folder("emdiffuse-n")), **once)
+    watch(tmp_path / "in", tmp_path / "out", Enhancement(model_ref("emdiffuse-n@1")), **once)
+    watch(tmp_path / "in", tmp_path / "out", Enhancement(model_ref("emdiffuse-n")), **once)
     assert "continues with emdiffuse-n@1" in caplog.text
     with pytest.raises(StoreError, match="another model"):
-        watch(tmp_path / "in", tmp_path / "out", Enhancement(model_folder("emdiffuse-n@2")), **once)
+        watch(tmp_path / "in", tmp_path / "out", Enhancement(model_ref("emdiffuse-n@2")), **once)
 
 
 @pytest.mark.usefixtures("two_versions")
@@ -151,24 +153,24 @@ def test_interrupted_restoration_keeps_its_model_version(specimen, tmp_path, mon
     with monkeypatch.context() as patch:
         patch.setattr("emdiffuse.enhance.one_file.stitch", lambda *_: 1 / 0)
         with pytest.raises(ZeroDivisionError):
-            enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_folder("emdiffuse-n@1")))
-    enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_folder("emdiffuse-n")))
+            enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_ref("emdiffuse-n@1")))
+    enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_ref("emdiffuse-n")))
     made = read_link(tmp_path / "b.ome.zarr")
-    assert made.inputs[1].hash == model_link(model_folder("emdiffuse-n@1")).hash
+    assert made.inputs[1].hash == model_link(model_ref("emdiffuse-n@1")).hash
 
 
 @pytest.mark.usefixtures("two_versions")
 def test_interrupted_adaptation_keeps_its_model(tmp_path):
-    settings, state = Enhancement(model_folder("vemdiffuse")), tmp_path / ".mine.adapting/adapting.json"
+    settings, state = Enhancement(model_ref("vemdiffuse")), tmp_path / ".mine.adapting/adapting.json"
     assert adapt.resumed_adaptation(settings, tmp_path / "mine") == settings
     state.with_name("model").mkdir(parents=True)  # without a record, as commit efc07a6 left it
-    assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_folder("vemdiffuse@1")
-    older = Enhancement(model_folder("vemdiffuse@1"))
+    assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_ref("vemdiffuse@1")
+    older = Enhancement(model_ref("vemdiffuse@1"))
     for version, record in (
         ("vemdiffuse@1", {}),
-        ("vemdiffuse@1", {"model": model_link(model_folder("vemdiffuse@1")).hash}),
+        ("vemdiffuse@1", {"model": model_link(model_ref("vemdiffuse@1")).hash}),
         ("vemdiffuse@1", {"settings": ResolvedSettings.of(settings, older).as_json()}),
-        ("vemdiffuse", {"model": model_link(model_folder("vemdiffuse")).hash}),
+        ("vemdiffuse", {"model": model_link(model_ref("vemdiffuse")).hash}),
     ):
         state.write_text(json.dumps(record))
-        assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_folder(version)
+        assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_ref(version)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from helpers import ROOT
+from helpers import ROOT, list_as_shipped
 from running_docs import SHOWN, at_toy_size, blocks, check_part
 from typer.testing import CliRunner
 
@@ -45,6 +45,7 @@ def models(tmp_path_factory):
         description = Description(task=task, name=name, factors=(2, 12) if volumes else (), network=spec)
         save_model(folder / name, network, description)
     torch.save(UNet(in_channels=2).state_dict(), folder / "published.pth")
+    list_as_shipped(folder)
     return folder
 
 
@@ -62,7 +63,7 @@ def workspace(tmp_path, samples, models, monkeypatch):
     monkeypatch.setattr(shipped, "SHIPPED_FOLDER", models)
     for module in ("patches.lateral", "training.result"):  # the small models have no versions
         monkeypatch.setattr(f"emdiffuse.{module}.RESTORER", "vemdiffuse")
-    monkeypatch.setattr("emdiffuse.decision.decision.FILLER", models / "vemdiffuse")
+    monkeypatch.setattr("emdiffuse.decision.decision.FILLER", shipped.model_ref("vemdiffuse"))
     monkeypatch.setitem(CORRECTING, "denoiser", "emdiffuse-n@1")
     monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 2)
     monkeypatch.chdir(tmp_path)

@@ -15,8 +15,9 @@ import yaml
 from helpers import ROOT
 from safetensors.torch import load_file
 
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest, read_table
 from emdiffuse.models.networks.build import load_network
+from emdiffuse.models.shipped import verify_shipped
 
 
 @pytest.fixture
@@ -50,13 +51,19 @@ def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_p
     shutil.copytree(SHIPPED_FOLDER / name, shipped / name)
     version = newest(name)
     monkeypatch.setattr(ship, "SHIPPED_FOLDER", shipped)
-    monkeypatch.setattr(ship, "newest", lambda name: version + len(list(shipped.glob(f"{name}@*"))))
+    ship.write_table(
+        [row for row in read_table(SHIPPED_FOLDER) if (row.name, row.version) == (name, version)]
+    )
 
     run(ship, name, model_folder(f"{name}@2"))
     previous = f"{name}@{version}/model.safetensors"
     assert (shipped / previous).read_bytes() == (SHIPPED_FOLDER / name / "model.safetensors").read_bytes()
     assert_trained(weights_of(shipped / name), weights_of(SHIPPED_FOLDER / name))
-    assert previous in (shipped / "SHA256SUMS").read_text()
+
+    run(ship, name, model_folder(f"{name}@2"))  # the same weights again
+    weights = [row.file for row in read_table(shipped) if row.file.endswith(".safetensors")]
+    assert weights == [previous, f"{name}/model.safetensors", f"{name}/model.safetensors"]
+    assert verify_shipped(shipped) == len(list(shipped.glob("*/*")))
 
 
 def test_coarse_grain_changes_the_volume_model(load, specimen, monkeypatch):

@@ -92,3 +92,14 @@ def snapshot(folder):
         for path in sorted(folder.rglob("*"))
         if path.is_symlink() or path.is_file()
     }
+
+
+def list_as_shipped(folder):
+    """Write the table of a folder of models, in which NAME is the version after the last NAME@N."""
+    lines = ["name version file sha256"]
+    for file in sorted(folder.glob("*/*")):
+        name, _, number = file.parent.name.partition("@")
+        version = number or 1 + len(list(folder.glob(f"{name}@*")))
+        checksum = hashlib.sha256(file.read_bytes()).hexdigest()
+        lines.append(f"{name} {version} {file.parent.name}/{file.name} {checksum}")
+    (folder / "models.tsv").write_text("\n".join(lines))

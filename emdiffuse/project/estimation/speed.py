@@ -40,7 +40,7 @@ from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.restoration.corrections.reach import required_box
 from emdiffuse.restoration.output.assembly import Part, assemble, blend
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.planning.planner import prepare, with_noise
+from emdiffuse.restoration.planning.planner import chain_of_entry, prepare, with_noise
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import Stopped, silenced
@@ -160,7 +160,7 @@ def restoration_speed(cost: RestorationCost, device: str, all_threads: bool = Fa
             save_model(folder, build_network(cost.description.network), cost.description)
         denoiser = model_folder("emdiffuse-n") if item.denoiser else None  # a fine-tuned one is as fast
         volume = lazy.measured_around(0, len(values) - 1)
-        plan = with_noise(prepare(volume, folder, item, denoiser=denoiser), volume)
+        plan = with_noise(prepare(volume, chain_of_entry(volume, folder, item, denoiser), item), volume)
         assembly = _assembly_seconds(plan, volume)
         gaps = [gap for gap in range(plan.grid.z.gaps) if plan.grid.z.restored(gap)]
         engine = Engine(lambda: RestorationModel.load(folder, str(target)))

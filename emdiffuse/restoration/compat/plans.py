@@ -1,12 +1,10 @@
-"""Translate restorations that do not come with their steps: old plans, and keys that spell the steps out."""
+"""Translate the plans of earlier versions."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record
-from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.stores.provenance import Link, digest
 
 RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding")
@@ -16,17 +14,6 @@ RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding")
 def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
     """Return the content of a stored plan without the `RETIRED_FIELDS`."""
     return {key: value for key, value in content.items() if key not in RETIRED_FIELDS}
-
-
-def denoising_in_keys(sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
-    """Return the step that the keys of a restoration stand for."""
-    neighbours = bool(sampler.neighbours)
-    if not fills_gaps:
-        return DenoisingStep("all" if sampler.strength else "none", neighbours, shown_in_result=True)
-    if sampler.denoise_first is False:
-        return DenoisingStep("none", neighbours, shown_in_result=has_denoiser)
-    is_forced = has_denoiser and sampler.denoise_first
-    return DenoisingStep("all" if is_forced else "noisy", neighbours, shown_in_result=has_denoiser)
 
 
 def had_denoising_step(restored_by: Link) -> bool:

@@ -40,6 +40,8 @@ def sampler_as_begun(
     plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
 ) -> Sampler:
     """Return the sampler that a stored plan has if it was made for these settings."""
+    if settings.sampler == plan.sampler:
+        return plan.sampler
     denoised = bool(settings.sampler.denoise_first and plan.denoiser)
     sampler = complete_sampler(settings, model, denoiser, denoised, plan.grid.z.thick)
     return with_earlier_defaults(sampler, settings, model, plan)

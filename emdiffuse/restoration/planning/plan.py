@@ -34,11 +34,11 @@ from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
+from emdiffuse.decision.keys import denoising_in_keys
 from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.restoration.compat.plans import (
-    denoising_in_keys,
     first_checksum,
     had_denoising_step,
     without_retired_fields,
@@ -142,6 +142,11 @@ class Plan(Record):
     def source(self) -> Link:
         """Provenance of the input."""
         return self.restored_by.inputs[0]
+
+    @property
+    def model_link(self) -> Link:
+        """Provenance of the model."""
+        return self.restored_by.inputs[1]
 
     @property
     def tissue(self) -> Link | None:

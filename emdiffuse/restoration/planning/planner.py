@@ -18,12 +18,11 @@ from statistics import median
 from typing import Any, cast
 
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
-from emdiffuse.config.shipped import model_file, model_folder, name_of
+from emdiffuse.config.shipped import ModelRef, model_folder, model_in, name_of
 from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.decision.decision import has_narrow_gaps
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.decision import stated_chain
+from emdiffuse.decision.steps import Chain, DenoiseForNetwork, DenoisingStep
 from emdiffuse.imaging.noise import directional_noise_ratios, median_haar_noise_ratio
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import (
@@ -38,7 +37,6 @@ from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.compat.begun import remove_other_tile_store
-from emdiffuse.restoration.compat.plans import denoising_in_keys
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import SliceTrust, initial_trust, is_too_noisy_for
 from emdiffuse.restoration.output.intervals import read_calibration
@@ -66,6 +64,7 @@ from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.facts import Denoising, RealSlices, RestoredFacts, require_made
 from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import Link
+from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.version import __version__
 
@@ -88,30 +87,61 @@ def make_plan(
     denoiser: Path | None = None,
     denoising: DenoisingStep | None = None,
 ) -> Plan:
-    """Plan the restoration of a volume, and create its empty stores.
+    """Plan a restoration that a configuration spells out, or whose `denoising` a project has saved.
 
-    `dataset` is the registered volume, or its restoration by the model that `real_slices` names. The stores
-    are created beside the plan `out`, unless they exist with the same hash. Unless they are `temporary`, they
-    list the model's training files, which may be thousands, so that evaluations can exclude them. For the
-    `tissue_mask` see `Volume.masked`. `denoiser` is the folder of the model that the settings name, and
-    `denoising` the step that was decided; a restoration without a decision spells it out in its keys.
+    `model` and `denoiser` are the folders of the models that the settings name. See `plan_chain`.
     """
-    inputs = [path for path in (dataset, model, calibration, denoiser) if path is not None]
-    require_free(out, inputs, overwrite=None)
+    require_free(out, list(filter(None, (dataset, model, calibration, denoiser))), overwrite=None)
     volume = masked(open_volume(dataset), tissue_mask)
-    description = read_description(model)
+    chain = chain_of_entry(volume, model, settings, denoiser, denoising)
+    return plan_chain(volume, chain, settings, out, calibration, temporary)
+
+
+def chain_of_entry(
+    volume: Volume,
+    model: Path,
+    settings: Restoration,
+    denoiser: Path | None = None,
+    denoising: DenoisingStep | None = None,
+) -> Chain:
+    """Return the steps that an entry of a configuration stands for; see `make_plan`."""
+    if bool(settings.denoiser) != bool(denoiser):
+        raise ConfigError("the key `denoiser` and the folder `--denoiser` belong together; give both")
+    survey = Survey()
+    if read_description(model).fills_gaps and volume.array.shape[0] > 1:
+        survey = Survey(True, float(slice_grid(volume).factor), uneven=bool(volume.facts.positions))
+    before = model_in(denoiser) if denoiser else None
+    return stated_chain(model_in(model), before, settings.sampler, survey, denoising)
+
+
+def plan_chain(
+    volume: Volume,
+    chain: Chain,
+    settings: Restoration,
+    out: Path,
+    calibration: Path | None = None,
+    temporary: bool = False,
+) -> Plan:
+    """Plan the steps that restore a volume, and create the empty stores.
+
+    The volume is a registered one, or its restoration by the model that `real_slices` names. The stores are
+    created beside the plan `out`, unless they exist with the same hash. Unless they are `temporary`, they
+    list the models' training files, which may be thousands, so that evaluations can exclude them.
+    """
+    description = read_description(chain.model)
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
-        anisotropy_factor(volume.voxel_size, str(dataset))  # refuses a volume without gaps
+        anisotropy_factor(volume.voxel_size, str(volume.path))  # refuses a volume without gaps
     begun = begun_plan(out)
-    plan = prepare(volume, model, settings, calibration, denoiser, denoising, begun).but(folder=out.parent)
+    plan = prepare(volume, chain, settings, calibration, begun).but(folder=out.parent)
     if begun and (begun.restored_by.hash, begun.shape) == (plan.restored_by.hash, plan.shape):
         plan = _with_record_of_verdicts(with_choices_of(begun, plan), volume)
     else:
         memory = None if temporary else Memory(out.parent, earlier=out.parent)
         plan = with_noise(plan, volume, memory)
     if not temporary:
-        files = (*training_sources(model), *volume.restoration.training_sources)
-        files += training_sources(denoiser) if denoiser and plan.facts.denoising else ()
+        files = (*training_sources(chain.model), *volume.restoration.training_sources)
+        if chain.denoiser and plan.facts.denoising:
+            files += training_sources(chain.denoiser)
         sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages): f for f in files}.values())
         plan = plan.but(facts=plan.facts.but(training_sources=sources))
     _make_stores(plan, volume)
@@ -137,81 +167,103 @@ def make_plan(
 
 def prepare(
     volume: Volume,
-    model: Path,
+    chain: Chain,
     settings: Restoration,
     calibration: Path | None = None,
-    denoiser: Path | None = None,
-    denoising: DenoisingStep | None = None,
     begun: Plan | None = None,
 ) -> Plan:
-    """Return the plan of a restoration, without a folder; see `make_plan`."""
-    dataset = volume.path
+    """Return the plan of a restoration, without a folder; see `plan_chain`.
+
+    If a plan that has `begun` was made for the same request, the new one gets its defaults and its hash.
+    """
+    model = chain.model.folder
     description = read_description(model)
-    task = TASKS[description.task]
+    grid = _grid_of(volume, chain)
+    _check_model(chain.model, volume)
+    _check_sampler(settings.sampler, chain, volume, grid)
     slices, height, width = volume.array.shape
-    grid: SliceGrid | ImageStack = ImageStack(slices)
-    cubic = False
-    if task.volumetric:
-        if slices < 2:
-            raise DataError(
-                f"{dataset}: a single slice has no gap to fill; at least two slices are needed", dataset
-            )
-        grid = slice_grid(volume)
-        cubic = is_nearly_cubic(volume, description, settings.sampler, denoiser)
-        _check_gaps(grid, volume, description, cubic)
-    size = volume.voxel_size[2] / description.scale
-    if volume.voxel_size[2] != UNKNOWN_PIXEL and (warning := description.pixel_size_warning(size)):
-        logger.warning("%s: %s", dataset, warning)
-    if warning := description.shortfall_warning:
-        logger.warning("%s", warning)
-    if description.context:
-        require_neighbours(volume)
-    require_finite_weights(
-        model_file(model, WEIGHTS_FILE), buffers=description.network.architecture == "plugin"
-    )
     shape = (grid.length, height * description.scale, width * description.scale)
-    tiling = fit_tiling(settings.tiling, shape[1:], description.network)
-    sampler, denoised = resolve_sampler(settings, volume, model, denoiser, grid)
-    inputs = volume.made, model_link(model), volume.tissue_link, _denoiser_link(settings, denoiser)
-    settings = settings.but(tiling=tiling)
+    settings = settings.but(tiling=fit_tiling(settings.tiling, shape[1:], description.network))
+
+    denoiser = _denoiser_of(chain, volume)
+    of_denoiser = read_description(chain.denoiser) if chain.denoiser else None
+    only_for_network = bool(denoiser) and not chain.denoiser
+    sampler = complete_sampler(settings, description, of_denoiser, only_for_network, grid.thick)
+    inputs = volume.made, model_link(model), volume.tissue_link, _denoiser_link(chain, sampler)
     if begun:
-        earlier = sampler_as_begun(
-            begun, settings, description, read_description(denoiser) if denoiser else None
-        )
+        earlier = sampler_as_begun(begun, settings, description, of_denoiser)
         if restoration_link(settings.but(sampler=earlier), *inputs).hash == begun.restored_by.hash:
             sampler = earlier
     settings = settings.but(sampler=sampler)
     link = restoration_link(settings, *inputs)
-    facts = _facts(volume, model, link, settings, grid, calibration, cubic)
+
     trust = None
-    if grid.thick and not cubic and description.weighs_thick_slices(bool(settings.denoiser)):
+    if grid.thick and not chain.narrow_gaps and description.weighs_thick_slices(bool(chain.denoiser)):
         trust = initial_trust(sampler)
-    own_denoiser = description.denoiser if denoised else None
     plan = Plan(
-        input=dataset,
+        input=volume.path,
         model=model,
-        images=not task.volumetric,
+        images=not chain.fills_gaps,
         scale=description.scale,
         context=description.context,
         slices=slices,
         thickness=grid.thickness if isinstance(grid, SliceGrid) else Fraction(0),
         missing=volume.facts.missing,
         shape=shape,
-        tiling=tiling,
+        tiling=settings.tiling,
         reliable=settings.reliable,
         restored_by=link,
-        facts=facts,
-        denoiser=str(denoiser) if denoiser else own_denoiser,
-        denoising=denoising or denoising_in_keys(sampler, task.volumetric, has_denoiser=denoiser is not None),
+        facts=_facts(volume, model, link, settings, grid, calibration, chain.narrow_gaps),
+        denoiser=denoiser,
+        denoising=chain.denoising,
         trust=trust,
-        cubic=cubic,
+        cubic=chain.narrow_gaps,
         matched_ranges=True,
-        blended=cubic and description.helps_in_narrow_gaps,
+        blended=chain.narrow_gaps and description.helps_in_narrow_gaps,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
     estimates = {"blocks": len(blocks), "memory_mb": memory_mb(blocks, len(plan.quantities), description)}
     return with_facts(plan.but(**estimates), volume)
+
+
+def _grid_of(volume: Volume, chain: Chain) -> SliceGrid | ImageStack:
+    """Return the slices of the result."""
+    slices = volume.array.shape[0]
+    if not chain.fills_gaps:
+        return ImageStack(slices)
+    if slices < 2:
+        raise DataError(
+            f"{volume.path}: a single slice has no gap to fill; at least two slices are needed", volume.path
+        )
+    grid = slice_grid(volume)
+    _check_gaps(grid, volume, read_description(chain.model), chain.narrow_gaps)
+    return grid
+
+
+def _check_model(model: ModelRef, volume: Volume) -> None:
+    """Refuse a model that cannot restore a volume, and warn if it may not suit it."""
+    description = read_description(model)
+    size = volume.voxel_size[2] / description.scale
+    if volume.voxel_size[2] != UNKNOWN_PIXEL and (warning := description.pixel_size_warning(size)):
+        logger.warning("%s: %s", volume.path, warning)
+    if warning := description.shortfall_warning:
+        logger.warning("%s", warning)
+    if description.context:
+        require_neighbours(volume)
+    if not model.is_shipped:  # whose checksum is verified instead
+        is_plugin = description.network.architecture == "plugin"
+        require_finite_weights(model.folder / WEIGHTS_FILE, buffers=is_plugin)
+
+
+def _denoiser_of(chain: Chain, volume: Volume) -> str | None:
+    """Return the `Plan.denoiser`, as far as it is known before single slices are judged."""
+    if chain.denoiser:
+        return str(chain.denoiser.folder)
+    own = chain.step(DenoiseForNetwork)
+    if own and is_too_noisy_for(read_description(chain.model), volume):
+        return own.denoiser
+    return None
 
 
 def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int]) -> None:
@@ -257,17 +309,18 @@ def denoising_of(plan: Plan) -> Denoising | None:
     )
 
 
-def _denoiser_link(settings: Restoration, folder: Path | None) -> Link | None:
-    if bool(settings.denoiser) != bool(folder):
-        raise ConfigError("the key `denoiser` and the folder `--denoiser` belong together; give both")
-    if folder and not read_description(folder).denoises_images:
+def _denoiser_link(chain: Chain, sampler: Sampler) -> Link | None:
+    if chain.denoiser is None:
+        return None
+    description = read_description(chain.denoiser)
+    if not description.denoises_images:
         raise ConfigError(
-            f"denoiser: {name_of(folder)} does not denoise a slice in one pass, as emdiffuse-n does; name "
-            "another, or restore the slices with it beforehand"
+            f"denoiser: {chain.denoiser.label} does not denoise a slice in one pass, as emdiffuse-n does; "
+            "name another, or restore the slices with it beforehand"
         )
-    if folder and settings.sampler.uncertainty:
-        read_description(folder).require_variance()
-    return model_link(folder) if folder else None
+    if sampler.uncertainty:
+        description.require_variance()
+    return model_link(chain.denoiser)
 
 
 def with_facts(plan: Plan, volume: Volume) -> Plan:
@@ -346,22 +399,16 @@ def _restored_before(volume: Volume, settings: Restoration) -> RealSlices | None
     )
 
 
-def resolve_sampler(
-    settings: Restoration, volume: Volume, model: Path, denoiser: Path | None, grid: SliceGrid | ImageStack
-) -> tuple[Sampler, bool]:
-    """Return a sampler with the defaults of model and data, and whether the whole input is denoised."""
+def _check_sampler(sampler: Sampler, chain: Chain, volume: Volume, grid: SliceGrid | ImageStack) -> None:
+    """Refuse settings that no step can follow."""
+    model = chain.model.folder
     description = read_description(model)
-    denoised = False
-    if settings.sampler.denoise_first and not settings.denoiser:  # a denoising step judges each slice
-        denoised = is_too_noisy_for(description, volume)
-    of_denoiser = read_description(denoiser) if denoiser else None
-    sampler = complete_sampler(settings, description, of_denoiser, denoised, grid.thick)
     description.require_ensemble(sampler, model)
-    if sampler.neighbours and not (settings.denoiser or description.denoises_images):
+    if sampler.neighbours and not (chain.denoiser or description.denoises_images):
         raise ConfigError(
             f"sampler.neighbours: this is for denoisers like emdiffuse-n, which {model.name} is not; omit it"
         )
-    if sampler.strength != 1 and description.fills_gaps and not settings.denoiser:
+    if sampler.strength != 1 and description.fills_gaps and not chain.denoiser:
         raise ConfigError("sampler.strength: this weakens the denoising; name a `denoiser`, or remove it")
     if sampler.denoise_first and isinstance(grid, ImageStack):
         raise ConfigError(f"sampler.denoise_first: {model.name} fills no gaps between slices; omit it")
@@ -370,13 +417,6 @@ def resolve_sampler(
             f"{volume.path}: `sampler.consistent` is for thick slices, but the slice thickness is unknown; "
             "set `slice_thickness`"
         )
-    return sampler, denoised
-
-
-def is_nearly_cubic(volume: Volume, model: Description, sampler: Sampler, denoiser: Path | None) -> bool:
-    """Return whether narrow gaps are interpolated; uneven ones are only after a denoising step."""
-    factor = slice_grid(volume).factor
-    return has_narrow_gaps(model, sampler, factor, bool(volume.facts.positions), denoiser is not None)
 
 
 def has_wide_gaps(grid: SliceGrid | ImageStack) -> bool:

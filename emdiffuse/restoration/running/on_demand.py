@@ -23,7 +23,7 @@ from emdiffuse.config import Restoration
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.core.tiles import Bounds, Tile, support, tiles_in
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.steps import Chain
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
@@ -61,31 +61,29 @@ class RestoredVolume:
     """A restoration whose voxels are computed when they are read, each tile once, from any thread.
 
     `memory` is the capacity of the tile cache in bytes. A `calibration` adds the outputs ``lower`` and
-    ``upper``. For the rest see `make_plan`. Boxes are (z, y, x), in restored voxels.
+    ``upper``. For the rest see `plan_chain`. Boxes are (z, y, x), in restored voxels.
     """
 
     def __init__(
         self,
         source: LazyVolume,
-        model: Path,
+        chain: Chain,
         settings: Restoration,
         device: str = "auto",
         memory: int = MEMORY,
         calibration: Path | None = None,
         precision: str = "auto",
         tissue_mask: Any = None,
-        denoiser: Path | None = None,
-        denoising: DenoisingStep | None = None,
     ) -> None:
         self.source = source
         self.cache = MemoryCache(memory)
         header = source.header
         draft = masked(_draft_volume(header), tissue_mask)
-        self.plan = prepare(draft, model, settings, calibration, denoiser, denoising)
+        self.plan = prepare(draft, chain, settings, calibration)
         self.tissue_mask = tissue = draft.tissue_mask
         # neither refers back to this object, so the tiles are freed as soon as it is
         self._engine = Engine(
-            partial(_load_model, model, self.plan.restored_by.inputs[1].hash, device, precision)
+            partial(_load_model, self.plan.model, self.plan.restored_by.inputs[1].hash, device, precision)
         )
         annotations = None
         if settings.sampler.hide_annotations:

@@ -3,39 +3,37 @@
 import json
 from dataclasses import replace
 from itertools import combinations, product
+from pathlib import Path
 
 import pytest
 
-from emdiffuse.compat.rules import CHAIN, SAME_BY_NAME
-from emdiffuse.config.shipped import model_folder, name_of, newest
-from emdiffuse.decision.decision import decide
+from emdiffuse.config.shipped import model_folder, model_ref, newest
+from emdiffuse.decision.decision import decide, stated_chain
+from emdiffuse.decision.keys import denoising_in_keys
 from emdiffuse.decision.steps import Align, Correct, Denoise, DenoiseForNetwork, Fill
 from emdiffuse.enhance.settings import Enhancement, with_settings
-from emdiffuse.restoration.compat.plans import denoising_in_keys
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
 
-NOISY, CLEAN, FAINT = (0.5,) * 4, (0.05,) * 4, (0.18,) * 4
 FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
 FIFTH = {"model": "vemdiffuse@5"}
-"""The last version for which a sample of the noise decides whether all slices are denoised."""
 OWN = "emdiffuse-n@3"
 NAMES = {Correct: "correct", Align: "align", DenoiseForNetwork: "denoise"}
 
 
 def request(model=None, **options):
-    return with_settings(Enhancement(model_folder(model or "emdiffuse-n"), model_named=bool(model)), options)
+    return with_settings(Enhancement(model_ref(model or "emdiffuse-n"), model_named=bool(model)), options)
 
 
-def stack(factor, noise=NOISY, **found):
-    return Survey(True, factor, noise=noise, **found)
+def stack(factor, **found):
+    return Survey(True, factor, **found)
 
 
 def summary(decision):
     """Name each step, or its model; `+` stands for neighbours, and `?` for the noisy slices alone."""
     words = []
     for step in decision.steps:
-        words.append(NAMES.get(type(step)) or name_of(step.model))
+        words.append(NAMES.get(type(step)) or step.model.label)
         if isinstance(step, Denoise):
             words[-1] += "+" * step.neighbours + "?" * (step.slices == "noisy")
     return " ".join(words)
@@ -53,32 +51,20 @@ TABLE = [
     ({"model": "vemdiffuse"}, stack(4), "correct denoise vemdiffuse"),
     ({"model": "vemdiffuse@2", "align": True}, stack(4), "correct align denoise vemdiffuse@2"),
     ({"model": "vemdiffuse", "strength": 0.5}, stack(4), "correct emdiffuse-n+? vemdiffuse"),
-    (FIB, stack(1.05, CLEAN), "correct align emdiffuse-n+"),
+    (FIB, stack(1.05), "correct align emdiffuse-n+"),
     (FIB, stack(0.5, missing=True), "correct align emdiffuse-n+"),
-    (FIB, stack(1, CLEAN, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB, stack(1, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB, stack(0.99, uneven=True), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB, stack(1.06), "correct align emdiffuse-n+? vemdiffuse"),
-    (FIB, stack(4, CLEAN), "correct align emdiffuse-n+? vemdiffuse"),
+    (FIB, stack(4), "correct align emdiffuse-n+? vemdiffuse"),
     (SBF, stack(8), "correct align emdiffuse-n+? vemdiffuse"),
     (SBF, stack(9), "correct align emdiffuse-n+? vemdiffuse"),
-    (SBF | FIFTH, stack(9), "correct align emdiffuse-n@7 vemdiffuse@5"),
+    (SBF | FIFTH, stack(9), "correct align emdiffuse-n@7+? vemdiffuse@5"),
     ({"model": "vemdiffuse", "denoise_first": False}, stack(4), "correct vemdiffuse"),
-    (FIB | FIFTH, stack(1.06), "correct align emdiffuse-n@7+ vemdiffuse@5"),
-    (FIB | FIFTH, stack(2, CLEAN), "correct align emdiffuse-n@7+? vemdiffuse@5"),
-    (FIB | FIFTH, stack(4, FAINT), "correct align emdiffuse-n@7? vemdiffuse@5"),
-    (SBF | FIFTH, stack(4, FAINT), "correct align emdiffuse-n@7+ vemdiffuse@5"),
-    (SBF | FIFTH, stack(1.5, FAINT), "correct align emdiffuse-n@7+ vemdiffuse@5"),
-    (FIB | FIFTH | {"thickness": 0.25}, stack(4, FAINT), "correct align emdiffuse-n@7? vemdiffuse@5"),
-    (SBF | FIFTH, stack(4, (0.11,) * 4), "correct align emdiffuse-n@7? vemdiffuse@5"),
-    (SBF | FIFTH, stack(4, (0.11, 0.12, 0.14, 0.15, 0.15)), "correct align emdiffuse-n@7+ vemdiffuse@5"),
-    (FIB | FIFTH, stack(4, CLEAN + NOISY * 2), "correct align emdiffuse-n@7? vemdiffuse@5"),
-    (FIB | FIFTH, stack(4, ()), "correct align emdiffuse-n@7? vemdiffuse@5"),
-    (SBF | FIFTH, stack(8), "correct align emdiffuse-n@7+ vemdiffuse@5"),
-    (SBF | FIFTH, stack(9), "correct align emdiffuse-n@7 vemdiffuse@5"),
-    (FIB | {"denoise_first": True}, stack(4, CLEAN), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB | {"denoise_first": True}, stack(4), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB | {"denoise_first": False}, stack(4), "correct align vemdiffuse"),
     (FIB | {"strength": 0, "align": False}, stack(4), "correct vemdiffuse"),
-    (FIB | {"model": "vemdiffuse"}, stack(1, CLEAN, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB | {"model": "vemdiffuse"}, stack(1, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
     (SBF | {"model": "linear"}, stack(4), "correct align linear"),
     (SBF | {"model": "linear", "denoise_first": True}, stack(4), "correct align emdiffuse-n+ linear"),
     (SBF | {"model": "emdiffuse-n"}, stack(4), "correct align emdiffuse-n+"),
@@ -98,9 +84,9 @@ def test_steps(options, survey, expected):
         assert hashed == decision.denoising
     elif decision.fills_gaps:
         assert not hashed.shown_in_result
-    # `check` restores parts of the input, whose survey must change nothing
-    again = decide(decision.spelled_out(), Survey(True, 2 * survey.factor))
-    assert again.restoration("a") == decision.restoration("a")
+    # a stopped run finds its steps again from these keys
+    again = stated_chain(decision.model, decision.denoiser, decision.sampler, survey)
+    assert again.steps == tuple(step for step in decision.steps if not isinstance(step, Correct | Align))
 
 
 OPTIONS = {
@@ -115,7 +101,7 @@ OPTIONS = {
     "align": (True, lambda d: d.alignment == "elastic"),
     "thickness": (0.5, lambda d: d.fills_gaps),
     "even": (True, lambda d: d.sampler.even and d.fills_gaps),
-    "denoiser": (OWN, lambda d: d.step(Denoise).model == model_folder(OWN)),
+    "denoiser": (OWN, lambda d: d.step(Denoise).model == model_ref(OWN)),
     "neighbours": (False, lambda d: not d.sampler.neighbours),
     "strength": (0.7, lambda d: d.sampler.strength == 0.7),
     "denoise_first": (True, lambda d: bool(d.sampler.denoise_first) == bool(d.fills_gaps)),
@@ -167,8 +153,7 @@ def test_unused_options(options, unused):
         (FIB | {"odd_slices": "keep"}, stack(4), "blank", True),
         (FIB | {"auto_correct": False}, stack(4), "blank", False),
         (FIB | {"denoise_first": True}, stack(4), "the noisy slices", False),
-        (FIB, stack(4, CLEAN), "the noisy slices", True),
-        (FIB | FIFTH, stack(4), "50 % of the contrast", True),
+        (FIB, stack(4), "the noisy slices", True),
         (FIB, stack(4), "thick", False),
         (SBF, stack(4), "thick", True),
         (FIB, stack(4), "interpolat", False),
@@ -218,26 +203,36 @@ def test_steps_say_if_measured_slices_are_evened(even):
     assert ("`even: false`" in decide(request("vemdiffuse", even=even), stack(4)).lines[-1]) == even
 
 
-def test_earlier_work_keeps_its_steps():
-    now = request(**FIB)
-    earlier = replace(now, default_switches=tuple(set(now.default_switches) - {CHAIN}))
-    assert summary(decide(earlier, stack(4))) == "correct align denoise vemdiffuse"
-    assert summary(decide(earlier, stack(1))) == "align emdiffuse-n+"
+@pytest.mark.parametrize(
+    ("model", "options", "even"),
+    [
+        ("vemdiffuse", {}, True),
+        ("vemdiffuse", {"thickness": 1}, False),
+        ("vemdiffuse", FIB, False),
+        (OWN, {}, False),
+    ],
+)
+def test_viewer_gets_even_slices_only_where_raw_ones_remain(model, options, even):
+    decision = decide(replace(request(model, **options), even_if_thin=True), stack(4))
+    assert decision.sampler.even == even and not decision.unused
 
 
-@pytest.mark.parametrize("survey", [stack(1), stack(1, CLEAN, missing=True), stack(4), stack(4, CLEAN)])
+@pytest.mark.parametrize("survey", [stack(1), stack(1, missing=True), stack(4)])
 def test_shipped_model_gives_the_same_by_default_by_name_and_by_number(survey):
     default = decide(request(**FIB), survey)
-    name = name_of(default.model)
+    name = default.model.label
     for model in (name, f"{name}@{newest(name)}"):
         named = decide(request(model, **FIB), survey)
         assert named.restoration("a") == default.restoration("a") and named.lines == default.lines
 
 
-def test_stopped_work_of_a_numbered_version_keeps_its_steps():
-    now = request("vemdiffuse@5", **FIB)
-    earlier = replace(now, default_switches=tuple(set(now.default_switches) - {SAME_BY_NAME}))
-    assert decide(now, stack(4)).step(Denoise) and not decide(earlier, stack(4)).step(Denoise)
+def test_version_that_runs_alone_says_how_to_denoise_the_result():
+    assert "`--denoiser`" in decide(request("vemdiffuse@4", **FIB), stack(4)).lines[-2]
+
+
+def test_programs_may_give_a_folder_or_an_empty_path():
+    assert Enhancement(model_folder(OWN)).model == model_ref(OWN)
+    assert Enhancement(Path()).model is None
 
 
 def test_denoiser_that_learned_from_noisy_images_sees_no_neighbours(tmp_path):

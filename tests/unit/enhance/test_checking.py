@@ -18,6 +18,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.cli import app
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.check import check_volume
 from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.settings import Enhancement
@@ -29,6 +30,7 @@ from emdiffuse.evaluation.checks.spectra import measure_invention
 from emdiffuse.models.importing import import_model
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import open_volume
 
 
@@ -60,7 +62,7 @@ def test_overlap_of_membranes_does_not_depend_on_the_polarity(thin, tmp_path):
         file, store = tmp_path / f"{invert}.tif", tmp_path / f"{invert}.ome.zarr"
         tifffile.imwrite(file, part, photometric="minisblack")
         acquire(str(file), (60, 10, 10), store, "a", invert=invert)
-        result = check_volume(open_volume(store), Enhancement(model_folder("linear")), "a")
+        result = check_volume(open_volume(store), decide(Enhancement(model_folder("linear")), Survey()), "a")
         overlaps.append(result.compared[0].overlaps["restored"])
     assert overlaps[1] == pytest.approx(overlaps[0], abs=1)
 

@@ -1,5 +1,6 @@
 """A watched folder: partially written files are awaited, failures set aside, nothing is done twice."""
 
+import json
 import os
 import signal
 import subprocess
@@ -13,17 +14,15 @@ import tifffile
 import torch
 from restoring import image_model
 
-from emdiffuse.compat.unrecorded import earlier_defaults, watch_hash
+from emdiffuse.compat.unrecorded import watch_hashes
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
-from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import NOT_REQUESTED
 from emdiffuse.enhance.watch import MARK, _claim_folder, _Watcher, watch
 from emdiffuse.models.description import model_link
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
-from emdiffuse.stores.survey import Survey
 
 
 @pytest.fixture(scope="module")
@@ -82,23 +81,19 @@ def test_changing_image_is_detected_with_coarse_file_times(folder, settings, tmp
     assert watcher.restored == 2
 
 
-@pytest.mark.parametrize("era", [0, 1])
-def test_folder_of_an_earlier_version_keeps_its_defaults(era, settings, tmp_path):
-    settings, defaults = replace(settings, model_named=False), list(earlier_defaults(settings.tiling))[era]
-    (tmp_path / MARK).write_text(watch_hash(settings, defaults, model_link(settings.model)))
-    for _ in ("by the hash", "by the record that replaces it"):
-        with _claim_folder(tmp_path, settings) as resumed:
-            restoration = decide(resumed, Survey()).restoration("scan")
-        assert restoration.tiling == (Tiling() if era else settings.tiling)
-        assert restoration.sampler.hide_annotations is (None if era else True)
-        assert (tmp_path / MARK).read_text().startswith("{")
-
-
-def test_folder_keeps_its_defaults_when_they_change(settings, tmp_path):
-    with _claim_folder(tmp_path, replace(settings, default_switches=("neighbours",))):
+@pytest.mark.parametrize("era", [0, 1, 2])
+def test_folder_of_an_earlier_version_is_continued(era, settings, tmp_path):
+    link = model_link(settings.model)
+    with _claim_folder(tmp_path, settings):
+        record = (tmp_path / MARK).read_text()
+    defaults = {"default_switches": ["neighbours"], "tiling": {}, "odd_slices": "keep"}
+    earlier = [*watch_hashes(settings, link), json.dumps(json.loads(record.splitlines()[0]) | defaults)]
+    (tmp_path / MARK).write_text(earlier[era])
+    with pytest.raises(StoreError, match="settings"), _claim_folder(tmp_path, replace(settings, thickness=1)):
         pass
     with _claim_folder(tmp_path, settings) as resumed:
-        assert resumed.default_switches == ("neighbours",)
+        assert resumed == settings
+    assert (tmp_path / MARK).read_text() == record
 
 
 def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):

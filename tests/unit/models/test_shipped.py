@@ -14,9 +14,10 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config import validate
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, model_folder
+from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, TABLE, model_folder
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import read_description, training_sources
+from emdiffuse.models.importing import import_model
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.shipped import verify_shipped
 from emdiffuse.runtime.errors import ModelError
@@ -65,6 +66,22 @@ def test_modified_model_files_are_detected(tmp_path):
     (tmp_path / "weights" / "emdiffuse-n" / CARD_FILE).unlink()
     with pytest.raises(ModelError, match=r"README\.md.*No such file"):
         verify_shipped(tmp_path / "weights")
+
+
+@pytest.mark.parametrize("fault", ["missing", "of the next version"])
+def test_version_never_runs_other_weights(fault, tmp_path, monkeypatch):
+    shutil.copy(SHIPPED_FOLDER / TABLE, tmp_path)
+    for version in ("emdiffuse-r@2", "emdiffuse-r@3"):
+        shutil.copytree(SHIPPED_FOLDER / version, tmp_path / version)
+    monkeypatch.setattr("emdiffuse.config.shipped.SHIPPED_FOLDER", tmp_path)
+    (tmp_path / "emdiffuse-r@2/model.safetensors").unlink()
+    if fault != "missing":
+        shutil.copy(tmp_path / "emdiffuse-r@3/model.safetensors", tmp_path / "emdiffuse-r@2")
+    message = r"emdiffuse-r@2.model\.safetensors.*install emdiffuse again"
+    with pytest.raises(ModelError, match=message):
+        emdiffuse.restore(np.eye(32), "emdiffuse-r@2")
+    with pytest.raises(ModelError, match=message):
+        import_model("emdiffuse-r@2", "emdiffuse-r", tmp_path / "best")
 
 
 def test_models_command_lists_and_verifies():

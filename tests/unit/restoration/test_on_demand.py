@@ -16,10 +16,13 @@ from scipy.ndimage import gaussian_filter
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.on_demand import SourceVolume
+from emdiffuse.config.shipped import model_in
+from emdiffuse.decision.decision import stated_chain
 from emdiffuse.readers import open_source
 from emdiffuse.restoration.running.inference import Inference, Stopped
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.stores.provenance import made_by
+from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import open_volume
 
 KINDS = {
@@ -42,6 +45,12 @@ KINDS = {
 @pytest.fixture(autouse=True)
 def _one_thread():
     torch.set_num_threads(1)
+
+
+def on_demand(volume, model, wanted, **options):
+    z, _, x = volume.header.voxel_size
+    chain = stated_chain(model_in(model), None, wanted.sampler, Survey(True, z / x))
+    return RestoredVolume(volume, chain, wanted, **options)
 
 
 def volume_of(path, voxel, images=False, thickness=0.0):
@@ -73,7 +82,7 @@ def both(request, specimen, small_model, tmp_path_factory):
     plan = run(store, model, folder, **sampler)
     stored = {name: open_volume(plan.restored / name).array[:, :, :] for name in plan.outputs}
     volume = volume_of(folder / "raw.tif", kind["voxel"], images, kind["thickness"])
-    return stored, RestoredVolume(volume, model, settings(**sampler), memory=2**20)
+    return stored, on_demand(volume, model, settings(**sampler), memory=2**20)
 
 
 @pytest.mark.slow
@@ -97,9 +106,7 @@ def test_any_region_equals_the_stored_volume(both, data):
 def again(volume):
     """Return a fresh copy of the restoration, with no tile computed."""
     sampler = volume.plan.sampler
-    return RestoredVolume(
-        volume.source, volume.plan.model, settings(samples=sampler.samples, even=sampler.even)
-    )
+    return on_demand(volume.source, volume.plan.model, settings(samples=sampler.samples, even=sampler.even))
 
 
 @pytest.mark.slow
@@ -135,7 +142,7 @@ def test_doubtful_slice_is_restored_on_demand(specimen, small_model, tmp_path):
     values[70] = 0
     tifffile.imwrite(tmp_path / "raw.tif", values, photometric="minisblack")
     volume = volume_of(tmp_path / "raw.tif", (60, 10, 10))
-    restored = RestoredVolume(volume, small_model, settings(steps=1, samples=1, texture=None))
+    restored = on_demand(volume, small_model, settings(steps=1, samples=1, texture=None))
     assert restored.read("restored", (slice(420, 421), slice(0, 40), slice(0, 40))).std() > 10
 
 

@@ -177,6 +177,7 @@ def test_denoised_slices_enter_the_result_gradually():
     in_full = emdiffuse.restore(scan, uncertainty=True, denoise_first=True, **options)
     np.testing.assert_allclose(in_part[4] - scan[2], shares[3] * (in_full[4] - scan[2]), atol=0.01)
     assert (in_part.uncertainty[4] >= in_full.uncertainty[4]).all(), "the noise that is left is an error too"
+    assert judged(scan, "vemdiffuse@5").replaced_share(2) == shares[3]
 
 
 @pytest.mark.parametrize("level", [30, 230])

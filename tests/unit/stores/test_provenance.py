@@ -13,7 +13,7 @@ from emdiffuse.config import Augmentation, Model, Network, Restoration, Sampler,
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.models import MeanNetwork
 from emdiffuse.config.settings import Section, added_field, parse
-from emdiffuse.restoration.planning.planner import prepare
+from emdiffuse.restoration.planning.planner import chain_of_entry, prepare
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import (
     Link,
@@ -96,10 +96,8 @@ def test_restoration_hash_depends_on_every_sampler_and_tiling_key(thick, small_m
     assert key in OTHER_WAYS[part], f"give `{part}.{key}` another value here"
     known = {"sampler": {} if key in MEAN else {"steps": 2, "samples": 2}, "tiling": {"tile": 96, "halo": 8}}
     other = {**known, part: {**known[part], key: OTHER_WAYS[part][key]}}
-    plans = [
-        prepare(thick, small_model, parse(Restoration, {"dataset": "a", "model": "m", **variant}))
-        for variant in (known, other)
-    ]
+    entries = [parse(Restoration, {"dataset": "a", "model": "m", **variant}) for variant in (known, other)]
+    plans = [prepare(thick, chain_of_entry(thick, small_model, entry), entry) for entry in entries]
     assert plans[0].facts.made.hash != plans[1].facts.made.hash
 
 

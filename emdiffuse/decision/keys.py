@@ -1,0 +1,46 @@
+"""Translate between the denoising step and the keys of a sampler.
+
+A configuration may spell the step out in these keys, and the hash of every result covers it in this form. So
+the translation must never change.
+"""
+
+from __future__ import annotations
+
+from emdiffuse.config import Sampler
+from emdiffuse.decision.steps import Chain, Denoise, DenoiseForNetwork, DenoisingStep
+
+
+def with_keys_of(chain: Chain, sampler: Sampler) -> Sampler:
+    """Return a sampler whose keys state how a chain denoises."""
+    denoise = chain.step(Denoise)
+    if denoise is None:
+        return _without_denoising_step(chain, sampler)
+    if denoise.slices == "none":
+        return sampler.but(strength=0.0)
+    if denoise.neighbours:
+        sampler = sampler.but(neighbours=True)
+    if chain.fills_gaps and denoise.slices == "all":
+        return sampler.but(denoise_first=True)
+    if sampler.denoise_first:  # nothing follows the denoising
+        return sampler.but(denoise_first=None)
+    return sampler
+
+
+def _without_denoising_step(chain: Chain, sampler: Sampler) -> Sampler:
+    if sampler.neighbours and not chain.step(DenoiseForNetwork):
+        sampler = sampler.but(neighbours=None)
+    if not chain.fills_gaps:
+        return sampler
+    is_allowed = sampler.denoise_first is not False and sampler.strength > 0
+    return sampler.but(denoise_first=is_allowed, strength=1.0)
+
+
+def denoising_in_keys(sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
+    """Return the step that the keys of a restoration stand for."""
+    neighbours = bool(sampler.neighbours)
+    if not fills_gaps:
+        return DenoisingStep("all" if sampler.strength else "none", neighbours, shown_in_result=True)
+    if sampler.denoise_first is False:
+        return DenoisingStep("none", neighbours, shown_in_result=has_denoiser)
+    is_forced = has_denoiser and sampler.denoise_first
+    return DenoisingStep("all" if is_forced else "noisy", neighbours, shown_in_result=has_denoiser)

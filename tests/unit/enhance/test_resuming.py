@@ -1,0 +1,59 @@
+"""A stopped `enhance` takes its steps from its stored plan, unless the request has changed."""
+
+import pytest
+import simulated
+import tifffile
+
+from emdiffuse.compat.unrecorded import denoiser_as_typed
+from emdiffuse.config.shipped import model_ref
+from emdiffuse.decision import decision
+from emdiffuse.enhance import one_file
+from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.restoration.planning.plan import read_plan
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("model", "options", "has_record"),
+    [
+        ("vemdiffuse", {"instrument": "sbf-sem", "factor": 3, "align": False}, True),
+        ("linear", {"factor": 3}, True),
+        ("emdiffuse-n", {}, False),
+    ],
+)
+def test_new_defaults_leave_a_stopped_run_alone(model, options, has_record, tmp_path, monkeypatch):
+    scan = simulated.with_noise(simulated.tissue((5, 32, 32)), 25)
+    tifffile.imwrite(tmp_path / "a.tif", scan)
+    work = tmp_path / ".b.tif.restoring"
+    monkeypatch.setattr(one_file, "_write", lambda *_: 1 / 0)
+
+    def stopped(**changes):
+        request = with_settings(Enhancement(model_ref(model)), options | changes)
+        with pytest.raises(ZeroDivisionError):
+            one_file.enhance(tmp_path / "a.tif", tmp_path / "b.tif", request)
+        if not has_record:
+            (work / "settings.json").unlink()
+        plan = read_plan(work / "plan.json")
+        return plan, (plan.finest_level / "c/0/0/0").stat().st_mtime_ns
+
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr(decision, "_sampler", lambda sampler, chain: sampler)
+        earlier_version.setattr(decision, "DENOISER", model_ref("emdiffuse-n@7"))
+        begun, written = stopped()
+    plan, now = stopped()
+    assert (plan.as_json(), now) == (begun.as_json(), written)
+    other, _ = stopped(empty="restore")
+    assert other.sampler.hide_annotations and not begun.sampler.hide_annotations
+
+
+@pytest.mark.parametrize(
+    ("recorded", "typed"),
+    [
+        ("/site/emdiffuse/models/weights/emdiffuse-n", "emdiffuse-n"),
+        ("/site/emdiffuse/models/weights/emdiffuse-n@7/../emdiffuse-n", "emdiffuse-n@8"),
+        (r"C:\site\emdiffuse\models\weights\emdiffuse-n@3", "emdiffuse-n@3"),
+        ("experiments/ours/best", "experiments/ours/best"),
+    ],
+)
+def test_denoiser_that_was_recorded_by_its_path_is_recognised(recorded, typed):
+    assert denoiser_as_typed(recorded) == typed
