@@ -21,7 +21,7 @@ from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, Card
 from benchmarks.support.tables import Table
 from emdiffuse.config import Sampler
-from emdiffuse.config.shipped import model_folder, model_in
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.settings import Enhancement
@@ -71,7 +71,7 @@ def membranes(case: Case, side: int) -> NDArray[np.uint8]:
 def count(case: Case, side: int = 640, card: Card = A100) -> PerTile:
     """Restore a volume twice, and return what the second time asked of the card."""
     model = model_folder(case.model)
-    settings = decide(Enhancement(model_in(model), Sampler(**case.sampler)), Survey()).restoration("input")
+    settings = decide(Enhancement(model, Sampler(**case.sampler)), Survey()).restoration("input")
     with tempfile.TemporaryDirectory() as temporary, silenced(), simulated(card, dry=True) as usage:
         volume = write_volume(Path(temporary, "input.ome.zarr"), membranes(case, side), (60, 10, 10))
         loaded = RestorationModel.load(model, "cuda")

@@ -26,7 +26,7 @@ from benchmarks.quality.uncertainty import HALF_WIDTH
 from benchmarks.support.data import Images, temporary_folder
 from benchmarks.support.tables import Table
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.config.shipped import model_folder, model_in
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 
@@ -62,7 +62,7 @@ def of_gaps(truth: Images, thick: bool, noise: float, seconds: float) -> str:
     with temporary_folder() as folder:
         tifffile.imwrite(folder / "slices.tif", slices, photometric="minisblack")
         start = model_folder("vemdiffuse")
-        settings = Enhancement(model_in(start), factor=Fraction(FACTOR), thickness=float(thick))
+        settings = Enhancement(start, factor=Fraction(FACTOR), thickness=float(thick))
         adapt(folder / "slices.tif", folder / "mine", settings, seconds / 60)
         return f"{covered(start):.0%} to {covered(folder / 'mine'):.0%}"
 
@@ -76,7 +76,7 @@ def of_images(volume: Images, task: Task, seconds: float) -> str:
             images = (emdiffuse.restore(image, model, uncertainty=True) for image in problem.test)
             return float(np.mean([*map(inside, images, problem.truth)]))
 
-        adapt(problem.write_pairs(), folder / "mine", Enhancement(model_in(start)), seconds / 60)
+        adapt(problem.write_pairs(), folder / "mine", Enhancement(start), seconds / 60)
         return f"{covered(start):.0%} to {covered(folder / 'mine'):.0%}"
 
 

@@ -30,7 +30,7 @@ from benchmarks.support.data import (
     to_uint8,
 )
 from benchmarks.support.tables import Table
-from emdiffuse.config.shipped import model_folder, model_in
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
@@ -113,7 +113,7 @@ def scores(kind: Kind, truth: Images, model: Path, minutes: Sequence[float], fol
 
 
 def enhancement(model: Path, kind: Kind) -> Enhancement:
-    return Enhancement(model_in(model), factor=Fraction(kind.factor), device="cpu")
+    return Enhancement(model, factor=Fraction(kind.factor), device="cpu")
 
 
 def restored(model: Path, kind: Kind, folder: Path) -> Images:

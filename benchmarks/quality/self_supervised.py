@@ -38,7 +38,6 @@ from benchmarks.support.timing import cpu_seconds, timed
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Model
-from emdiffuse.config.shipped import model_in
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.patches.cut import cut_patches
@@ -186,5 +185,5 @@ def train_and_restore(
     # minutes are CPU time here, as the machine may be shared
     bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
     seconds = cpu_seconds(lambda: train(folder / "p.zarr", model, "a", folder / "e", "cpu"))
-    enhance(folder / "noisy.tif", folder / "made.tif", Enhancement(model_in(folder / "e/best"), device="cpu"))
+    enhance(folder / "noisy.tif", folder / "made.tif", Enhancement(folder / "e/best", device="cpu"))
     return tifffile.imread(folder / "made.tif").reshape(noisy.shape), seconds

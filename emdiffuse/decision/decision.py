@@ -60,15 +60,16 @@ def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None
     """Return the steps that restore an input, and the options that none of them uses."""
     if defaults is None:
         defaults = DefaultModels(default_denoiser(request), FILLER)
-    if request.denoiser and read_description(request.denoiser).task != "emdiffuse-n":
-        raise ConfigError(f"--denoiser: {request.denoiser.label} is no denoiser; name it with `--model`")
+    denoiser = request.named_denoiser
+    if denoiser and read_description(denoiser).task != "emdiffuse-n":
+        raise ConfigError(f"--denoiser: {denoiser.label} is no denoiser; name it with `--model`")
 
     model = _last_model(request, survey, defaults)
     description = read_description(model)
     steps: list[Step | None] = [_correct(request, survey, description), _align(request, survey, description)]
     if description.fills_gaps:
         request = _with_evening(request)
-        denoise = _denoise_before_filling(request, survey, description, request.denoiser or defaults.denoiser)
+        denoise = _denoise_before_filling(request, survey, description, denoiser or defaults.denoiser)
         steps += [denoise, filling(model, request.sampler, survey, isinstance(denoise, Denoise))]
     elif description.task == "emdiffuse-n":
         steps.append(_denoise(request, survey, model))
@@ -151,11 +152,12 @@ def correction(request: Request) -> Correct:
 
 def _last_model(request: Request, survey: Survey, defaults: DefaultModels) -> ModelRef:
     """Return the model that sets the grid of the result."""
-    model = request.model
-    if model is None:
+    if request.model:
+        model = request.given_model
+    else:
         model = defaults.filler if needs_filling(survey) else defaults.denoiser
-    if request.denoiser and read_description(model).task == "emdiffuse-n":
-        return request.denoiser
+    if request.named_denoiser and read_description(model).task == "emdiffuse-n":
+        return request.named_denoiser
     return model
 
 

@@ -44,11 +44,11 @@ class Request:
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
     * default_switches: accepted for earlier programs, and without effect.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
-    * denoiser: the model of the denoising step.
+    * denoiser: the model of the denoising step, or its folder.
     * even_if_thin: whether `sampler.even` is wanted where a model alone fills the gaps between thin slices.
     """
 
-    model: ModelRef | None
+    model: ModelRef | Path | None
     sampler: Sampler = field(default_factory=Sampler)
     factor: Fraction | None = None
     voxel_size: tuple[float, float, float] | None = None
@@ -66,15 +66,16 @@ class Request:
     default_switches: tuple[str, ...] = ()
     tissue_mask: str | None = None
     instrument: Instrument | None = None
-    denoiser: ModelRef | None = None
+    denoiser: ModelRef | Path | None = None
     even_if_thin: bool = False
 
     def __post_init__(self) -> None:
-        # Programs give folders, and an empty path for no model.
-        if self.model is not None and not isinstance(self.model, ModelRef):
-            model = None if self.model == Path() else model_in(local_path(self.model))
-            object.__setattr__(self, "model", model)
-        if self.denoiser:
+        # A folder that a program gives stays a path, since it may read it back. An empty one means no model.
+        if self.model == Path():
+            object.__setattr__(self, "model", None)
+        if isinstance(self.model, str | Path):
+            object.__setattr__(self, "model", local_path(self.model))
+        if isinstance(self.denoiser, str):
             object.__setattr__(self, "denoiser", model_ref(self.denoiser))
 
     @property
@@ -87,12 +88,17 @@ class Request:
         """The model of a request that must have one."""
         if self.model is None:
             raise ConfigError("no model is given; name one with `--model`")
-        return self.model
+        return model_in(self.model) if isinstance(self.model, Path) else self.model
 
     @property
     def named_model(self) -> ModelRef | None:
         """The model, if the user has chosen it."""
-        return self.model if self.model_named else None
+        return self.given_model if self.model and self.model_named else None
+
+    @property
+    def named_denoiser(self) -> ModelRef | None:
+        """The model of the denoising step, if the user has chosen it."""
+        return model_ref(self.denoiser) if self.denoiser else None
 
     @property
     def model_name(self) -> str:

@@ -51,7 +51,7 @@ def _changes(settings: Enhancement) -> dict[str, Any]:
     """Return the settings that can change a voxel and differ from the defaults of `enhance`."""
     default = defaults_of(settings.instrument)
     changes: dict[str, Any] = {"instrument": settings.instrument} if settings.instrument else {}
-    for key, model in (("model", settings.named_model), ("denoiser", settings.denoiser)):
+    for key, model in (("model", settings.named_model), ("denoiser", settings.named_denoiser)):
         if model:
             changes[key] = model.as_typed
     for key in (*OF_THE_INPUT, "device", "precision"):

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.acquisition.repair import is_screened_in_parts
-from emdiffuse.config.shipped import model_in
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
@@ -189,8 +188,8 @@ def _compute(
     """Write what is missing of level 0 of a plan."""
     from emdiffuse.restoration.running.worker import restore
 
-    if model is None or request.model is None or plan.model != request.model.folder:
-        model = computed.model if computed else replace(request, model=model_in(plan.model)).load_model()
+    if model is None or request.model is None or plan.model != request.given_model.folder:
+        model = computed.model if computed else replace(request, model=plan.model).load_model()
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)

@@ -70,6 +70,7 @@ class ResolvedSettings(Record):
 
 def _request(settings: Enhancement) -> dict[str, JsonValue]:
     """Return every setting that differs from its default, so that a new one cannot be forgotten."""
+    settings = replace(settings, denoiser=settings.named_denoiser)
     default = Enhancement(None)
     request = dict[str, JsonValue]()
     for key in (field.name for field in fields(settings) if field.name not in NOT_REQUESTED):

@@ -4,7 +4,7 @@
 rule decide:
     """Choose the steps of a restoration, as `emdiffuse enhance` does.
 
-    They follow from the instrument, and from the voxel size and the noise that `acquire` has surveyed.
+    They follow from the instrument, and from the spacing of the slices that `acquire` has surveyed.
 
     Output: results/restored/{dataset}/{model}/steps.json.
     """

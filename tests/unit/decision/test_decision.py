@@ -70,7 +70,7 @@ TABLE = [
     (SBF | {"model": "emdiffuse-n"}, stack(4), "correct align emdiffuse-n+"),
     (SBF | {"model": "emdiffuse-n@6"}, stack(4), "align emdiffuse-n@6"),
     (SBF | {"model": "vemdiffuse@3"}, stack(4), "correct align denoise vemdiffuse@3"),
-    (SBF | {"model": "vemdiffuse@3", "denoiser": OWN}, stack(4), f"correct align {OWN}+ vemdiffuse@3"),
+    (SBF | {"model": "vemdiffuse@3", "denoiser": OWN}, stack(4), f"correct align {OWN}+? vemdiffuse@3"),
 ]
 
 
@@ -231,7 +231,8 @@ def test_version_that_runs_alone_says_how_to_denoise_the_result():
 
 
 def test_programs_may_give_a_folder_or_an_empty_path():
-    assert Enhancement(model_folder(OWN)).model == model_ref(OWN)
+    given = Enhancement(model_folder(OWN))
+    assert (given.model, given.named_model) == (model_folder(OWN), model_ref(OWN))
     assert Enhancement(Path()).model is None
 
 

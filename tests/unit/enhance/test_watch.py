@@ -92,7 +92,7 @@ def test_folder_of_an_earlier_version_is_continued(era, settings, tmp_path):
     with pytest.raises(StoreError, match="settings"), _claim_folder(tmp_path, replace(settings, thickness=1)):
         pass
     with _claim_folder(tmp_path, settings) as resumed:
-        assert resumed == settings
+        assert replace(resumed, model=resumed.model.folder) == settings
     assert (tmp_path / MARK).read_text() == record
 
 

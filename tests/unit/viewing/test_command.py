@@ -40,7 +40,7 @@ def test_command_has_all_settings_of_the_view(options, monkeypatch):
     run("view", "it's a.tif", *shlex.split(options))
     run(*shlex.split(enhance_command("it's a.tif", given[0], np.dtype("uint8")))[1:])
     viewed, written = given
-    assert replace(written, model=written.model.resolve()) == replace(viewed, model=viewed.model.resolve())
+    assert written == replace(viewed, even_if_thin=False)
 
 
 def test_every_option_of_view_is_tried():
