@@ -5,6 +5,7 @@ The version stands in ``pyproject.toml``, from where pip copies it into every in
 
 import hashlib
 import tomllib
+import zlib
 from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parent
@@ -39,7 +40,8 @@ def build_digest(package: Path = PACKAGE) -> str:
         if is_hidden or name.parts[0] in MOVED_IN:
             continue
         digest.update(name.as_posix().encode())
-        digest.update(hashlib.sha256((package / name).read_bytes()).digest())
+        checksum = zlib.crc32((package / name).read_bytes())  # SHA-256 of all weights would delay every job
+        digest.update(checksum.to_bytes(4))
     return digest.hexdigest()[:12]
 
 

@@ -17,7 +17,17 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint
 
+from emdiffuse.core.boxes import ceil_to
+
 Layer = TypeVar("Layer", bound=nn.Module)
+CACHED_VALUES = 2**17
+"""Activations that the head computes at a time on a CPU; four times as many took up to a fifth longer."""
+
+
+def is_cpu_inference(x: Tensor) -> bool:
+    """Return whether work may be skipped by looking at values, as no GPU, gradient or graph is involved."""
+    is_recorded = torch.is_grad_enabled() or torch.compiler.is_compiling() or torch.jit.is_tracing()
+    return x.device.type == "cpu" and not is_recorded
 
 
 def zeroed(layer: Layer) -> Layer:
@@ -51,9 +61,9 @@ def rows(x: Tensor, numbers: Tensor) -> Tensor:
 
 def space_to_depth(x: Tensor) -> Tensor:
     """Turn 2 x 2 pixels into channels: (N, C, H, W) to (N, 4 C, H / 2, W / 2), channels last."""
-    if x.shape[1] > 1:  # converting many channels is much faster before the shuffle than after it
-        x = x.contiguous(memory_format=torch.channels_last)
-    return F.pixel_unshuffle(x, 2).contiguous(memory_format=torch.channels_last)
+    squares = x.unflatten(3, (-1, 2)).unflatten(2, (-1, 2))
+    planes = squares.permute(0, 1, 3, 5, 2, 4).flatten(1, 3)  # twice as fast as `F.pixel_unshuffle`
+    return planes.contiguous(memory_format=torch.channels_last)
 
 
 def depth_to_space(x: Tensor) -> Tensor:
@@ -71,10 +81,13 @@ class PixelNorm(nn.Module):
         self.weight = nn.Parameter(torch.ones(channels))
 
     def forward(self, x: Tensor, modulation: tuple[Tensor, Tensor] | None = None) -> Tensor:
-        """Normalise (N, C, H, W) to unit mean square, then apply any scale and shift (N, C, 1, 1)."""
+        """Normalise (N, C, H, W) to unit mean square, then apply any scale and shift (N, C, 1, 1).
+
+        Trailing channels that are zero may be left out.
+        """
         length = torch.linalg.vector_norm(x, dim=1, keepdim=True, dtype=torch.float32)
-        h = x * torch.rsqrt(length.square() / x.shape[1] + 1e-6)
-        weight = self.weight[:, None, None]
+        h = x * torch.rsqrt(length.square() / len(self.weight) + 1e-6)
+        weight = self.weight[: x.shape[1], None, None]
         out = None if torch.is_grad_enabled() else h
         if modulation is None:
             return torch.mul(h, weight, out=out)
@@ -96,11 +109,19 @@ class NativeBlock(nn.Module):
         nn.init.zeros_(self.conv2.weight)
 
     def forward(self, x: Tensor, embedding: Tensor) -> Tensor:
-        """Map x (N, C, H, W) to (N, C', H, W)."""
-        h = self.conv1(silu(self.norm1(x)))
+        """Map x (N, C, H, W) to (N, C', H, W); if C' differs, trailing zero channels may be left out."""
+        h = _convolve(self.conv1, silu(self.norm1(x)))
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
         h = self.conv2(silu(self.norm2(h, (scale, shift))))
-        return add(h, self.skip(x))
+        return add(h, _convolve(self.skip, x))
+
+
+def _convolve(layer: nn.Module, x: Tensor) -> Tensor:
+    """Apply a layer, and take the trailing input channels that a convolution lacks for zero."""
+    if isinstance(layer, nn.Conv2d) and x.shape[1] < layer.in_channels:
+        return F.conv2d(x, layer.weight[:, : x.shape[1]], layer.bias, padding=layer.padding)
+    out: Tensor = layer(x)
+    return out
 
 
 def build_levels(
@@ -175,6 +196,8 @@ class Head(nn.Module):
         """
         h = self.norm(features)
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
+        if len(features) == 1 and noisy is None and is_cpu_inference(h):
+            return self._in_pieces(h, 1 + scale, shift)
         if len(features) == 1 and not torch.jit.is_tracing():  # all slices are of one gap
             h = torch.addcmul(shift, h, 1 + scale)
         else:
@@ -183,3 +206,15 @@ class Head(nn.Module):
         h = h if noisy is None else add(h, self.own(noisy))
         out: Tensor = self.exit(silu(h))
         return out
+
+    def _in_pieces(self, h: Tensor, gain: Tensor, shift: Tensor) -> Tensor:
+        """Return the slices of one gap, a few pixels at a time, so that their features stay in the cache."""
+        assert self.exit.bias is not None
+        gain, shift = gain.flatten(2), shift.flatten(2)
+        weight = self.exit.weight.flatten(1).expand(len(gain), -1, -1)
+        count = ceil_to(1 + CACHED_VALUES // gain.numel(), 32)  # whole vectors of any processor
+        pieces = []
+        for pixels in h[0].flatten(1).split(count, 1):
+            features = (pixels.contiguous() * gain).add_(shift)
+            pieces.append(torch.bmm(weight, silu(features)))
+        return torch.cat(pieces, 2).add_(self.exit.bias[:, None]).view(len(gain), -1, *h.shape[2:])

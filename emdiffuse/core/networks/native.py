@@ -52,6 +52,7 @@ from emdiffuse.core.networks.layers import (
     add,
     build_levels,
     depth_to_space,
+    is_cpu_inference,
     run,
     run_levels,
     space_to_depth,
@@ -72,14 +73,6 @@ FINE_TISSUE = 0.06
 def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...]:
     """Return the number of blocks of each level, finest first, where one number may stand for all."""
     return (blocks,) * levels if isinstance(blocks, int) else tuple(blocks)
-
-
-def _needs_noisy_input(gamma: Tensor) -> bool:
-    """Return False if the noisy input can be skipped; checked only where it needs no device sync."""
-    can_check = (
-        gamma.device.type == "cpu" and not torch.is_grad_enabled() and not torch.compiler.is_compiling()
-    )
-    return not can_check or bool(gamma.any())
 
 
 def _likely_tissue(removed: Tensor) -> tuple[Tensor, Tensor]:
@@ -233,18 +226,24 @@ class NativeNetwork(nn.Module):
             gaps, slices = present.nonzero(as_tuple=True)
 
         def flow(x: Tensor, gamma: Tensor) -> Tensor:
-            has_noise = _needs_noisy_input(gamma)
-            x = x * (gamma > 0).to(x.dtype)[:, None, None, None]
-            mixed = space_to_depth(torch.einsum("ndm,ndhw->nmhw", mixing, x))
-            h = self.noisy_entry(mixed) + encoded if has_noise else encoded
+            h = encoded
+            seen_again = [context]
+            noisy = None
+            if not is_cpu_inference(gamma) or gamma.any():
+                x = x * (gamma > 0).to(x.dtype)[:, None, None, None]
+                mixed = space_to_depth(torch.einsum("ndm,ndhw->nmhw", mixing, x))
+                h = self.noisy_entry(mixed) + encoded
+                seen_again.append(mixed)
+                noisy = space_to_depth(x[gaps, slices][:, None])
             level = self.embed(self._features(gamma, factor, thickness))
             embedding = F.silu(level)
             h = run_levels(self.down, self.up, h, embedding, self.checkpointing)
-            h = run(self.last, self.checkpointing, torch.cat([h, context, mixed], 1), embedding)
+            h = run(self.last, self.checkpointing, torch.cat([h, *seen_again], 1), embedding)
             slice_embedding = F.silu(level[gaps] + position_embedding[gaps, slices])
-            noisy = space_to_depth(x[gaps, slices][:, None]) if has_noise else None
             out = depth_to_space(run(self.head, self.checkpointing, h, noisy, slice_embedding, gaps))
-            out = torch.zeros_like(x).to(out.dtype).index_put((gaps, slices), out[:, 0])
+            if len(gaps) < present.numel():
+                out = out.new_zeros(x.shape).index_put((gaps, slices), out[:, 0])
+            out = out.view_as(x)
             if self.bypass:
                 return add(out, self.bypass(detail, h, F.silu(level[:, None] + position_embedding)))
             return out

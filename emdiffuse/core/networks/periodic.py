@@ -15,6 +15,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from emdiffuse.core.networks.layers import is_cpu_inference
+
 HOP = 16
 """Distance between windows, in pixels. They are twice as wide."""
 SIGNIFICANT = (5.0, 8.0)
@@ -31,29 +33,46 @@ def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
     height, width = images.shape[2:]
     taper = torch.sin(torch.pi * (torch.arange(2 * HOP, device=images.device) + 0.5) / (2 * HOP))
     taper = taper[:, None] * taper  # its squares add up to one where windows overlap
-    spectra = _local_spectra(images, taper)
-    searched = spectra if guides is None else _local_spectra(guides, taper)
+    windows = _windows(images)
+    searched = torch.fft.rfft2(_windows(images if guides is None else guides) * taper)
     real, imaginary = torch.view_as_real(searched.detach()).unbind(-1)
-    gain = _gain(_pooled(torch.addcmul(real * real, imaginary, imaginary)))
-    windows = torch.fft.irfft2(gain * spectra) * taper
+    power = _pooled(torch.addcmul(real * real, imaginary, imaginary))
+
+    def peaks_in(chosen: Tensor | slice) -> Tensor:
+        spectra = searched[chosen] if guides is None else torch.fft.rfft2(windows[chosen] * taper)
+        filtered: Tensor = torch.fft.irfft2(_gain(power[chosen]) * spectra)
+        return filtered * taper
+
+    if is_cpu_inference(images):  # few windows have a peak
+        peaks = windows.new_zeros(windows.shape)
+        candidates = _may_have_peak(power)
+        if candidates.any():
+            peaks[candidates] = peaks_in(candidates)
+    else:
+        peaks = peaks_in(slice(None))
     # each square of HOP pixels is covered by four windows
-    rows = windows[:, :-1, :, HOP:] + windows[:, 1:, :, :HOP]
+    rows = peaks[:, :-1, :, HOP:] + peaks[:, 1:, :, :HOP]
     squares = rows[:, :, :-1, :, HOP:] + rows[:, :, 1:, :, :HOP]
     return squares.transpose(2, 3).flatten(3).flatten(1, 2)[:, None, :height, :width]
 
 
-def _local_spectra(images: Tensor, taper: Tensor) -> Tensor:
-    """Return the spectra (N, row, column, fy, fx) of the tapered windows of images (N, 1, H, W)."""
+def _windows(images: Tensor) -> Tensor:
+    """Return the overlapping windows (N, row, column, y, x) of images (N, 1, H, W)."""
     height, width = images.shape[2:]
     padded = F.pad(images.float(), (HOP, HOP + -width % HOP, HOP, HOP + -height % HOP))
-    spectra: Tensor = torch.fft.rfft2(padded[:, 0].unfold(1, 2 * HOP, HOP).unfold(2, 2 * HOP, HOP) * taper)
-    return spectra
+    return padded[:, 0].unfold(1, 2 * HOP, HOP).unfold(2, 2 * HOP, HOP)
 
 
 def _pooled(power: Tensor) -> Tensor:
     """Average power spectra (N, row, column, fy, fx) over 3 x 3 windows."""
     pooled = F.avg_pool2d(power.flatten(3).contiguous().permute(0, 3, 1, 2), 3, stride=1, padding=1)
     return pooled.permute(0, 2, 3, 1).reshape(power.shape)
+
+
+def _may_have_peak(power: Tensor) -> Tensor:
+    """Return which power spectra (..., fy, fx) stand out anywhere from their background along fy alone."""
+    excess = torch.sub(power, _sums_along_y(power), alpha=SIGNIFICANT[0] / 6)
+    return excess.flatten(-2).amax(-1) > 0
 
 
 def _gain(power: Tensor) -> Tensor:
@@ -76,6 +95,11 @@ def _background(power: Tensor) -> Tensor:
     below, above = (power[..., part].flip(-2, -1).roll(1, -2) for part in (slice(1, 5), slice(-5, -1)))
     wide = torch.cat([below, power, above], -1)  # the spectrum of a real image is symmetric
     wide = wide[..., :-2] + wide[..., 1:-1] + wide[..., 2:]
+    return torch.maximum(wide[..., :-6] + wide[..., 6:], _sums_along_y(power)) / 6
+
+
+def _sums_along_y(power: Tensor) -> Tensor:
+    """Return the sums of the six powers that are 2 to 4 frequencies away along fy."""
     tall = torch.cat([power[..., -4:, :], power, power[..., :4, :]], -2)
     tall = tall[..., :-2, :] + tall[..., 1:-1, :] + tall[..., 2:, :]
-    return torch.maximum(wide[..., :-6] + wide[..., 6:], tall[..., :-6, :] + tall[..., 6:, :]) / 6
+    return tall[..., :-6, :] + tall[..., 6:, :]

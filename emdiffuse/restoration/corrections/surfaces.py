@@ -17,6 +17,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch, linear_interpolation
+from emdiffuse.core.networks.layers import is_cpu_inference
 from emdiffuse.models.filters import blur
 from emdiffuse.restoration.corrections.brightness import Brightness
 
@@ -41,6 +42,8 @@ def with_measured_brightness(restored: Tensor, gap: Batch) -> Tensor:
     change = wide.amax(0) - wide.amin(0)
     low, high = SURFACE
     share = ((change - low) / (high - low)).clamp(0, 1)
+    if is_cpu_inference(share) and not share.any():
+        return restored
     expected = linear_interpolation(slices[None], gap.positions)[0]
     correction = share * blur(expected - _binned(restored), COARSE)
     return restored + F.interpolate(correction[None], restored.shape[1:], mode="bilinear")[0]

@@ -47,6 +47,17 @@ def test_scan_noise_does_not_pass(noise):
     assert periodic_part(batch(noise)).std() <= 0.02 * noise.std()
 
 
+@pytest.mark.parametrize("guided", [False, True])
+@pytest.mark.parametrize("contrast", [0, 1])
+def test_skipping_windows_without_a_peak_changes_nothing(guided, contrast):
+    pattern = fringes(4, 0.3) * X / X.max()
+    image = contrast * batch(pattern + WHITE)
+    guide = contrast * batch(pattern + WHITE / 2) if guided else None
+    with torch.no_grad():
+        skipped = periodic_part(image, guide)
+    torch.testing.assert_close(skipped, periodic_part(image, guide))
+
+
 def test_tiled_output_equals_the_whole_image():
     image = batch(fringes(4, 0.3) * (X < 100) + WHITE)
     whole, tile = periodic_part(image), periodic_part(image[..., HOP:, HOP:])
