@@ -204,17 +204,13 @@ def tiles_of(grid: BlockGrid, block: Block) -> list[Tile]:
 
 
 def tiles_in(grid: BlockGrid, box: Box) -> list[Tile]:
-    """Return the tiles that contribute to a box (z, y, x).
-
-    Tiles of equal depth are consecutive, so that they fill batches, and so are tiles that share input slices.
-    """
+    """Return the tiles that contribute to a box (z, y, x); those that share slices are consecutive."""
     zs = box[0]
     candidates = _overlapping(grid.z.gaps, lambda n: slice(grid.z.first(n), grid.z.first(n + 1)), zs)
     slices = {gap: grid.z.restored(gap) for gap in candidates}
     gaps = [gap for gap, own in slices.items() if max(own.start, zs.start) < min(own.stop, zs.stop)]
-    depths = {gap: len(grid.z.generated(gap)) for gap in gaps}
     tiles = itertools.product(grid.y.overlapping(box[1]), grid.x.overlapping(box[2]), gaps)
-    return sorted((Tile(gap, row, column) for row, column, gap in tiles), key=lambda t: depths[t.gap])
+    return [Tile(gap, row, column) for row, column, gap in tiles]
 
 
 def in_batches(grid: BlockGrid, tiles: Iterable[Tile], size: int) -> Iterator[list[Tile]]:

@@ -49,11 +49,12 @@ class Evidence(NamedTuple):
 class StackCovariance:
     """The spectra and covariances of a stack (n, y, x), without blank, copied or interpolated neighbours."""
 
-    def __init__(self, stack: Tensor | Floats) -> None:
+    def __init__(self, stack: Tensor | Floats, spectra: Tensor | None = None) -> None:
         stack = as_tensor(stack)
         self.image = stack[0]
         self.bands = bands_of(tuple(stack.shape[1:]), stack.device)
-        spectra = self.bands.spectra(stack)
+        if spectra is None:
+            spectra = self.bands.spectra(stack)
         covariance = self.bands.covariances(spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
         usable = _independent(covariance, _unmixed(covariance))

@@ -21,10 +21,15 @@ from emdiffuse.models.neighbours.networks import estimate_noise
 
 
 class WienerFilter(StackCovariance):
-    """The filter of a stack, whose first slice may also be given as a denoiser restores it `alone`."""
+    """The filter of a stack, whose first slice may also be given as a denoiser restores it `alone`.
 
-    def __init__(self, stack: Tensor | Floats, alone: Tensor | Floats | None = None) -> None:
-        super().__init__(stack)
+    The `spectra` of its slices are computed unless they are given.
+    """
+
+    def __init__(
+        self, stack: Tensor | Floats, alone: Tensor | Floats | None = None, spectra: Tensor | None = None
+    ) -> None:
+        super().__init__(stack, spectra)
         self.noise, coupling = estimate_noise(self.evidence(alone))
         self.direction = np.einsum("bnm,bm->bn", self.precision, coupling)
         self.ceiling = 1 / np.einsum("bn,bn->b", self.direction, coupling)  # most noise that C allows

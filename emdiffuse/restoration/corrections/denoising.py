@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import NamedTuple
 
 import torch
 from torch import Tensor
@@ -23,6 +24,14 @@ from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
 from emdiffuse.restoration.planning.plan import Plan
+
+
+class NoisyStack(NamedTuple):
+    """A slice followed by its neighbours (n, y, x), their spectra if known, and the bound of its noise."""
+
+    slices: Tensor
+    spectra: Tensor | None
+    bound: NoiseBound | None
 
 
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
@@ -51,27 +60,30 @@ def fuse(model: RestorationModel, stack: Floats) -> Fusion[Floats]:
 
 
 @torch.inference_mode()
-def fuse_tensors(model: RestorationModel, stack: Tensor, ensemble: int = 1) -> Fusion[Tensor]:
+def fuse_tensors(
+    model: RestorationModel, stack: Tensor, ensemble: int = 1, spectra: Tensor | None = None
+) -> Fusion[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others, as the model specifies."""
     denoise_image = partial(denoise, model, ensemble=ensemble)
     if len(stack) == 1:
         return Fusion(denoise_image(stack[0]), stack[0], 0.0)
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-        return fuse_by_student(WienerFilter(stack), denoise_image, student)
+        return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
     alone = denoise_image(stack[0])
     refiner = partial(estimate_error, model, "refiner")
-    return fuse_by_refiner(WienerFilter(stack, alone), alone, denoise_image, refiner)
+    return fuse_by_refiner(WienerFilter(stack, alone, spectra), alone, denoise_image, refiner)
 
 
 def restore_with_neighbours(
-    model: RestorationModel, stack: Tensor, bound: NoiseBound | None, sampler: Sampler, white: WhiteNoise
+    model: RestorationModel, noisy: NoisyStack, sampler: Sampler, white: WhiteNoise
 ) -> tuple[Tensor, Tensor]:
     """Return the first slice of a stack (n, y, x) restored with the others, and its standard deviation.
 
     The variance head and the sampler see the average of the slices, in which less noise is left.
     """
-    restored, average, _ = fuse_tensors(model, stack, sampler.ensemble)
+    stack, spectra, bound = noisy
+    restored, average, _ = fuse_tensors(model, stack, sampler.ensemble, spectra)
     restored = keep_texture(stack[0], restored, bound)
     deviation = torch.zeros_like(restored)
     in_full = sampler.but(strength=1.0)
@@ -81,19 +93,22 @@ def restore_with_neighbours(
         sample, deviation = _run(model, average, in_full, white)
         if sampler.texture or sampler.sharpen:
             restored = restored + sample - denoise(model, average, sampler.ensemble)
-    removed = stack[0] - restored
     strength = sampler.strength
+    if strength == 1:
+        return restored, deviation
+    removed = stack[0] - restored
     return restored + (1 - strength) * removed, at_strength(deviation, removed, strength, sampler.uncertainty)
 
 
 def denoise_in_part(
-    model: RestorationModel, stack: Tensor, bound: NoiseBound | None, share: float, uncertainty: bool
+    model: RestorationModel, noisy: NoisyStack, share: float, uncertainty: bool
 ) -> list[Tensor]:
     """Return the first slice of a stack with a `share` of its denoising, and the uncertainty of that.
 
     It is 0 unless the `uncertainty` is asked for, and the denoiser has a variance head.
     """
-    denoised, average, _ = fuse_tensors(model, stack)
+    stack, spectra, bound = noisy
+    denoised, average, _ = fuse_tensors(model, stack, spectra=spectra)
     denoised = keep_texture(stack[0], denoised, bound)
     image = denoised if share == 1 else torch.lerp(stack[0], denoised, share)
     if not (uncertainty and model.uncertainty):

@@ -31,6 +31,8 @@ REGION = (16, 8, 4)
 """Shards along (z, y, x) of a region (`shards`). A wider one needs more memory, but fewer strips."""
 SHARDS_AT_ONCE = 4
 """Largest number of shards that are assembled and compressed at a time."""
+CARRIED_SLICES = 3
+"""Denoised slices that two consecutive gaps share, and that are kept for each tile of a region."""
 SAMPLED_GAPS = 1000
 """Number of gaps whose depth is looked at."""
 
@@ -61,9 +63,21 @@ def held_voxels(grid: BlockGrid) -> int:
     return min(SHARD[0] + 2 * depth, length) * area + (depth > 1) * depth * prod(region)
 
 
+def tiles_per_region(grid: BlockGrid) -> int:
+    """Return the most tiles that a region needs of one gap."""
+    rows = _needed_tiles(grid.y, REGION[1] * SHARD[1])
+    columns = _needed_tiles(grid.x, REGION[2] * SHARD[2])
+    return max(map(len, rows)) * max(map(len, columns))
+
+
+def _needed_tiles(axis: TileAxis, side: int) -> list[range]:
+    """Return the tiles of each shard or region along an axis."""
+    return [axis.overlapping(slice(start, start + side)) for start in range(0, axis.length, side)]
+
+
 def _extent(axis: TileAxis, side: int) -> int:
     """Return the most voxels that the tiles of a shard or region cover along an axis."""
-    needed = (axis.overlapping(slice(start, start + side)) for start in range(0, axis.length, side))
+    needed = _needed_tiles(axis, side)
     return max(end - begin for begin, end in (axis.support(tiles.start, tiles.stop) for tiles in needed))
 
 
@@ -87,6 +101,8 @@ def memory_mb(grid: BlockGrid, quantities: int, description: Description) -> dic
     copies = 2 if grid.z.thick or quantities > 1 else 1  # of float32, beside the result and its encoding
     assembly = (4 * copies + 2) * min(SHARDS_AT_ONCE * shard, 2 * voxels)
     tiles = max(2 * 4 * quantities * held_voxels(grid), blocks)  # twice, as they fragment the heap
+    if description.fills_gaps:
+        tiles += 4 * quantities * CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
     needed = {
         "restore": tile_bytes(grid, description) + tiles + caches + assembly,
         "stitch": blocks + caches + 20 * shard,

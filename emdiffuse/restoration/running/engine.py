@@ -12,24 +12,22 @@ from contextlib import closing
 from dataclasses import replace
 from functools import cached_property
 from itertools import tee
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from emdiffuse.core.tiles import Tile, in_batches
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.volume import Volume
 
 if TYPE_CHECKING:
     from emdiffuse.models.devices import DeviceError
     from emdiffuse.models.inference import RestorationModel
     from emdiffuse.restoration.output.assembly import Part
+    from emdiffuse.restoration.running.prepared import SliceCache
 
 OnProgress = Callable[[int], None]
 """Called after each network evaluation with the number of tiles in it; may raise to cancel the work."""
-RECENT_INPUTS = 48
-"""Number of prepared input slices and windows that are kept: each slice is needed by up to seven tiles."""
 
 
 class Engine:
@@ -41,12 +39,24 @@ class Engine:
 
     def __init__(self, load_model: Callable[[], RestorationModel], batch: int | None = None) -> None:
         self._load_model, self._batch = load_model, batch
-        self._recent: Memo[Any] = Memo(RECENT_INPUTS)
+        self._cache: SliceCache | None = None
 
     @cached_property
     def model(self) -> RestorationModel:
         """The model, loaded on first use."""
         return self._load_model()
+
+    def in_best_order(self, plan: Plan, tiles: list[Tile]) -> list[Tile]:
+        """Sort tiles by depth if they must fill batches; otherwise those that share slices stay together."""
+        if not tiles or self._batch_size(plan) == 1:
+            return tiles
+        grid = plan.grid.z
+        return sorted(tiles, key=lambda tile: len(grid.generated(tile.gap)))
+
+    def _batch_size(self, plan: Plan) -> int:
+        from emdiffuse.restoration.running.inference import batch_for
+
+        return self._batch or batch_for(plan.grid, self.model)
 
     def fetch(
         self,
@@ -79,8 +89,8 @@ class Engine:
         import torch
 
         from emdiffuse.models.devices import DeviceError
-        from emdiffuse.restoration.running.inference import Inference, batch_for
-        from emdiffuse.restoration.running.prepared import SliceSource
+        from emdiffuse.restoration.running.inference import Inference, simultaneous
+        from emdiffuse.restoration.running.prepared import SliceCache, SliceSource
 
         source = iter(tiles)
         started: deque[Tile] = deque()
@@ -93,8 +103,9 @@ class Engine:
 
         while True:
             model = self.model
-            batch = self._batch or batch_for(plan.grid, model)
-            inference = Inference(SliceSource(plan, volume, model, self._recent), batch)
+            batch = self._batch_size(plan)
+            self._cache = self._cache or SliceCache(plan.grid, simultaneous(plan.grid, model))
+            inference = Inference(SliceSource(plan, volume, model, self._cache), batch)
             try:
                 with closing(inference.run(in_batches(plan.grid, remaining(), batch), on_progress)) as parts:
                     for part in parts:

@@ -136,7 +136,7 @@ class RestoredVolume:
             with self.cache.claim(list(tiles)) as missing:
                 if not missing:
                     return
-                claimed = [tiles[key] for key in missing]
+                claimed = self._engine.in_best_order(plan, [tiles[key] for key in missing])
                 with closing(self._engine.compute(plan, volume, claimed, on_progress)) as parts:
                     for part in parts:
                         self.cache.put(part)

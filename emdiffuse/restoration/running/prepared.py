@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, NamedTuple
@@ -19,15 +19,17 @@ from torch import Tensor
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import Box
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.core.tiles import Tile
+from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.imaging.noise import is_scanned_along_columns
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import upload
 from emdiffuse.models.filters import upsample
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.neighbours.bands import bands_of
 from emdiffuse.restoration.corrections.brightness import Brightness, local_brightness
 from emdiffuse.restoration.corrections.cells import CELL, among_cells
 from emdiffuse.restoration.corrections.denoising import (
+    NoisyStack,
     denoise_in_part,
     load_denoiser,
     restore_with_neighbours,
@@ -41,6 +43,7 @@ from emdiffuse.restoration.corrections.flicker import (
 )
 from emdiffuse.restoration.corrections.surfaces import shows_surface
 from emdiffuse.restoration.corrections.texture import NoiseBound
+from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.conditions import read_image, stack_slices
 from emdiffuse.restoration.running.noise import tile_noise
@@ -51,6 +54,10 @@ from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.volume import Volume
 
 Origin = tuple[int, int]
+CACHED_FOR_A_TILE = 48
+"""Slices, spectra and measurements that are cached for one tile; a gap between noisy slices uses about 40."""
+CACHED_PER_THREAD = 5
+"""Further entries for each thread, as each works on a gap of its own."""
 
 
 class Estimate(NamedTuple):
@@ -69,14 +76,34 @@ class Estimate(NamedTuple):
         return Estimate(self.values, self.deviation.hypot(error))
 
 
-class SliceSource:
-    """Reads the slices of a plan's tiles for a model; `recent` caches what several tiles have in common."""
+class SliceCache:
+    """What the tiles of one restoration share. Its size is bounded by that of a region of shards."""
 
-    def __init__(self, plan: Plan, volume: Volume, model: RestorationModel, recent: Memo[Any]) -> None:
+    def __init__(self, grid: BlockGrid, threads: int) -> None:
+        self.recent: Memo[Any] = Memo(CACHED_FOR_A_TILE + CACHED_PER_THREAD * threads)
+        self._carried: Memo[Memo[Estimate]] = Memo(tiles_per_region(grid))
+
+    def denoised(self, z: int, origin: Origin, share: float, denoise: Callable[[], Estimate]) -> Estimate:
+        """Return a denoised slice, which is computed only if it is not cached.
+
+        A worker visits every position in its region before it moves on to the next slab, whose first gap
+        needs the last slices of this one. These are therefore carried over for each position.
+        """
+        key = ("denoised", z, origin, share)
+        carried = self._carried.get(origin, lambda: Memo(CARRIED_SLICES))
+        estimate: Estimate = self.recent.get(key, partial(carried.get, key, denoise))
+        return estimate
+
+
+class SliceSource:
+    """Reads the slices of a plan's tiles for a model."""
+
+    def __init__(self, plan: Plan, volume: Volume, model: RestorationModel, cache: SliceCache) -> None:
         self.plan = plan
         self.volume = volume
         self.model = model
-        self.recent = recent
+        self.cache = cache
+        self.recent = cache.recent
         self.grid = plan.grid
         self.shape = (self.grid.y.tile, self.grid.x.tile)
         self._scaled = with_steady_ranges(plan, volume)
@@ -203,11 +230,10 @@ class TileSlices:
         def denoise() -> Estimate:
             view, stack = self._denoiser_input(z)
             uncertainty = source.plan.sampler.uncertainty
-            image, error = denoise_in_part(source.denoiser, stack, self.bounds.get(z), share, uncertainty)
+            image, error = denoise_in_part(source.denoiser, stack, share, uncertainty)
             return Estimate(view.of_image(image)[None], view.of_map(error)[None])
 
-        estimate: Estimate = source.recent.get(("denoised", z, self.origin, share), denoise)
-        return estimate
+        return source.cache.denoised(z, self.origin, share, denoise)
 
     def restored(self, z: int) -> Estimate:
         """Return a slice as the denoiser restores it with the plan's sampler."""
@@ -215,8 +241,7 @@ class TileSlices:
         sampler = self.source.plan.sampler
         view, stack = self._denoiser_input(z)
         white = tile_noise(sampler.seed, [(z, *self.origin)], (1, *self.source.shape), denoiser.device)
-        bound = self.bounds.get(z)
-        image, error = restore_with_neighbours(denoiser, stack, bound, sampler, view.of_noise(white))
+        image, error = restore_with_neighbours(denoiser, stack, sampler, view.of_noise(white))
         return Estimate(view.of_image(image)[None], view.of_map(error)[None])
 
     def filling_error(self, z: int) -> Tensor:
@@ -228,8 +253,17 @@ class TileSlices:
             return torch.zeros_like(self.images[z])
         return filling_error(self.images[max(earlier)], self.images[z], self.images[min(later)])
 
-    def _denoiser_input(self, z: int) -> tuple[View, Tensor]:
+    def _denoiser_input(self, z: int) -> tuple[View, NoisyStack]:
         """Return the denoiser's view of a slice, and the slice with its neighbours in that view."""
         view = View(transposed=self.is_transposed(z, self.source.denoiser))
-        stack = torch.stack([self.images[n] for n in self.source.with_neighbours(z)])
-        return view, view.of_image(stack)
+        numbers = self.source.with_neighbours(z)
+        stack = view.of_image(torch.stack([self.images[n] for n in numbers]))
+        if len(numbers) == 1:
+            return view, NoisyStack(stack, None, self.bounds.get(z))
+
+        bands = bands_of(tuple(stack.shape[1:]), stack.device)
+        spectra = []
+        for n, image in zip(numbers, stack.split(1), strict=True):
+            key = ("spectrum", n, self.origin, view)
+            spectra.append(self.source.recent.get(key, partial(bands.spectra, image)))
+        return view, NoisyStack(stack, torch.cat(spectra), self.bounds.get(z))

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -40,21 +41,22 @@ class Region:
         self.volume = volume
         self.shards = shards
         self.strips = Strips(plan, volume)
-        own = set(indices)
         self._canvas: dict[Index, Any] = {}
         self._needs: dict[Index, list[Tile]] = {}
         for index in indices:
             self._canvas[index] = canvas_value(plan, volume, shards.box(index))
             tiles = needed_tiles(plan, volume, shards.box(index)) if self._canvas[index] is None else []
-            # tiles that lie mostly in another worker's shards come last, so that it has time to store them
-            self._needs[index] = sorted(tiles, key=lambda tile: shards.home(tile) not in own)
+            self._needs[index] = tiles
         self._last_user = {tile: index for index, tiles in self._needs.items() for tile in tiles}
         self._held: dict[Tile, Part] = {}
         self._unsaved: set[Tile] = set()
 
     def restore(self, engine: Engine, known: Mapping[Tile, Part], advance: Callable[[float], None]) -> None:
         """Write the shards; `known` tiles are reused, and `advance` receives fractions of the region."""
-        tiles = list(self._last_user)  # in the order of their first use
+        for index, needed in self._needs.items():
+            # tiles that lie mostly in another worker's shards come last, so that it has time to store them
+            self._needs[index] = sorted(engine.in_best_order(self.plan, needed), key=self._is_foreign)
+        tiles = list(dict.fromkeys(chain(*self._needs.values())))  # in the order of their first use
         if not tiles:
             for index in self._needs:
                 self._write((index, {}))
@@ -84,6 +86,9 @@ class Region:
             except (KeyboardInterrupt, SystemExit, Stopped):
                 self._checkpoint(save)
                 raise
+
+    def _is_foreign(self, tile: Tile) -> bool:
+        return self.shards.home(tile) not in self._needs
 
     def _ready(
         self, parts: Iterator[Part], save: Callable[..., None]

@@ -24,7 +24,7 @@ from emdiffuse.restoration.output.verify import verify_restoration
 from emdiffuse.restoration.planning import planner as planning
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running import regions, shards
+from emdiffuse.restoration.running import prepared, regions, shards
 from emdiffuse.restoration.running.inference import Inference
 from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.restoration.running.skipping import needed_tiles
@@ -120,6 +120,26 @@ def test_worker_computes_the_tiles_of_its_neighbours_last(stack, computed, tmp_p
     first = computed[: len(tiles_in(plan.grid, layout.box(layout.owned(worker, workers)[0])))]
     foreign = [layout.home(tile) not in layout.owned(worker, workers) for tile in first]
     assert foreign == sorted(foreign) and set(foreign) == {False, True}
+
+
+def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specimen, tmp_path, monkeypatch):
+    denoised = []
+
+    def record(model, noisy, share, uncertainty):
+        denoised.append(noisy.slices[0].numpy().tobytes())
+        return noisy.slices[0], noisy.slices[0]
+
+    monkeypatch.setattr(prepared, "denoise_in_part", record)
+    monkeypatch.setattr(shards, "REGION", (4, 4, 4))
+    values = np.random.default_rng(0).normal(np.tile(specimen[:20, :48], 3)[..., :150], 20)
+    volume = write_volume(tmp_path / "a.ome.zarr", values.clip(1, 254).astype(np.uint8), (45, 10, 10))
+    restoration = settings(**MEAN, neighbours=True, denoise_first=True).but(denoiser="emdiffuse-n")
+    plan = make_plan(
+        volume, LINEAR, restoration, tmp_path / "plan.json", denoiser=model_folder("emdiffuse-n")
+    )
+    restore(plan, 1, 1)
+    assert plan.grid.x.count > 2 and plan.shape[0] > 2 * SHARD[0]
+    assert len(denoised) == len(set(denoised)) == 20 * plan.grid.y.count * plan.grid.x.count
 
 
 def test_shares_are_disjoint_and_balanced(undisturbed):
