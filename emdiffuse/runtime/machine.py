@@ -16,6 +16,8 @@ from pathlib import Path
 
 PATIENCE = 10.0
 """Seconds after which a command that may hang is given up."""
+BFLOAT16_GAIN = "this processor is about 1.3 times as fast, and the result changes by about 0.1 grey levels"
+"""Measured for whole runs of `enhance` on a Xeon with AMX; the networks alone gain more."""
 
 
 def command_output(*command: str) -> str | None:

@@ -264,6 +264,14 @@ def test_gpu_hours_include_the_wait_for_too_few_cores(config, monkeypatch):
     assert not with_speed(counted, 1.0, True, 1)["restore"].wait
 
 
+@pytest.mark.parametrize(("native", "on_gpu"), [(True, False), (False, False), (True, True)])
+def test_estimate_recommends_bfloat16_only_on_a_processor_that_has_it(config, monkeypatch, native, on_gpu):
+    monkeypatch.setattr(machine, "has_native_bfloat16", lambda: native)
+    counted = estimate(read_config(config))
+    text = summary.text(counted, with_speed(counted, 1e-2, on_gpu, 2), 2)
+    assert ("precision: bfloat16" in text) == (native and not on_gpu)
+
+
 def test_printed_estimate_has_every_stage_and_their_sum(config):
     counted = estimate(read_config(config))
     stages = with_speed(counted, 1e-2, False, 2)

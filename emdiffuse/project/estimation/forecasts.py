@@ -10,6 +10,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.project.estimation.estimate import Extent, RestorationCost, computed_share
 from emdiffuse.project.estimation.speed import Speed, restoration_speed
 from emdiffuse.project.rules import RULES
+from emdiffuse.runtime import machine
 from emdiffuse.runtime.progress import duration
 
 
@@ -37,6 +38,9 @@ def describe_time(forecasts: Sequence[Forecast]) -> str:
     sentence = f"this would take about {duration(seconds)} on this machine"
     if if_displaced:
         sentence += f", and {duration(if_displaced)} more if the slices need to be aligned"
+    on_cpu = not any(speed.on_gpu for speed in speeds.values())
+    if on_cpu and machine.has_native_bfloat16():
+        sentence += f"; that is in float32, and with `--precision bfloat16`, {machine.BFLOAT16_GAIN}"
     return sentence
 
 

@@ -10,6 +10,7 @@ from tqdm import tqdm
 
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
 from emdiffuse.project.estimation.stage_costs import StageCost, cores_per_gpu
+from emdiffuse.runtime import machine
 from emdiffuse.runtime.progress import duration
 from emdiffuse.runtime.wording import plural
 
@@ -37,6 +38,9 @@ def text(estimate: Estimate, stages: Mapping[str, StageCost], workers: int, card
             f"With {plural(cores_per_gpu(), 'core')} per GPU, as here, {total.wait / total.gpu:.0%} of the "
             "GPU time is spent waiting for data to be read and written."
         )
+    if estimate.restorations and not total.gpu and machine.has_native_bfloat16():
+        setting = "`precision: bfloat16` for `restore` under `set-resources` in the profile"
+        lines.append(f"With {setting}, {machine.BFLOAT16_GAIN}.")
     lines += [
         f"{card}: unknown; run this command on a machine with this card to measure it" for card in cards
     ]

@@ -122,7 +122,8 @@ def test_dry_run_refuses_what_the_run_finds_later(command, message):
 
 
 @pytest.mark.slow
-def test_dry_run_describes_the_result():
+def test_dry_run_describes_the_result(monkeypatch):
+    monkeypatch.setattr(machine, "has_native_bfloat16", lambda: True)
     command = "enhance a.tif --model linear --instrument sbf-sem --crop x=0:32"
     foreseen = run(f"{command} --dry-run")
     assert list(Path().iterdir()) == [Path("a.tif")]
@@ -131,6 +132,7 @@ def test_dry_run_describes_the_result():
     shape = " x ".join(map(str, result.shape))
     assert f"a_restored.tif: would be written, {shape} voxels of 10 x 10 x 10 nm, uint8" in foreseen
     assert f"{result.nbytes / 1000:.3g}kB" in foreseen and "would take about" in foreseen
+    assert "--precision bfloat16" in foreseen
 
 
 def save_fields(related):
