@@ -1,0 +1,66 @@
+"""CPU time of `enhance` beside that of another installation, and how much their results differ.
+
+    python -m benchmarks releases VOLUME.tif OTHER/bin/python [--side 1024] [--slices 24] [--repeats 2]
+
+An isotropic volume is mirrored to the size that each stack needs. The two installations take turns, from one
+TIFF to another, on one thread and in float32. A time is that of the whole process in its fastest run.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import tifffile
+
+from benchmarks.support.data import Images, temporary_folder, to_uint8
+from benchmarks.support.tables import Table
+
+SIGMA = 12
+
+
+def main(volume: Path, other: Path, *, side: int = 1024, slices: int = 24, repeats: int = 2) -> None:
+    table = Table("stack", "other (s)", "this (s)", "times as fast", "RMS difference (grey levels)")
+    pythons = [other.absolute(), Path(sys.executable)]
+    for name, values, options in stacks(tifffile.imread(volume), side, slices):
+        seconds = np.zeros((repeats, len(pythons)))
+        results = {}
+        for repeat, n in np.ndindex(seconds.shape):
+            seconds[repeat, n], results[n] = enhance(pythons[n], values, options)
+        before, now = seconds.min(0)
+        difference = np.subtract(results[0], results[1], dtype=np.float32)
+        table.row(name, f"{before:.1f}", f"{now:.1f}", before / now, np.sqrt(np.mean(difference**2)))
+
+
+def stacks(volume: Images, side: int, slices: int) -> Iterator[tuple[str, Images, str]]:
+    """Yield the name of each stack, its slices, and the options that describe it."""
+    random = np.random.default_rng(0)
+    volume = volume[: 8 * slices, :side, :side]
+    lacking = np.subtract((8 * slices, side, side), volume.shape)
+    volume = np.pad(volume, [(0, length) for length in lacking], mode="symmetric")
+
+    thick = [volume[np.arange(9 * z, 9 * z + 9) // 2].mean(0) for z in range(slices)]
+    noisy = to_uint8(random.normal(thick, SIGMA))
+    yield "noisy thick slices, factor 4.5", noisy, "--instrument sbf-sem --voxel-size 45,10,10"
+    yield "clean slices, factor 8", volume[::8], "--instrument fib-sem --voxel-size 80,10,10"
+    noisy = to_uint8(random.normal(volume[:slices], SIGMA))
+    yield "a noisy isotropic stack", noisy, "--instrument fib-sem --voxel-size 10,10,10"
+
+
+def enhance(python: Path, values: Images, options: str) -> tuple[float, Images]:
+    """Return the CPU seconds that an installation takes for a stack, and its result."""
+    command = f"-m emdiffuse.cli --threads 1 enhance in.tif out.tif --device cpu {options}"
+    with temporary_folder() as folder:
+        tifffile.imwrite(folder / "in.tif", values, photometric="minisblack")
+        start = _seconds_of_children()
+        subprocess.run([python, *command.split()], cwd=folder, check=True, capture_output=True)
+        return _seconds_of_children() - start, tifffile.imread(folder / "out.tif")
+
+
+def _seconds_of_children() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
