@@ -53,6 +53,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.footprints import require_same_tissue
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json, to_build_on
@@ -186,6 +187,7 @@ def acquire(
             facts = facts.but(made=provenance, survey=survey)
             write_image(store.path, name, size, facts, _origin(slices, size, reading))
             require_state(slices.files, state, slices.name)
+            require_same_tissue(out, store.path)
             store.finish()
 
 
@@ -383,6 +385,7 @@ def keep_every(
         first, *corner = original.translation
         position = (first + z * (slab - 1) / 2, *corner)
         write_image(store.path, name, (z * factor, y, x), facts, position)
+        require_same_tissue(out, store.path)
         store.finish()
 
 

@@ -4,7 +4,7 @@
   files, and a URL by its metadata, so that its pixels are read only once.
 * SHA-256 is sequential, so a file of more than `MAX_WHOLE` bytes is hashed in pieces, which jobs can share.
   A store that recorded the checksum of such a file as a whole keeps it.
-* A source that no longer exists counts as unchanged: raw data are moved to archives.
+* Sources that are gone or have shrunk count as unchanged: their store may be the only complete copy.
 """
 
 from __future__ import annotations
@@ -163,6 +163,11 @@ def require_state(paths: Sequence[Path], state: str, name: str) -> None:
         raise DataError(f"{name}: modified during its conversion; start again when nothing writes to it")
 
 
+def _may_be_lost(source: SourceFile) -> bool:
+    path = Path(source.path)
+    return not path.exists() or sum(file.stat().st_size for file in _files(path)) < (source.bytes or 0)
+
+
 def require_unchanged(store: Path) -> None:
     """Refuse a store whose sources changed after it was made.
 
@@ -171,10 +176,12 @@ def require_unchanged(store: Path) -> None:
     """
     since = (store / "zarr.json").stat().st_mtime
     facts = open_pairs(store).facts if holds_pairs(store) else open_volume(store).facts
+    if any(map(_may_be_lost, facts.sources)):
+        return
     for source in facts.sources:
         path = Path(source.path)
         times = (max(status.st_mtime, status.st_ctime) for status in map(Path.stat, _files(path)))
-        was_touched = path.exists() and any(time > since for time in times)
+        was_touched = any(time > since for time in times)
         if not was_touched:
             continue
         (current,) = file_checksums([path], path.name, whole=not source.piece_bytes)

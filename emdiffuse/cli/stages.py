@@ -20,7 +20,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.runtime.allocator import keep_freed_memory
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.work_folders import work_folder
 
@@ -73,6 +73,7 @@ def acquire(
     from emdiffuse.acquisition.frames.sources import open_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
     from emdiffuse.acquisition.surveying import inspect_dataset
+    from emdiffuse.project.running.raw_inputs import RawInput
     from emdiffuse.readers.base import Source
 
     dataset = parse(Dataset, settings, f"datasets.{name}")
@@ -84,6 +85,9 @@ def acquire(
     share = _share(worker)
     if pairs is not None and share is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
+    raw = RawInput(dataset, name, out)
+    if raw.refusal:
+        raise DataError(raw.refusal)
     if pairs is not None and size is not None:
         acquire_pairs(
             pairs.folder,
@@ -134,6 +138,8 @@ def acquire(
             shutil.rmtree(work, ignore_errors=True)
         if share is None:
             warn_of_lost_tilt_angles(out)
+    if share is None:
+        raw.forget_confirmation()
     _mark_done(done)
 
 
@@ -409,10 +415,15 @@ def verify(
     Without --repair, nothing is changed, and the exit code is 1 if something is lost. With --worker, only
     that share of the chunks is read.
     """
+    from emdiffuse.project.running.remaking import obstacle_to_repair
     from emdiffuse.restoration.output.verify import plan_of, verify_restoration
+    from emdiffuse.runtime.progress import logger
     from emdiffuse.stores.verification import verify_store
 
     plan = plan_of(store)
+    if repair and (obstacle := obstacle_to_repair(plan.with_name("restored.ome.zarr") if plan else store)):
+        logger.warning("%s: only checked, because %s; bring the raw data back to repair it", store, obstacle)
+        repair = False
     if plan is not None:
         verify_restoration(plan, repair, parse_share(worker))
     else:

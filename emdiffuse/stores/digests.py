@@ -16,7 +16,7 @@ from pathlib import Path
 import numpy as np
 from pydantic import Field, ValidationError
 
-from emdiffuse.config.settings import Record
+from emdiffuse.config.settings import Record, added_field
 from emdiffuse.core.boxes import cells_in
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import StoreError
@@ -37,11 +37,18 @@ class Digests(Record):
     """The digests of an array: each of the `values` covers `depth` consecutive slices.
 
     `settings` has a digest of each thing that all values depend on, under a name that a message can show.
+    `inputs` has the digests of the slices that a restored image was made from.
     """
 
     depth: int = Field(ge=1)
     values: tuple[str, ...]
     settings: dict[str, str] = Field(default_factory=dict)
+    inputs: tuple[str, ...] = added_field(())
+
+    @property
+    def of_inputs(self) -> tuple[str, ...]:
+        """The digests of the pixels of the measured slices, if they are recorded."""
+        return self.inputs if self.settings else self.values
 
     def of_slice(self, z: int) -> str:
         """Return the digest that covers a slice; `UNKNOWN` beyond the end."""

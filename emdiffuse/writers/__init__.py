@@ -159,6 +159,9 @@ def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) 
 def _publish(result: Path, path: Path, format: VolumeFormat, overwrite: bool) -> None:
     """Move a finished output to its path, with what users added to the earlier one."""
     if format.folder:
+        from emdiffuse.stores.footprints import require_same_tissue
+
+        require_same_tissue(path, result, overwrite)
         swap_in(result, path, overwrite)
         return
     if format is VolumeFormat.hdf5 and not overwrite and is_own_file(path):

@@ -21,6 +21,7 @@ from emdiffuse.runtime.files.additions import refusal
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import CHUNK
+from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage
@@ -59,6 +60,8 @@ def carry_over(old: Path, new: Path) -> None:
         added = additions(before)
         if added and _grid(before) != _grid(after):
             raise refusal(old / added[0], old, overwrite=False)
+        if set(before) - {DATASET} and (movement := _footprint(before).movement(_footprint(after))):
+            raise refusal(old / added[0], old, False, movement)
         for name in set(before) - {DATASET}:
             link = before.get(name, getlink=True)
             if isinstance(link, h5py.HardLink):
@@ -69,6 +72,10 @@ def carry_over(old: Path, new: Path) -> None:
             if node in before:
                 for key in set(before[node].attrs) - reserved:
                     after[node].attrs[key] = before[node].attrs[key]
+
+
+def _footprint(file: Any) -> Footprint:
+    return Footprint.of_facts({RECORD: json.loads(file[DATASET].attrs.get(RECORD, "null"))})
 
 
 def _grid(file: Any) -> list[list[float]]:

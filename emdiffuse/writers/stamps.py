@@ -2,7 +2,8 @@
 
 An output carries a *stamp*, such as ``result-of:0123456789ab``: its kind, and a digest of its input's path,
 which does not reveal that path. For an input in the output's own folder only the name counts, so that the
-folder can be moved. A second digest follows if the input is one of several images in a file.
+folder can be moved. A second digest follows if the input is one of several images in a file. For a series
+of files, their number and a digest of the first name follow, which show later whether some were lost.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ from typing import Any, Literal, NamedTuple
 
 from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, unstamped_kind
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import parse_source
+from emdiffuse.config.sources import SourceName, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.runtime.errors import OutputError
+from emdiffuse.runtime.errors import DataError, OutputError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import SLICES
 from emdiffuse.runtime.files.outputs import is_own_file
@@ -30,7 +31,9 @@ from emdiffuse.writers import ENDINGS, VolumeFormat
 MRC_LABELS = slice(224, 1024)
 """The bytes of text in the header of an MRC file."""
 OVERWRITE = "add `--overwrite` to replace it"
-_STAMP = re.compile(r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?")
+_STAMP = re.compile(
+    r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)-([0-9a-f]{6}))?"
+)
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
 _METHODS = re.compile(r'; methods: ([^;"]*)')
 _SAME: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
@@ -40,14 +43,24 @@ _NOWHERE = digest("")[:12]
 
 
 class Stamp(NamedTuple):
-    """The kind of an output, and the digests of its input's path and of the image that was selected in it."""
+    """The kind of an output, and the digests of its input's path and of the image that was selected in it.
+
+    The input has a number of `files` that are not empty. Of the digests of their `names`, the first is saved.
+    """
 
     kind: str
     place: str
     part: str = ""
+    files: int = 0
+    names: tuple[str, ...] = ()
+
+    def lacks_files_of(self, earlier: Stamp) -> bool:
+        """Return whether the input has fewer files than it had, or no longer has its first one."""
+        return bool(self.names) and (self.files < earlier.files or not set(earlier.names) <= set(self.names))
 
     def __str__(self) -> str:
-        return f"{self.kind}-of:{self.place}{self.part and '/'}{self.part}"
+        series = f"+{self.files}-{self.names[0]}" if self.files > 1 else ""
+        return f"{self.kind}-of:{self.place}{self.part and '/'}{self.part}{series}"
 
 
 def stamp(
@@ -60,11 +73,13 @@ def stamp(
     first = source[0] if isinstance(source, list | tuple) else source
     location = ""
     inside = ""
+    names: tuple[str, ...] = ()
     reading = reading or Reading()
     if isinstance(first, str | Path):
         name = parse_source(str(first))
         path = Path(os.path.realpath(name.path))
         inside = name.inside
+        names = _names_of_series(name, reading)
         if name.remote:
             location = name.path.partition("?")[0]
         elif path.parent == output.parent.resolve():  # so that both can be moved together
@@ -73,7 +88,19 @@ def stamp(
             location = str(path)
     selection = [inside or None, reading.series, reading.channel, reading.timepoint]
     selected = any(choice is not None for choice in selection)
-    return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "")
+    return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "", len(names), names)
+
+
+def _names_of_series(source: SourceName, reading: Reading) -> tuple[str, ...]:
+    """Return a digest of the name of each file of a source whose absence its reader would accept."""
+    with suppress(DataError, OSError):  # the reader says what is wrong
+        files = []
+        if source.kind == "image":
+            files = image_files(source.path)
+        elif reading.missing_chunks == "fill":
+            files = sorted(filter(Path.is_file, Path(source.path).rglob("*")))
+        return tuple(digest(file.name)[:6] for file in files if file.stat().st_size)
+    return ()
 
 
 def require_replaceable(
@@ -99,6 +126,10 @@ def require_replaceable(
         problem = f"this is the {old.kind} of another file"
     elif new.kind == "result" and _SAME.get(old_task, old_task) != _SAME.get(task, task):
         problem = f"this is the result of another task ({old_task or 'check'})"
+    elif old.place == new.place and new.lacks_files_of(old):
+        problem = (
+            f"some of the {old.files} files that this was made from are gone, so it cannot be made again"
+        )
     else:
         return
     raise OutputError(f"{output}: {problem}; {remedy}, or choose another output")
@@ -107,7 +138,8 @@ def require_replaceable(
 def _stamp_in(history: str) -> Stamp:
     """Return the stamp of an output, or only its kind if it has none."""
     if match := _STAMP.search(history):
-        return Stamp(*match.groups(""))
+        kind, place, part, files, first = match.groups("")
+        return Stamp(kind, place, part, int(files or 0), (first,) if first else ())
     return Stamp(unstamped_kind(history), "")
 
 

@@ -244,7 +244,7 @@ def test_later_results_do_not_hide_missing_raw_data(done):
     shutil.rmtree(done.path / "results/acquired")
     (done.path / "raw.tif").unlink()
     run = snakemake(["snakemake", "--dry-run", RESTORED], cwd=done.path, env=done.commands)
-    assert run.returncode and re.search(r"datasets\.sbf\.source.*'raw\.tif'", run.stderr.splitlines()[-1])
+    assert run.returncode == 0 and "datasets.sbf: there is no 'raw.tif'" in run.stdout + run.stderr
 
 
 @pytest.mark.parametrize("other_work", [(), ("--forcerun", "pyramid")])

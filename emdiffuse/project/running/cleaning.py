@@ -1,7 +1,7 @@
 """Free the disk space of a project's intermediate stores, for `emdiffuse clean`.
 
-Converted volumes, registered volumes and training patches can be made again from the raw data. A store is
-deleted only if all that the configuration makes from it is finished, and if it holds nothing irreplaceable.
+Converted volumes, registered volumes and training patches follow from the raw data. A store is deleted only
+if it can be made again, if all that is made from it is finished, and if users have added nothing to it.
 """
 
 from __future__ import annotations
@@ -23,9 +23,11 @@ from emdiffuse.evaluation.provenance import has_excerpt
 from emdiffuse.evaluation.report.excerpts import keep_metadata
 from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.project.running.raw_inputs import RawInput
+from emdiffuse.project.running.remaking import Remaking
 from emdiffuse.project.running.staleness import Staleness
-from emdiffuse.runtime.files.additions import added_attributes, additions
-from emdiffuse.runtime.files.outputs import written_in
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.additions import added_attributes
+from emdiffuse.runtime.files.outputs import first_addition
 from emdiffuse.runtime.progress import progress
 
 TRASH = ".deleted-"
@@ -50,7 +52,7 @@ class Cleaning:
         self._staleness = Staleness(config, folder, notify=lambda message: None)
         self._finished = [item for item in config.restorations if self._is_finished(item)]
         self._raw = {
-            name: RawInput(config, folder, name)
+            name: RawInput.of(config, folder, name)
             for name, dataset in config.datasets.items()
             if not dataset.derived
         }
@@ -59,6 +61,7 @@ class Cleaning:
         """Return all intermediate stores that exist, and the remains of an interrupted cleaning."""
         reasons = dict(self._reasons_to_keep())
         named = set(self._named_files())
+        remaking = Remaking(self.config, self.folder)
         stores = []
         for path in self._existing():
             if path.name.startswith(TRASH):
@@ -67,6 +70,8 @@ class Cleaning:
                 stores.append(Store(path, "it is not part of the configuration"))
             elif path.resolve() in named:
                 stores.append(Store(path, "the configuration names it as raw data or as a mask"))
+            elif obstacle := remaking.obstacle(path):
+                stores.append(Store(path, f"{obstacle}, so it could not be made again"))
             else:
                 stores.append(Store(path, reasons[path] or _irreplaceable_content(path)))
         return stores
@@ -77,6 +82,10 @@ class Cleaning:
         # Each report keeps excerpts, but those of earlier versions did not, and a run may have had none.
         without = [item for item in self._finished if not has_excerpt(self.config, item, self.results)]
         keep_excerpts(self.config, without, self.results)
+        remaking = Remaking(self.config, self.folder)  # the user may have taken long to agree
+        for store in stores:
+            if reason := remaking.obstacle(store):
+                raise StoreError(f"{store}: nothing was deleted, because now {reason}; run this again")
         for store in progress(stores, len(stores), "deleting", "store"):
             self._forget_workers(store)
             trash = store.rename(store.with_name(f"{TRASH}{uuid.uuid4().hex}"))
@@ -89,19 +98,17 @@ class Cleaning:
         of_pairs = [registered / name for name, dataset in self.config.datasets.items() if dataset.pairs]
         paths = []
         for folder in (acquired, registered, *of_pairs, patches):
-            paths += sorted([*folder.glob("[!.]*.zarr"), *folder.glob(f"{TRASH}*")])
+            pattern = "[!.]*.zarr" if folder == patches else "[!.]*.ome.zarr"
+            paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH}*")])
         return paths
 
     def _reasons_to_keep(self) -> Iterator[tuple[Path, str | None]]:
         """Yield each store of the configuration, and why it is still needed, if it is."""
         waiting = self._waiting_for_data()
         for name in self.config.datasets:
-            origin = self.config.origin(name)
-            reason = waiting.get(origin)
+            reason = waiting.get(self.config.origin(name))
             for store in (name, f"{name}/input", f"{name}/truth"):
                 yield layout.registered(self.results, store), reason
-            if name == origin and self._raw[name].missing:
-                reason = "its raw data are missing, so it could not be made again"
             yield layout.acquired(self.results, name), reason
         for name in self.config.models:
             reason = None if self._is_trained(name) else f"the model {name} is not finished"
@@ -161,7 +168,7 @@ def _irreplaceable_content(store: Path) -> str | None:
     """Return why a store holds more than the workflow could make again, if it does."""
     if store.is_symlink():
         return "it is a link"
-    if addition := next(additions(store, written_in(store)), None):
+    if addition := first_addition(store):
         return f"emdiffuse did not write {addition.relative_to(store)}"
     if attribute := next(iter(added_attributes(store)), None):
         return f"emdiffuse did not write its attribute '{attribute}'"

@@ -32,6 +32,7 @@ from emdiffuse.project.running.ending import print_results
 from emdiffuse.project.running.folder import back_up_records, hold_lock
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.jobs import Job, is_newer
+from emdiffuse.project.running.keeping import CONVERSIONS, jobs_behind, refused_conversions
 from emdiffuse.project.running.raw_inputs import RawFiles, RawInput
 from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.scheduling import Scheduling
@@ -51,7 +52,7 @@ TOUCH = (
 )
 DELETE = (
     "--delete-all-output removes only the files that mark emdiffuse's results as finished, since stores also "
-    "hold your labels: to free the disk, delete `results` and `experiments`; to recompute, use --forceall."
+    "hold your labels: to free the disk, use `emdiffuse clean`; to recompute, use --forceall."
 )
 FIRST_QUERY_SECONDS = 20
 """Shorter jobs do not trouble SLURM's controller."""
@@ -140,6 +141,7 @@ class MainProcess(Listener):
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._admitted: set[int] = set()  # the numbers of the jobs of all rules that are known to run
         self._submitted: set[Job] = set()
+        self._refusals: dict[int, str] = {}
         self._raw_files: dict[Job, RawFiles | None] = {}
 
     def reword_missing_input(self, record: logging.LogRecord) -> bool:
@@ -163,6 +165,10 @@ class MainProcess(Listener):
                 logger.info(f"datasets.{name}: {raw.summary}")
             elif raw.missing and (raw.store / "zarr.json").exists():
                 logger.info(f"datasets.{name}: the raw data are missing; using the converted {raw.store}")
+            elif raw.missing and raw.loss:
+                logger.warning(f"datasets.{name}: there is no '{raw.location}'; its results are kept")
+            if not raw.missing and (refusal := self.run.refusal(name)):
+                logger.warning(f"warning: {refusal}")
         try:
             require_held_out(config)
             self.scheduling.require_valid_resources()
@@ -194,7 +200,7 @@ class MainProcess(Listener):
                 self.run.record.update([job], state="submitted", reason="")
                 self.run.record.update([job], since=self.run.record.now())
                 if job.rule == "acquire":
-                    self._raw_files[job] = RawInput(self.run.config, self.run.folder, job.name).state()
+                    self._raw_files[job] = RawInput.of(self.run.config, self.run.folder, job.name).state()
 
     def job_finished(self, record: Any) -> None:
         """Record that a job has succeeded."""
@@ -225,6 +231,9 @@ class MainProcess(Listener):
         self._queue.end()
         if self._has_begun:  # with nothing to do, there was no `run_info`
             self.run.require_producers()
+        refusals, self._refusals = self._refusals, {}
+        if refusals and self.invocation.is_dry_run:
+            stop("\nerror: ".join(dict.fromkeys(refusals.values())))
         if not self._jobs:
             return
         for number in self._jobs.keys() - self.invocation.unfinished():
@@ -232,6 +241,9 @@ class MainProcess(Listener):
                 self._finish(self._jobs[number])
         jobs = list(self._jobs.values())
         self._jobs = {}
+        for job in jobs:
+            if job.rule == "acquire" and job.state == "failed":
+                self.run.raw(job.name).put_back()
         print_results(jobs, self._submitted)
         # A job that failed in the same way in several attempts is listed once.
         failures = {(job.name, job.reason): job for job in jobs if job.state == "failed"}
@@ -242,14 +254,13 @@ class MainProcess(Listener):
 
     def _admit_jobs(self) -> None:
         """Check and record the jobs that have joined the run, and discard the work of forced ones."""
-        from emdiffuse.project.running.forcing import discard_forced  # jobs need not import the models
-
         run = self.run
         is_first = not self._admitted
         run.find_jobs()
         run.require_producers()
         run.require_extras()
         run.require_images()
+        self._refusals = refused_conversions(run)
         jobs = {
             n: job for n, job in run.jobs.items() if n not in self._admitted and job is not self._jobs.get(n)
         }
@@ -265,8 +276,7 @@ class MainProcess(Listener):
                 return
             if is_first:
                 self._start()
-            forced = [job for number, job in jobs.items() if self.invocation.forces(run.planned[number])]
-            discard_forced(forced, run.config, run.folder)
+            self._force(jobs)
             if jobs:
                 if not self._jobs:
                     run.record.begin(run.origin)
@@ -274,6 +284,23 @@ class MainProcess(Listener):
                 self._jobs |= jobs
         except (EmdiffuseError, OSError) as error:
             stop(error)
+
+    def _force(self, jobs: dict[int, Job]) -> None:
+        """Discard the work of the forced jobs, except for those that could not do it again."""
+        from emdiffuse.project.running.forcing import discard_forced  # jobs need not import the models
+
+        run = self.run
+        blocked = jobs_behind(run, set(self._refusals))
+        forced = []
+        for number, job in jobs.items():
+            if number in blocked or not self.invocation.forces(run.planned[number]):
+                continue
+            if job.rule not in CONVERSIONS or not run.raw(job.name).loss:
+                forced.append(job)
+            elif not run.refusal(job.name):  # the store stays whole until its replacement is finished
+                run.raw(job.name).confirm_loss()
+        for notice in discard_forced(forced, run.config, run.folder):
+            logger.warning(notice)
 
     def _start(self) -> None:
         """Check the folder before the first job starts, and save what jobs need."""

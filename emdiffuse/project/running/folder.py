@@ -75,4 +75,4 @@ def back_up_records(run: Path) -> None:
     for pattern in PROVENANCE_FILES:
         for file in run.glob(pattern):
             if file.name == "zarr.json" and added_attributes(file.parent):
-                shutil.copyfile(file, kept_copy(file))
+                shutil.copy2(file, kept_copy(file))

@@ -21,10 +21,12 @@ from emdiffuse.project.running.jobs import Job
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.outputs import first_addition
 from emdiffuse.stores.provenance import discard_record, file_or_copy, read_link
 
 ALWAYS_RECOMPUTED = ("decide", "plan", "report")
 """Rules that keep no work."""
+QUALITY = ".quality.json"
 RECORDS = (
     *(str(path(layout.RESULTS, "*")) for path in (layout.acquired, layout.patches)),
     *(f"{layout.RESULTS}/registered/{name}" for name in ("*.zarr", "*/*.zarr", "*.quality.json")),
@@ -35,10 +37,11 @@ RECORDS = (
 """Glob patterns of the stores and files that record their provenance."""
 
 
-def discard_forced(jobs: list[Job], config: Config, folder: Path) -> None:
-    """Make sure that some jobs, and what depends on their voxels, are computed from the beginning."""
+def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
+    """Have some jobs, and what depends on their voxels, computed from the beginning; return any notices."""
     results = folder / layout.RESULTS
     hashes = set[str]()
+    records: list[Path] = []
     for job in jobs:
         with suppress(EmdiffuseError):  # it has not been made yet
             hashes.update(_hashes_that_may_stay(job, config, results))
@@ -51,23 +54,40 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> None:
         elif job.rule not in ALWAYS_RECOMPUTED:
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
-            for output in _results_of(job, results):
-                _discard_result(output)
+            records += _results_of(job, results)
     for record in list(_made_from(hashes, folder)):
         if record.name == "plan.json":
             _discard_restoration(record)
         elif record.parent.name == "best":
             discard_training(record.parent)
         else:
-            _discard_result(record)
+            records.append(record)
+    notices = []
+    for record in dict.fromkeys(records):
+        if not record.name.endswith(QUALITY):
+            discard_record(record)
+        elif notice := _discard_alignment(record, config, results):
+            notices.append(notice)
+    return notices
 
 
-def _discard_result(record: Path) -> None:
-    if record.name.endswith(".quality.json"):
-        from emdiffuse.registration.stacks.saved_transforms import SavedTransforms  # which loads OpenCV
+def _discard_alignment(quality: Path, config: Config, results: Path) -> str | None:
+    """Have a dataset aligned anew; if labels lie on its alignment, only return a notice."""
+    from emdiffuse.registration.stacks.saved_transforms import SavedTransforms  # which loads OpenCV
 
-        SavedTransforms(record).discard()
-    discard_record(record)
+    dataset = quality.name.removesuffix(QUALITY)
+    transforms = SavedTransforms(quality)
+    if transforms.path.exists() and (labels := _addition_to(dataset, config, results)):
+        return f"{dataset}: its transforms are kept for {labels}; move that elsewhere to align it anew"
+    transforms.discard()
+    discard_record(quality)
+    return None
+
+
+def _addition_to(dataset: str, config: Config, results: Path) -> Path | None:
+    """Return something that a user has added to the volumes that lie on the alignment of a dataset."""
+    restored = [layout.restored(results, dataset, item.label) for item in config.restorations_of(dataset)]
+    return next(filter(None, map(first_addition, [layout.registered(results, dataset), *restored])), None)
 
 
 def _results_of(job: Job, results: Path) -> list[Path]:

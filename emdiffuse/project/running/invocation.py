@@ -206,10 +206,23 @@ class Invocation:
 
     def forces(self, job: PlannedJob) -> bool:
         """Return whether the user forces a job. Snakemake also calls the jobs of a killed run forced."""
+        is_named = job.rule in self._forced_names or any(map(self.forces_file, job.outputs))
+        return job.runs and (self._workflow.dag_settings.forceall or is_named)
+
+    def forces_file(self, file: Path | str) -> bool:
+        """Return whether the user forces a file by its name."""
+        return absolute(file) in map(absolute, self._forced_names)
+
+    def has_rule_for(self, path: Path) -> bool:
+        """Return whether a rule can make a file or a folder."""
+        return any(rule.is_producer(str(path)) for rule in self._workflow.rules)
+
+    @property
+    def _forced_names(self) -> set[str]:
         settings = self._workflow.dag_settings
-        names = {*settings.forcerun, *(settings.targets if settings.forcetargets else ())}
-        is_named = job.rule in names or not set(map(absolute, names)).isdisjoint(map(absolute, job.outputs))
-        return job.runs and (settings.forceall or is_named)
+        if settings is None:  # as with --list-rules
+            return set()
+        return {*settings.forcerun, *(settings.targets if settings.forcetargets else ())}
 
     def jobs(self) -> dict[int, PlannedJob]:
         """Return the jobs that still have to run and all that they depend on, by number."""

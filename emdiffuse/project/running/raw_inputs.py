@@ -1,4 +1,4 @@
-"""The raw data of a dataset, which may be present, archived, or the output of a user's rule.
+"""The raw data of a dataset, which may be present, archived, partly lost, or the output of a user's rule.
 
 A converted store records the size and checksum of its raw files. Their content is compared only if their
 directory entries differ from those in the dataset's *receipt*, which lists the entries that were last seen to
@@ -10,8 +10,11 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
+import shutil
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import cached_property
 from math import prod
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,31 +22,41 @@ from typing import Any, NamedTuple
 from emdiffuse.acquisition.provenance import conversion_link, selection
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
-from emdiffuse.runtime.errors import DataError, EmdiffuseError
-from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.project.running.losses import MAX_HASHED_BYTES, lost_files, sha256_of
+from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
 from emdiffuse.runtime.progress import silenced
-from emdiffuse.stores.provenance import digest, read_link, read_record
+from emdiffuse.stores.provenance import (
+    Link,
+    SourceFile,
+    digest,
+    file_or_copy,
+    kept_copy,
+    read_link,
+    read_record,
+)
 
 MAX_TRIED_VOXELS = 2**23
 """Larger raw data are only opened, and not read, to find out whether they can be converted."""
 RULE_OUTPUT = ".snakemake_timestamp"
 """The file that Snakemake puts into the ``directory()`` that a rule has made."""
-MAX_HASHED_BYTES = 2**28
-"""Maximum number of bytes of a dataset whose content the workflow compares before it starts any job."""
 
 
 class RawInput:
-    """The raw data of a dataset of the run in a `folder`, as they are now.
+    """The raw data of a dataset as they are now, and the `store` that they are converted to.
 
     `files` are those that were found, `summary` describes image pairs, and `missing` is the error if there
     are none.
     """
 
-    def __init__(self, config: Config, folder: Path, name: str) -> None:
-        self.dataset = dataset = config.datasets[name]
+    def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
+        self.dataset = dataset
+        self.name = name
         self.location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
-        self.store = layout.acquired(folder / layout.RESULTS, name)
-        self._receipt = layout.workflow_state(folder) / "raw" / f"{name}.json"
+        self.store = store
+        self._results = store.parent.parent
+        self._receipt = layout.workflow_state(self._results.parent) / "raw" / f"{name}.json"
+        self._consent = store.parent / f".{digest(store.name)}.confirmed"
         self.missing: EmdiffuseError | None = None
         try:
             self.files, self.summary = self._list()
@@ -51,6 +64,16 @@ class RawInput:
             self.files = []
             self.summary = ""
             self.missing = error
+
+    @classmethod
+    def of(cls, config: Config, folder: Path, name: str) -> RawInput:
+        """Return the raw data of a dataset of the run in a `folder`."""
+        return cls(config.datasets[name], name, layout.acquired(folder / layout.RESULTS, name))
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the data are read from a URL."""
+        return parse_source(self.location).remote
 
     @property
     def paths(self) -> list[Path]:
@@ -66,27 +89,101 @@ class RawInput:
         """Return the directory entries of the files; None if they are missing."""
         return None if self.missing else RawFiles(self.dataset, self.paths, self._receipt)
 
-    def inputs(self) -> list[Path]:
-        """Return the inputs of the conversion, or raise the error that they are missing.
+    @cached_property
+    def record(self) -> Path | None:
+        """The metadata that list the raw files of the last conversion, even if its store was deleted."""
+        stores = [self.store]
+        if self._is_in_project:
+            stores.append(layout.registered(self._results, self.name))
+            stores += self._later_records()
+        for store in stores:
+            with suppress(EmdiffuseError):
+                file = file_or_copy(store / "zarr.json")
+                if read_record(file).get("sources"):
+                    return file
+        return None
 
-        For archived data this is a file that does not exist; Snakemake then continues from the store.
-        """
-        if self.missing is None:
-            folders = (self.path, *self.path.parents[:-1])
-            return [folder for folder in folders if (folder / RULE_OUTPUT).exists()][:1] or self.files
+    @cached_property
+    def loss(self) -> str | None:
+        """What is lost of the raw data of the last conversion, as a clause; None if nothing is."""
+        if self.record is None:
+            return None
+        if self.missing:
+            return "its raw data are missing"
+        if not self.paths:  # a URL
+            return None
+        facts = read_record(self.record)
+        sources = list(map(SourceFile.model_validate, facts["sources"]))
+        has_moved = self._is_in_project and not Path(sources[0].path).exists()
+        if has_moved and self.difference() is None:  # its receipt saves reading the files in every run
+            return None
+        slices = facts["placement"]["raw"]["shape"][0] if facts.get("placement") else 1
+        lost = lost_files(self.dataset, sources, self.paths, slices)
+        if not lost:
+            return None
+        path = min(lost)
+        if len(lost) == 1:
+            return f"its raw file {path} {lost[path]}"
+        return f"{len(lost)} of its {len(sources)} raw files are lost ({path} {lost[path]})"
+
+    def difference(self) -> str | None:
+        """Return why a new conversion might not give the last one again; None if it would."""
+        files = self.state()
+        if files is None or self.record is None:
+            return "its raw data are missing" if self.missing else None
+        if self.is_remote and not self.seems_convertible():
+            return "its raw data cannot be read"
         try:
-            recorded = read_link(self.store)
-            sources = read_record(self.store)["sources"]
-        except (EmdiffuseError, KeyError):
-            raise self.missing from None
+            return files.change(self.record.parent)
+        except (EmdiffuseError, OSError):
+            return "its raw data cannot be read"
+
+    @property
+    def refusal(self) -> str | None:
+        """Why the data must not be converted again, and the remedy; None if they may."""
+        if self.loss is None or self._is_confirmed():
+            return None
+        remedy = f"bring back '{self.location}' as it was"
+        if self._is_converted() and not self.can_continue():
+            remedy += ", or undo the change of its settings"
+        if not self.missing and self._is_in_project:
+            option = f"--forcerun {shlex.quote(str(self.store / 'zarr.json'))}"
+            remedy += f", or confirm an intended removal by adding `{option}` to the Snakemake command"
+        elif not self.missing:
+            remedy += f", or confirm an intended removal by deleting {self.store}"
+        return f"datasets.{self.name}: {self.loss}, so it keeps what it has; for a new conversion, {remedy}"
+
+    def confirm_loss(self) -> None:
+        """Tell the jobs of the conversion that the user accepts this loss, and no further one."""
+        write_atomically(self._consent, digest(self.loss))
+
+    def forget_confirmation(self) -> None:
+        """End the user's consent to a loss, once the remaining data are converted."""
+        self._consent.unlink(missing_ok=True)
+
+    def can_continue(self) -> bool:
+        """Return whether the converted store exists, and has the settings of the configuration."""
+        if not self._is_converted():
+            return False
+        recorded = read_link(file_or_copy(self.store / "zarr.json"))
+        return self.has_settings_of(recorded)
+
+    def has_settings_of(self, recorded: Link) -> bool:
+        """Return whether a conversion had the present settings, as far as that shows without the files."""
         settings = conversion_link(self.dataset, recorded).settings
-        if any(key != "within" and recorded.settings.get(key) != value for key, value in settings.items()):
-            raise DataError(
-                f"the settings of its conversion changed, but its raw data '{self.location}' are missing; "
-                "restore them, or undo the change"
-            )
-        files = [self.path, Path(self.location), *(Path(source["path"]) for source in sources)]
-        return [next((file for file in files if not file.exists()), Path(self.location, "moved"))]
+        return all(key == "within" or recorded.settings.get(key) == value for key, value in settings.items())
+
+    def put_back(self) -> None:
+        """Restore the metadata of the converted store, which Snakemake removes before a job that may fail."""
+        file = self.store / "zarr.json"
+        if not file.exists() and self._is_converted():
+            with suppress(OSError, EmdiffuseError), replaced_file(file) as temporary:
+                shutil.copy2(kept_copy(file), temporary)  # its time tells which raw files are newer
+
+    def inputs(self) -> list[Path]:
+        """Return the inputs of the conversion: the files, or the folder in which a rule has made them."""
+        folders = (self.path, *self.path.parents[:-1])
+        return [folder for folder in folders if (folder / RULE_OUTPUT).exists()][:1] or self.files
 
     @property
     def path(self) -> Path:
@@ -113,6 +210,29 @@ class RawInput:
             voxels = source.read(0, source.shape[0])
             return bool(voxels.min() < voxels.max())
         return False
+
+    @property
+    def _is_in_project(self) -> bool:
+        return self.store == layout.acquired(self._results, self.name)
+
+    def _is_converted(self) -> bool:
+        with suppress(EmdiffuseError):
+            return bool(read_link(file_or_copy(self.store / "zarr.json")))
+        return False
+
+    def _is_confirmed(self) -> bool:
+        return self._consent.is_file() and self._consent.read_bytes() == digest(self.loss).encode()
+
+    def _later_records(self) -> list[Path]:
+        """Return the kept metadata of the converted store, unless they are outdated, and the results."""
+        folder = layout.restored(self._results, self.name, "*").parents[1]
+        restored = [layout.restored(self._results, self.name, each.name) for each in sorted(folder.glob("*"))]
+        kept = layout.kept_metadata(self._results, self.store)
+        with suppress(EmdiffuseError):
+            converted = read_link(layout.alignment_quality(self._results, self.name)).inputs[0]
+            if read_link(kept).hash != converted.hash:
+                return restored
+        return [kept, *restored]
 
     def _list(self) -> tuple[list[Path], str]:
         from emdiffuse.acquisition.layouts import pairs_of
@@ -164,7 +284,8 @@ class RawFiles:
 
     def change(self, store: Path) -> str | None:
         """Return how the files differ from those that a store was made from, or None if they do not."""
-        recorded = read_record(store)["sources"]
+        record = file_or_copy(store / "zarr.json")
+        recorded = read_record(record)["sources"]
         receipt = self._read_receipt(recorded)
         for key, value in receipt.get("request", {}).items():
             if value != self.request[key]:
@@ -175,12 +296,14 @@ class RawFiles:
         sources = self._match(recorded, same_listing=seen.keys() == self.entries.keys())
         if sources is None:
             return "raw files were added, removed or renamed"
-        touched = self._touched(sources, seen, (store / "zarr.json").stat().st_mtime_ns)
+        touched = self._touched(sources, seen, record.stat().st_mtime_ns)
         for path, entry in touched.items():
             if path not in sources or sources[path].get("bytes") not in (None, entry.size):
                 return f"{path} changed"
         if sum(entry.size for entry in touched.values()) <= MAX_HASHED_BYTES:
-            if changed := next((path for path in touched if _sha256(path) != sources[path]["sha256"]), None):
+            if changed := next(
+                (path for path in touched if sha256_of(path) != sources[path]["sha256"]), None
+            ):
                 return f"{changed} changed"
         elif not (
             all(path in seen and entry.looks_like(seen[path]) for path, entry in touched.items())
@@ -248,12 +371,6 @@ class RawFiles:
 
 def _content(sources: list[dict[str, Any]]) -> str:
     return digest([source["sha256"] for source in sources])
-
-
-def _sha256(path: str) -> str:
-    from emdiffuse.acquisition.checksums import file_checksums
-
-    return file_checksums([Path(path)], path)[0].sha256
 
 
 def _names(files: Sequence[Path]) -> list[str]:

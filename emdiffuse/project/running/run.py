@@ -80,7 +80,7 @@ class Run:
     def raw(self, name: str) -> RawInput:
         """Return the raw data of a dataset. Missing ones are looked for again: a job may make them."""
         if name not in self._raw or self._raw[name].missing:
-            self._raw[name] = RawInput(self.config, self.folder, name)
+            self._raw[name] = RawInput.of(self.config, self.folder, name)
         return self._raw[name]
 
     def find_jobs(self) -> None:
@@ -100,16 +100,36 @@ class Run:
     def raw_inputs(self, name: str) -> list[str]:
         """Return the inputs of the conversion of a raw dataset, which a user's rule may have to make."""
         raw = self.raw(name)
-        try:
+        if not self.invocation.is_main:  # if this job needs what is missing, its command says so
             return self.external_inputs(raw.inputs())
-        except EmdiffuseError as error:
-            if not self.invocation.is_main:
-                return []  # this job may not need them; if it does, its command reports them missing
-            message = self.origin.missing_raw_data(self.config, name, self.folder)
-            if not message or raw.path.exists() or not (inputs := self.external_inputs([raw.path])):
-                stop(message or f"datasets.{name}: {error}")
-            self.awaited[inputs[0]] = message
-            return inputs
+        if self.refusal(name):
+            return self._inputs_after_a_loss(raw)
+        if not raw.missing:
+            return self.external_inputs(raw.inputs())
+        message = self.origin.missing_raw_data(self.config, name, self.folder)
+        if not message or raw.path.exists() or not (inputs := self.external_inputs([raw.path])):
+            stop(message or f"datasets.{name}: {raw.missing}")
+        self.awaited[inputs[0]] = message
+        return inputs
+
+    def refusal(self, name: str) -> str | None:
+        """Return why a dataset is not converted again. Only forcing its very store confirms a loss."""
+        raw = self.raw(name)
+        is_confirmed = not raw.missing and self.invocation.forces_file(raw.store / "zarr.json")
+        return None if is_confirmed else raw.refusal
+
+    def can_fetch(self, raw: RawInput) -> bool:
+        """Return whether raw data are absent, and a user's rule makes them."""
+        return not raw.path.exists() and self.invocation.has_rule_for(raw.path)
+
+    def _inputs_after_a_loss(self, raw: RawInput) -> list[str]:
+        if self.can_fetch(raw):
+            return self.external_inputs([raw.path])
+        if not raw.can_continue():
+            return []  # the job refuses to work, if anything needs it
+        raw.put_back()
+        # Snakemake drops a job that lacks an input, even a forced one, and continues from its output.
+        return self.external_inputs([raw.store / "lost raw data"])
 
     def require_raw_data(self) -> None:
         """Exit if raw data are missing; for a workflow without other rules that could make them."""

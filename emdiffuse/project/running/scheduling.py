@@ -22,6 +22,7 @@ from emdiffuse.project.running.destinations import GPU_RULES, Destinations
 from emdiffuse.project.running.groups import SHORT_SECONDS, ShortJob, form_groups, needs_of_run
 from emdiffuse.project.running.invocation import minutes_of
 from emdiffuse.project.running.jobs import Job
+from emdiffuse.project.running.keeping import jobs_behind, refused_conversions
 from emdiffuse.project.running.run import Run
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training import slurm
@@ -258,9 +259,10 @@ class Scheduling:
             job.wildcards.get("dataset") for job in run.record.read() if job.reason and not job.was_refused
         }
         kinds = {rule: self._kind(rule) for rule in run.rules if self._is_groupable(rule)}
+        refused = jobs_behind(run, set(refused_conversions(run)))  # a group that fails loses all its outputs
         for number, job in jobs.items():
             is_shared = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
-            if job.state == "done" or job.rule not in kinds or is_shared:
+            if job.state == "done" or job.rule not in kinds or is_shared or number in refused:
                 continue
             seconds = self.workload.seconds(job.rule, job.wildcards)
             if seconds <= SHORT_SECONDS:

@@ -117,18 +117,15 @@ class Staleness:
         if degrade := settings.degrade:
             expected = degradation_link(dataset, degrade, settings.images, self._acquired(degrade.dataset))
             return difference(recorded, expected, "degrade.{}".format)
-        files = RawInput(self.config, self.folder, dataset).state()
-        if files is None:  # they are archived
+        raw = RawInput.of(self.config, self.folder, dataset)
+        files = None if raw.refusal else raw.state()
+        if files is None and raw.has_settings_of(recorded):
             return None
         expected = conversion_link(settings, recorded)
-        if reason := difference(recorded, expected, lambda key: KEYS.get(key, key.removeprefix("reading."))):
+        reason = difference(recorded, expected, lambda key: KEYS.get(key, key.removeprefix("reading.")))
+        if reason or files is None:
             return reason
-        stores = [layout.acquired(self.results, dataset), layout.registered(self.results, dataset)]
-        stores += [layout.restored(self.results, *key) for key in self._restorations if key[0] == dataset]
-        kept = layout.kept_metadata(self.results, stores[0])
-        if not _is_finished(stores[0]) and _is_finished(kept) and read_link(kept).hash == recorded.hash:
-            stores.insert(1, kept)
-        return files.change(next(filter(_is_finished, stores), stores[0]))
+        return files.change(raw.record.parent if raw.record else raw.store)
 
     keep_every = degrade = acquire
 

@@ -31,15 +31,16 @@ from emdiffuse.restoration.planning.plan import (
     work_folder,
 )
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import Grid, grid_of
+from emdiffuse.runtime.files.additions import Grid, grid_of, refusal
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move
-from emdiffuse.runtime.files.outputs import prepare_output_folder, require_own_folder
+from emdiffuse.runtime.files.outputs import first_addition, prepare_output_folder, require_own_folder
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.digests import UNKNOWN, Digests, read_digests, write_digests
 from emdiffuse.stores.facts import EMPTY_LAYER
+from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.provenance import discard_record, kept_copy
 from emdiffuse.stores.pyramid import level_scales
@@ -48,9 +49,17 @@ from emdiffuse.stores.volume import Volume
 
 def renew_store(plan: Plan, volume: Volume) -> None:
     """Make the restored volume that of a plan, whose input is `volume`, unless it already is."""
-    digests = slab_digests(plan, volume, slab_depth(plan.shape))
+    of_input = read_digests(volume.array.path)
+    pixels = of_input.of_inputs if of_input else ()
+    digests = slab_digests(plan, volume, slab_depth(plan.shape)).but(inputs=pixels)
     earlier = read_digests(plan.finest_level)
-    if all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs):
+    before = Footprint.of_folder(plan.restored)
+    after = Footprint.of_facts(plan.facts.as_json() | {"missing": plan.missing}, pixels)
+    has_hash = all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs)
+    # A forced alignment may move the slices in another way under the same hash.
+    has_other_pixels = earlier is None or earlier.inputs != pixels
+    may_have_moved = has_other_pixels and volume.facts.slices_moved and before.placement
+    if has_hash and not (may_have_moved and before.displacement(after)):
         _revise_digests(plan, earlier, digests)
         return
     inputs = (plan.input, plan.model)
@@ -59,6 +68,8 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     if earlier_grid is not None and grid.continues(earlier_grid):
         grid = earlier_grid  # what users have added still lies on the same voxels
     require_own_folder(plan.restored, inputs, grid)
+    if (addition := first_addition(plan.restored)) and (movement := before.movement(after)):
+        raise refusal(addition, plan.restored, None, movement)
 
     unchanged = _unchanged_slabs(earlier, digests)
     earlier_hash = _hash_of(plan.finest_level)
@@ -101,7 +112,7 @@ def _revise_digests(plan: Plan, earlier: Digests | None, digests: Digests) -> No
     in_doubt = begun - _unchanged_slabs(earlier, digests)
     values = [UNKNOWN if slab in in_doubt else value for slab, value in enumerate(digests.values)]
     settings = earlier.settings if in_doubt else digests.settings
-    revised = Digests(depth=digests.depth, values=tuple(values), settings=settings)
+    revised = digests.but(values=tuple(values), settings=settings)
     if revised != earlier:
         write_digests(plan.finest_level, revised)
 

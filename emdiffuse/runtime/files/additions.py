@@ -5,8 +5,8 @@ list was written in steps or by an earlier version; its nodes match `STANDARD_NO
 array, file or attribute is an addition.
 
 Additions refer to voxels, so they are kept only if the new images have the same shape, voxel size and
-position, or if a restored volume only gains slices at its end. Otherwise the result is not replaced, unless
-the user passes `overwrite`.
+position, or if a restored volume only gains slices at its end, and if these voxels show the same tissue
+(`stores.footprints`). Otherwise the result is not replaced, unless the user passes `overwrite`.
 """
 
 from __future__ import annotations
@@ -231,12 +231,13 @@ def remove_ours(folder: Path, written: Collection[str], kept: Collection[Path] =
             (folder / node / ADDED).write_text(json.dumps({"attributes": values}), encoding="utf-8")
 
 
-def refusal(addition: Path, folder: Path, overwrite: bool | None) -> OutputError:
-    """Return the error for an addition that would be lost."""
+def refusal(addition: Path, folder: Path, overwrite: bool | None, cause: str = "") -> OutputError:
+    """Return the error for an addition that would be lost, or would leave its tissue for some `cause`."""
+    because = f", because {cause}" if cause else ""
     remedy = "move it elsewhere" if overwrite is None else "move it elsewhere, or add `--overwrite`"
     return OutputError(
         f"{addition}: emdiffuse did not write this, and it does not match the volume that would replace "
-        f"{folder}; {remedy}"
+        f"{folder}{because}; {remedy}"
     )
 
 

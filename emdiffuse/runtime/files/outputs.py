@@ -96,9 +96,14 @@ def require_own_folder(
         )
     old_grid = grid_of(folder)
     same_grid = old_grid is not None and (grid is None or old_grid.same(grid))
-    addition = None if same_grid or overwrite else next(additions(folder, written_in(folder)), None)
+    addition = None if same_grid or overwrite else first_addition(folder)
     if addition is not None:
         raise refusal(addition, folder, overwrite)
+
+
+def first_addition(folder: Path) -> Path | None:
+    """Return a group, array or file that a user has added to a result, if there is any."""
+    return next(additions(folder, written_in(folder)), None)
 
 
 def is_marked(folder: Path) -> bool:

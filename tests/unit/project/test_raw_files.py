@@ -70,7 +70,7 @@ def removed(raw):
 def test_changed_raw_files_are_noticed(raw, edit, large, monkeypatch):
     if large:
         monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", 0)
-        monkeypatch.delattr(raw_inputs, "_sha256")
+        monkeypatch.delattr(raw_inputs, "sha256_of")
     edit(raw)
     assert change() is not None
 
@@ -85,14 +85,14 @@ def test_receipt_that_lists_permissions_is_still_trusted(raw, monkeypatch):
     for entry in receipt["entries"].values():
         entry.insert(3, "permissions")
     Path("receipt.json").write_text(json.dumps(receipt), encoding="utf-8")
-    monkeypatch.delattr(raw_inputs, "_sha256")
+    monkeypatch.delattr(raw_inputs, "sha256_of")
     assert change() is None
 
 
 def test_copied_files_are_compared_by_content_once(raw, monkeypatch):
     shutil.copytree(raw, "moved")
     assert change("moved") is None
-    monkeypatch.delattr(raw_inputs, "_sha256")
+    monkeypatch.delattr(raw_inputs, "sha256_of")
     assert change("moved") is None
 
 

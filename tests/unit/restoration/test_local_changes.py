@@ -11,11 +11,13 @@ from itertools import count, product
 from pathlib import Path
 from unittest import mock
 
+import direct_project
 import numpy as np
 import pytest
 import simulated
 import tifffile
 import torch
+import zarr
 from exhaustive import subset
 from restoring import content, flip
 
@@ -253,6 +255,75 @@ def test_random_changes_and_kills_give_the_result_of_a_new_project(tmp_path, sma
         project.require_like_new()
         kept += len(before.items() & project.shards().items())
     assert kept
+
+
+def holds(array: Path) -> set[bytes]:
+    """Return the slices of an array, as far as it is written."""
+    return (
+        {plane.tobytes() for plane in zarr.open_array(array)[:]} if (array / "zarr.json").exists() else set()
+    )
+
+
+def raw_slices() -> set[bytes]:
+    return {tifffile.imread(file).tobytes() for file in Path("stack").iterdir() if file.stat().st_size}
+
+
+def existing_slices() -> set[bytes]:
+    """Return the slices that are still in a raw file, in the converted store or in the result."""
+    return raw_slices() | holds(direct_project.ACQUIRED / "0") | holds(direct_project.RESTORED / "restored/0")
+
+
+def disturb(kind: str, arrived: list[int], random: np.random.Generator) -> None:
+    """Do what users, microscopes and file systems do to a project; `arrived` lists all its slices so far."""
+    if kind == "purge":
+        direct_project.file_of(random.choice(arrived)).unlink(missing_ok=True)
+    elif kind == "empty":
+        direct_project.file_of(random.choice(arrived)).write_bytes(b"")
+    elif kind == "bring back":
+        direct_project.save(*arrived)
+    elif kind in ("insert", "append"):
+        arrived.append(min(arrived) - 1 if kind == "insert" else max(arrived) + 1)
+        direct_project.save(arrived[-1])
+    elif kind == "label":
+        direct_project.add_labels()
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.exhaustive) for n in range(1, 8))])
+def test_every_slice_and_label_outlasts_random_purges_insertions_cleaning_and_kills(
+    tmp_path, monkeypatch, seed
+):
+    random = np.random.default_rng(seed)
+    monkeypatch.chdir(tmp_path)
+    arrived = list(range(20, 26))
+    direct_project.save(*arrived)
+    direct_project.run()
+    has_labels = False
+    kinds = ["purge", "purge", "empty", "insert", "insert", "append", "append", "label", *["bring back"] * 4]
+    for kind in random.permutation(kinds):
+        print(kind)
+        disturb(kind, arrived, random)
+        has_labels |= kind == "label"
+        before = existing_slices() & {direct_project.scan(z).tobytes() for z in arrived}
+        converted = holds(direct_project.ACQUIRED / "0")
+        for action in random.permutation([direct_project.clean, direct_project.run]):
+            with suppress(DataError, OutputError), killed_after(int(random.integers(60))):
+                action()
+            assert before <= existing_slices()
+            with suppress(DataError, OutputError):
+                action()
+            assert before <= existing_slices()
+        # A result may be denoised, so it is no substitute for a converted slice.
+        assert converted <= raw_slices() | holds(direct_project.ACQUIRED / "0")
+        if has_labels:
+            labels = zarr.open_array(direct_project.LABELS)[:]
+            np.testing.assert_array_equal(direct_project.measured_slices()[: len(labels)], labels)
+
+    disturb("bring back", arrived, random)
+    direct_project.LABELS.parent.rename("labels")
+    direct_project.run()
+    np.testing.assert_array_equal(
+        direct_project.measured_slices(), list(map(direct_project.scan, sorted(arrived)))
+    )
 
 
 @pytest.fixture(scope="module")

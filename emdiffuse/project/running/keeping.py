@@ -1,0 +1,39 @@
+"""Keep a run from replacing what was made from raw data that are lost, while the other datasets go on.
+
+If the converted store fits the configuration, the run continues from it (`Run.raw_inputs`). Otherwise the job
+of the conversion refuses to work, and so no job behind it starts.
+"""
+
+from __future__ import annotations
+
+from graphlib import TopologicalSorter
+
+from emdiffuse.project.running.run import Run
+
+CONVERSIONS = ("acquire", "convert")
+
+
+def refused_conversions(run: Run) -> dict[int, str]:
+    """Return the planned conversions that lack their raw data, by number, with the error of each."""
+    refused = {}
+    for number, job in run.jobs.items():
+        planned = run.planned[number]
+        if job.rule not in CONVERSIONS or not planned.runs:
+            continue
+        raw = run.raw(job.name)
+        refusal = run.refusal(job.name)
+        if refusal and not run.can_fetch(raw):
+            refused[number] = refusal
+        elif raw.is_remote and run.invocation.forces(planned) and not raw.seems_convertible():
+            refused[number] = f"datasets.{job.name}: '{raw.location}' cannot be read; check the address"
+    return refused
+
+
+def jobs_behind(run: Run, numbers: set[int]) -> set[int]:
+    """Return some jobs, and all that wait for them."""
+    behind = set(numbers)
+    needs = {number: job.needs for number, job in run.planned.items() if job.runs}
+    for number in TopologicalSorter(needs).static_order():
+        if not behind.isdisjoint(needs.get(number, ())):
+            behind.add(number)
+    return behind

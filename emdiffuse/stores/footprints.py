@@ -1,0 +1,154 @@
+"""Tell whether the voxels of a new image show the same tissue as those of the image that it replaces.
+
+Labels refer to voxels. An equal or longer grid does not keep them on their tissue: slices may have been
+inserted, removed or exchanged, or aligned in another way. Slices that are not recognised count as others.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.additions import refusal
+from emdiffuse.runtime.files.outputs import first_addition
+from emdiffuse.stores.digests import read_digests
+from emdiffuse.stores.placement import RECORD, Placement, nearest
+from emdiffuse.stores.provenance import digest, file_or_copy, read_record
+
+MAX_SHIFT = 1.0
+"""Pixels by which tissue may move under its labels; the default tolerance of an alignment."""
+MAX_SLIP = 0.25
+"""The same along z, in raw slices: halfway to the point at which another slice is nearer."""
+POINTS = 9
+"""Positions along each side of a slice at which two placements are compared."""
+
+
+@dataclass(frozen=True)
+class Footprint:
+    """What an image records about the tissue that it shows; any part may be unknown.
+
+    `files` identifies each raw slice by its file, and `pixels` each input slice by its content. The `missing`
+    input slices were filled in.
+    """
+
+    placement: Placement | None = None
+    files: Sequence[str] = ()
+    pixels: Sequence[str] = ()
+    missing: Sequence[int] = ()
+
+    @classmethod
+    def of_facts(cls, facts: Mapping[str, Any], pixels: Sequence[str] = ()) -> Footprint:
+        """Return the footprint of a store with these facts, as JSON."""
+        placement = Placement.model_validate(facts[RECORD]) if facts.get(RECORD) else None
+        files = [source["sha256"] for source in facts.get("sources", ())]
+        slices = placement.raw.shape[0] if placement else len(files)
+        if 0 < len(files) < slices:
+            stack = digest(files)
+            files = [f"{stack}:{z}" for z in range(slices)]
+        return cls(placement, files[:slices], pixels, facts.get("missing", ()))  # a mask comes last
+
+    @classmethod
+    def of_folder(cls, folder: Path) -> Footprint:
+        """Return the footprint of a store, also of one that is being made again, or of an exported folder."""
+        with suppress(StoreError):
+            facts = read_record(file_or_copy(folder / "zarr.json"))
+            if facts.get("sources"):
+                digests = read_digests(folder / "restored" / "0") or read_digests(folder / "0")
+                return cls.of_facts(facts, digests.of_inputs if digests else ())
+        return cls.of_facts({RECORD: _exported_placement(folder)})
+
+    def movement(self, new: Footprint) -> str | None:
+        """Return how the tissue of this image lies elsewhere in a new one, or None if it stays."""
+        return self._other_slices(new) or self.displacement(new)
+
+    def displacement(self, new: Footprint) -> str | None:
+        """Return how a new image takes its voxels from other places of the raw slices, if it does."""
+        known = self.placement or new.placement
+        if known is None or self.placement == new.placement:
+            return None
+        if self.placement is None and self.files:  # a store of a version that recorded none
+            return None
+        unmoved = Placement(raw=known.grids[-1])  # an export on the grid of its raw data records nothing
+        before = self.placement or unmoved
+        after = new.placement or unmoved
+        depth, height, width = before.shape
+        rows, columns = (np.linspace(0, side - 1, POINTS) for side in (height, width))
+        points = np.meshgrid(rows, columns, indexing="ij")
+        replaced = self._replaced_slices(new)
+        for z in range(min(depth, after.shape[0])):
+            old_slice, old_points = _origin(before, z, points)
+            new_slice, new_points = _origin(after, z, points)
+            if abs(new_slice - old_slice) > MAX_SLIP:
+                return f"slice {z} would come from another depth"
+            shift = np.hypot(*(new_points - old_points)).max()
+            if shift > MAX_SHIFT and int(nearest(old_slice)) not in replaced:
+                return f"the tissue of slice {z} would move by {shift:.1f} pixels"
+        return None
+
+    def _other_slices(self, new: Footprint) -> str | None:
+        records = [(self.files, new.files), (self.pixels, new.pixels)]
+        records = [(before, after) for before, after in records if before and after]
+        for before, after in records:
+            numbers = _numbers(after)
+            for name, z in _numbers(before).items():
+                if numbers.get(name, z) != z:
+                    return f"slice {z} of the input would become slice {numbers[name]}"
+        if records and not any(_mostly_agree(before, after) for before, after in records):
+            return "most slices of the input are different ones"
+        return None
+
+    def _replaced_slices(self, new: Footprint) -> set[int]:
+        """Return the raw slices that were scanned again or left out, and so need another transform."""
+        steps = self.placement.steps if self.placement else ()
+        first = max(round(steps[0].start[0]), 0) if steps else 0  # of a crop
+        replaced = {first + z for z in (*self.missing, *new.missing)}
+        if _mostly_agree(self.files, new.files):
+            pairs = enumerate(zip(self.files, new.files, strict=False))
+            replaced |= {z for z, (before, after) in pairs if before != after}
+        return replaced
+
+
+def require_same_tissue(old: Path, new: Path, overwrite: bool | None = None) -> None:
+    """Refuse a finished replacement for a folder if users' additions would lie on other tissue in it."""
+    addition = None if overwrite else first_addition(old)
+    if addition and (movement := Footprint.of_folder(old).movement(Footprint.of_folder(new))):
+        raise refusal(addition, old, overwrite, movement)
+
+
+def _numbers(names: Sequence[str]) -> dict[str, int]:
+    """Return the number of each slice that occurs once; blank and filled slices do not."""
+    counts = Counter(names)
+    return {name: z for z, name in enumerate(names) if counts[name] == 1}
+
+
+def _mostly_agree(before: Sequence[str], after: Sequence[str]) -> bool:
+    return 2 * sum(old == new for old, new in zip(before, after, strict=False)) > len(before)
+
+
+def _origin(placement: Placement, z: float, points: Sequence[NDArray[Any]]) -> tuple[float, NDArray[Any]]:
+    """Return the raw slice, and the positions (2, ...) in it, that some points of a slice come from."""
+    y, x = points
+    for step in reversed(placement.all_steps):
+        z, y, x = step.back(z, y, x)
+    return z, np.stack([y, x])
+
+
+def _exported_placement(folder: Path) -> Any:
+    """Return the placement in the metadata of an exported OME-Zarr or precomputed volume, if any."""
+    for name in ("zarr.json", ".zattrs", "info"):
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            content = json.loads((folder / name).read_bytes())
+            if name == "info":
+                return content[RECORD]
+            ome = content["attributes"]["ome"] if name == "zarr.json" else content
+            return ome["multiscales"][0]["metadata"][RECORD]
+    return None

@@ -1,0 +1,387 @@
+"""What cannot be made again is neither deleted nor replaced: each kind of loss, in each place."""
+
+import json
+import os
+import shutil
+from contextlib import chdir
+from pathlib import Path
+
+import numpy as np
+import pytest
+import tifffile
+import zarr
+from direct_project import (
+    ACQUIRED,
+    LABELS,
+    QUALITY,
+    REGISTERED,
+    RESTORED,
+    add_labels,
+    clean,
+    configured,
+    convert,
+    file_of,
+    measured_slices,
+    raw,
+    run,
+    save,
+    scan,
+    settings,
+)
+from helpers import made_once, snapshot
+from restoring import cut, flip
+
+from emdiffuse.cli import stages
+from emdiffuse.config import Config, layout
+from emdiffuse.project.completion import complete
+from emdiffuse.project.running import losses
+from emdiffuse.project.running.cleaning import TRASH, Cleaning
+from emdiffuse.project.running.forcing import discard_forced
+from emdiffuse.project.running.jobs import Job
+from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
+from emdiffuse.runtime.errors import DataError, OutputError, StoreError
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.transforms import Transforms
+
+SLICES = range(3, 9)
+SHARD = "0/c/0/0/0"
+
+
+@pytest.fixture(autouse=True)
+def _finished_project(tmp_path_factory, tmp_path):
+    def fill(folder):
+        with chdir(folder):
+            save(*SLICES)
+            run()
+
+    with chdir(shutil.copytree(made_once(tmp_path_factory, "keeping", fill), tmp_path / "project")):
+        yield
+
+
+def purge(*numbers):
+    for z in numbers:
+        file_of(z).unlink()
+
+
+def rename_all():
+    for z in SLICES:
+        file_of(z).rename(f"stack/new-{z}.tif")
+
+
+def kept(config=None):
+    return {store.path: store.kept for store in Cleaning(config or configured(), Path()).stores()}
+
+
+def reason_to_convert(**keys):
+    staleness = Staleness(configured(**keys), Path(), print)
+    return staleness.reason("acquire", {"dataset": "a"}, [ACQUIRED / "zarr.json"])
+
+
+LOSSES = {
+    "first": (lambda: purge(3, 4), "2 of its 6 raw files are lost (stack/03.tif is gone)"),
+    "middle": (lambda: purge(5), "its raw file stack/05.tif is gone"),
+    "last": (lambda: purge(8), "08.tif is gone"),
+    "all but one": (lambda: purge(*SLICES[1:]), "5 of its 6"),
+    "all": (lambda: purge(*SLICES), "its raw data are missing"),
+    "folder": (lambda: shutil.rmtree("stack"), "its raw data are missing"),
+    "emptied": (lambda: file_of(5).write_bytes(b""), "05.tif is empty"),
+    "truncated": (lambda: cut(file_of(5)), "05.tif is incomplete"),
+    "while new ones arrive": (lambda: (purge(3), save(9, 10)), "03.tif is gone"),
+    "only others are left": (lambda: (purge(*SLICES), save(20)), "6 of its 6"),
+}
+
+
+@pytest.mark.parametrize("kind", LOSSES)
+def test_after_a_loss_nothing_deletes_or_replaces_the_converted_store(kind):
+    lose, message = LOSSES[kind]
+    lose()
+    before = snapshot(ACQUIRED)
+    reasons = kept()
+    assert message in reasons[ACQUIRED] and reasons[REGISTERED] is None
+    assert reason_to_convert() is None and raw().can_continue()
+    with pytest.raises(DataError, match="so it keeps what it has"):
+        convert()
+    stages.register(
+        ACQUIRED, REGISTERED, QUALITY, QUALITY.with_suffix(".png"), configured().alignment("a").canonical()
+    )
+    assert snapshot(ACQUIRED) == before
+
+
+@pytest.mark.parametrize("deleted", ["metadata", "converted store", "both stores", "by clean"])
+def test_loss_is_noticed_without_the_converted_store(deleted):
+    if deleted == "metadata":
+        (ACQUIRED / "zarr.json").unlink()
+    elif deleted == "by clean":
+        clean()
+        assert kept() == {}
+        shutil.rmtree(RESTORED)
+    else:
+        shutil.rmtree(ACQUIRED)
+    if deleted == "both stores":
+        shutil.rmtree(REGISTERED)
+    assert raw().loss is None
+    purge(3)
+    assert "03.tif is gone" in raw().refusal
+    raw().put_back()
+    assert raw().can_continue() == (ACQUIRED / "zarr.json").exists() == (deleted == "metadata")
+
+
+CHANGES = {
+    "appended": lambda: save(9),
+    "inserted": lambda: save(2),
+    "renamed": rename_all,
+    "replaced": lambda: tifffile.imwrite(file_of(5), scan(30)),
+    "replaced by a smaller file": lambda: tifffile.imwrite(file_of(5), scan(5) // 16, compression="zlib"),
+    "replaced by a larger file": lambda: tifffile.imwrite(file_of(5), scan(5), description="again" * 20),
+}
+
+
+@pytest.mark.parametrize("kind", CHANGES)
+def test_other_changes_are_converted_but_not_cleaned(kind):
+    CHANGES[kind]()
+    assert raw().refusal is None and reason_to_convert()
+    assert "could not be made again" in kept()[ACQUIRED]
+
+
+@pytest.mark.parametrize("most_bytes", [0, 2**28])
+def test_moved_folder_is_no_loss_unless_a_file_stayed_behind(most_bytes, monkeypatch):
+    monkeypatch.setattr(losses, "MAX_HASHED_BYTES", most_bytes)
+    save(9)
+    Path("stack").rename("moved")
+    assert raw(source="moved").loss is None
+    Path("moved/03.tif").unlink()
+    assert raw(source="moved").loss == "its raw file stack/03.tif is gone"
+    Path("moved").rename("stack")
+    assert raw().loss == "its raw file stack/03.tif is gone"
+
+
+def test_narrower_pattern_is_no_loss():
+    assert raw(source="stack/0[3-6].tif").loss is None
+
+
+def test_changed_settings_need_the_lost_files():
+    purge(3)
+    assert reason_to_convert(invert=True) == "invert changed"
+    assert "undo the change" in raw(invert=True).refusal and "undo" not in raw().refusal
+
+
+def test_confirmation_holds_for_one_loss_and_one_conversion():
+    purge(3)
+    assert f"`--forcerun {ACQUIRED / 'zarr.json'}`" in raw().refusal
+    raw().confirm_loss()
+    purge(4)
+    assert raw().refusal
+    save(4)
+    convert()
+    assert Array(ACQUIRED / "0").shape[0] == 5
+    assert not list(ACQUIRED.parent.glob("*.confirmed"))
+
+
+@pytest.mark.parametrize("missing_chunks", ["refuse", "fill"])
+def test_store_without_some_of_its_chunks_is_lost(missing_chunks):
+    keys = {"source": "raw.zarr", "missing_chunks": missing_chunks}
+    array = zarr.create_array("raw.zarr", data=np.stack(list(map(scan, SLICES))), chunks=(2, 32, 32))
+    convert(**keys)
+    chunk = Path("raw.zarr/c/0/0/0")
+    content = chunk.read_bytes()
+    chunk.unlink()
+    assert raw(**keys).loss == "its raw file raw.zarr is incomplete"
+    array.append(array[2:])
+    chunk.touch()
+    assert raw(**keys).loss
+    chunk.write_bytes(content)
+    assert raw(**keys).loss is None
+
+
+def test_single_file_with_fewer_slices_is_lost(monkeypatch):
+    values = np.stack(list(map(scan, SLICES)))
+    tifffile.imwrite("a.tif", values)
+    convert(source="a.tif")
+    Path("a.tif").rename("b.tif")
+    monkeypatch.setattr(losses, "MAX_HASHED_BYTES", 0)
+    assert raw(source="b.tif").loss is None
+    tifffile.imwrite("a.tif", values // 16, compression="zlib")
+    assert raw(source="a.tif").loss is None
+    tifffile.imwrite("a.tif", values[:5])
+    assert raw(source="a.tif").loss == "its raw file a.tif is incomplete"
+
+
+def test_damage_mask_counts_as_raw_data():
+    mask = np.zeros((6, 32, 32), np.uint8)
+    mask[2, :4] = 1
+    tifffile.imwrite("mask.tif", mask)
+    convert(damage_mask="mask.tif")
+    Path("mask.tif").rename("moved.tif")
+    assert raw(damage_mask="moved.tif").loss is None
+    assert raw(damage_mask="mask.tif").loss == "its raw file mask.tif is gone"
+
+
+def test_lost_pair_is_noticed_also_outside_a_project():
+    for name, noise in (("noisy", 20), ("clean", 0)):
+        Path("pairs", name).mkdir(parents=True)
+        for z in (0, 20, 40):
+            image = np.random.default_rng(z).normal(scan(z), noise).clip(0, 255)
+            tifffile.imwrite(f"pairs/{name}/{z}.tif", image.astype(np.uint8))
+    dataset = json.dumps({"pairs": {"folder": "pairs"}, "voxel_size": {"z": 10, "y": 10, "x": 10}})
+    stages.acquire("p", Path("p.zarr"), dataset)
+    for file in Path("pairs").glob("*/0.tif"):
+        file.unlink()
+    with pytest.raises(DataError, match=r"2 of its 6 raw files .* by deleting p\.zarr"):
+        stages.acquire("p", Path("p.zarr"), dataset)
+
+
+def link_elsewhere():
+    REGISTERED.symlink_to(REGISTERED.rename("elsewhere").resolve())
+
+
+def record(store, **facts):
+    group = zarr.open_group(store)
+    group.attrs["emdiffuse"] = group.attrs["emdiffuse"] | facts
+
+
+REASONS = {
+    "a/m is not finished": lambda: (RESTORED / "zarr.json").unlink(),
+    "it is a link": link_elsewhere,
+    "did not write notes.txt": lambda: (REGISTERED / "notes.txt").touch(),
+    "its attribute 'seen'": lambda: zarr.open_group(REGISTERED).attrs.update(seen=True),
+    "03.tif is gone": lambda: (purge(3), shutil.rmtree(ACQUIRED)),
+    "04.tif is gone": lambda: (purge(4), (ACQUIRED / SHARD).unlink()),
+    "transforms of its alignment": lambda: record(REGISTERED, slices_moved={"largest": 3}),
+}
+
+
+@pytest.mark.parametrize("reason", REASONS)
+def test_each_reason_keeps_a_store(reason):
+    assert kept() == {ACQUIRED: None, REGISTERED: None}
+    REASONS[reason]()
+    assert reason in kept()[REGISTERED]
+
+
+@pytest.mark.parametrize("key", ["source", "tissue_mask", "damage_mask"])
+@pytest.mark.parametrize("inside", ["", "0"])
+def test_store_that_is_or_contains_raw_data_or_a_mask_is_kept(key, inside):
+    values = settings()
+    values["datasets"]["b"] = values["datasets"]["a"] | {key: str(REGISTERED / inside)}
+    reasons = kept(complete(Config.model_validate(values)))
+    assert reasons == {ACQUIRED: None, REGISTERED: "the configuration names it as raw data or as a mask"}
+
+
+def test_stores_of_other_settings_other_datasets_and_unfinished_models_are_kept():
+    values = settings()
+    values["restorations"][0]["sampler"] = {"even": True}
+    assert kept(complete(Config.model_validate(values)))[ACQUIRED] == "a/m is not finished"
+    values = settings()
+    values["models"]["own"] = {"task": "vemdiffuse-a", "datasets": ["a"], "factor": 2}
+    patches = layout.patches(layout.RESULTS, "own")
+    other = layout.acquired(layout.RESULTS, "b")
+    trash = other.with_name(f"{TRASH}1")
+    for folder in (patches, other, trash):
+        folder.mkdir(parents=True)
+    waiting = dict.fromkeys((ACQUIRED, REGISTERED, patches), "the model own is not finished")
+    expected = {**waiting, other: "it is not part of the configuration", trash: None}
+    assert kept(complete(Config.model_validate(values))) == expected
+
+
+def test_store_that_was_aligned_during_its_conversion_is_kept():
+    grid = {"shape": [6, 32, 32]}
+    record(ACQUIRED, placement={"raw": grid, "steps": [grid | {"alignment": "packed"}]})
+    assert "transforms of its alignment" in kept()[ACQUIRED]
+
+
+def test_files_that_vanish_while_clean_asks_stop_it():
+    cleaning = Cleaning(configured(), Path())
+    stores = [store.path for store in cleaning.stores()]
+    purge(3)
+    with pytest.raises(StoreError, match="nothing was deleted"):
+        cleaning.delete(stores)
+    assert ACQUIRED.exists() and REGISTERED.exists()
+
+
+@pytest.mark.parametrize("store", [ACQUIRED, REGISTERED, RESTORED])
+def test_repair_unfinishes_only_what_can_be_made_again(store):
+    Path("config.yaml").write_text(json.dumps(settings()), encoding="utf-8")
+    Path("logs").mkdir()
+    layout.job_record(Path()).touch()
+    (REGISTERED / SHARD).unlink()
+    os.link(ACQUIRED / SHARD, REGISTERED / SHARD)
+    flip(next(store.rglob(SHARD)) if store != RESTORED else store / "restored" / SHARD)
+    if store == RESTORED:
+        shutil.rmtree(ACQUIRED)
+        shutil.rmtree(REGISTERED)
+    purge(3)
+    before = snapshot(layout.RESULTS)
+    with pytest.raises(StoreError):
+        stages.verify(store, repair=True)
+    assert snapshot(layout.RESULTS) == before
+    save(3)
+    stages.verify(store, repair=True)
+    assert not (store / "zarr.json").exists()
+
+
+@pytest.mark.parametrize("has_labels", [False, True])
+def test_forced_alignment_keeps_the_transforms_under_labels(has_labels):
+    saved = SavedTransforms(QUALITY)
+    saved.write(Transforms.still(6, (32, 32)), read_link(QUALITY), "")
+    record(REGISTERED, slices_moved={"largest": 3})
+    assert kept()[REGISTERED] is None
+    if has_labels:
+        add_labels()
+    notices = discard_forced([Job("align", {"dataset": "a"}, [], "")], configured(), Path())
+    assert saved.path.exists() == bool(notices) == has_labels
+    assert not (REGISTERED / "zarr.json").exists()
+
+
+def test_labels_stop_a_result_whose_slices_get_other_numbers():
+    add_labels()
+    before = snapshot(RESTORED)
+    save(2)
+    with pytest.raises(OutputError, match=r"labels.* slice 0 of the input would become slice 1; move it"):
+        run()
+    assert snapshot(RESTORED) == before
+
+
+def test_labels_stop_a_converted_store_whose_slices_are_exchanged():
+    (ACQUIRED / "points.csv").touch()
+    tifffile.imwrite(file_of(4), scan(5))
+    tifffile.imwrite(file_of(5), scan(4))
+    with pytest.raises(OutputError, match=r"points\.csv.* slice 1 of the input would become slice 2"):
+        convert()
+
+
+def moved_by(pixels):
+    Path("moves.json").write_text(json.dumps({"slices": [{"shift": [pixels, 0]}] * 6}), encoding="utf-8")
+    return {"alignment": {"method": "shift", "transforms": "moves.json"}}
+
+
+@pytest.mark.slow
+def test_labels_stop_a_new_alignment():
+    add_labels()
+    with pytest.raises(OutputError, match=r"would move by 3\.0 pixels"):
+        run(**moved_by(3))
+
+
+@pytest.mark.slow
+def test_result_follows_an_alignment_that_changes_under_the_same_hash():
+    keys = moved_by(3)
+    run(**keys)
+    transforms = Transforms.still(6, (32, 32))
+    transforms.matrices[:, 0, 2] = 6
+    SavedTransforms(QUALITY).write(transforms, read_link(QUALITY), "")
+    shutil.rmtree(REGISTERED)
+    run(**keys)
+    np.testing.assert_array_equal(measured_slices()[0, :, :20], scan(3)[:, 6:26])
+
+
+@pytest.mark.slow
+def test_labels_follow_the_slices_of_a_single_file():
+    def run_with(numbers):
+        tifffile.imwrite("a.tif", np.stack(list(map(scan, numbers))))
+        run(source="a.tif")
+
+    add_labels()
+    run_with(range(3, 11))
+    assert LABELS.exists()
+    with pytest.raises(OutputError, match="would become slice 2"):
+        run_with(range(1, 11))
