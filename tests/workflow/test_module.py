@@ -348,7 +348,7 @@ def test_touch_says_that_it_hides_no_change(done):
 def test_deleted_outputs_are_explained_shown_and_made_again(done):
     expected = done.voxels()
     zarr.open_group(done.path / STORE).attrs["proofread"] = True
-    assert "delete `results`" in done.run("--delete-all-output")
+    assert "use `emdiffuse clean`" in done.run("--delete-all-output")
     assert set(done.states().values()) == {"deleted"}
     done.run()
     assert set(done.states().values()) == {"done"} and (done.voxels() == expected).all()
