@@ -21,6 +21,16 @@ from emdiffuse.runtime.paths import local_path
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
 
+DEFAULT_SWITCHES = (
+    "hide_annotations",
+    "neighbours",
+    "denoise_first",
+    "smooth_uncertainty",
+    "chain",
+    "same_by_name",
+)
+"""Part of the public signature of a request; nothing reads it."""
+
 
 @dataclass(frozen=True)
 class Request:
@@ -63,7 +73,7 @@ class Request:
     place: tuple[float, float, float] | None = None
     model_named: bool = True
     precision: str = "auto"
-    default_switches: tuple[str, ...] = ()
+    default_switches: tuple[str, ...] = DEFAULT_SWITCHES
     tissue_mask: str | None = None
     instrument: Instrument | None = None
     denoiser: ModelRef | Path | None = None

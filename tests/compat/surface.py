@@ -22,8 +22,6 @@ from emdiffuse.project.workflow import snakefile
 
 PROMISED = Path(__file__).with_name("promised.txt")
 """The Python names that keep working, one a line."""
-WITHOUT_EFFECT = "default_switches"
-"""A parameter that must still be accepted, but whose default means nothing."""
 
 
 def surface() -> dict[str, dict[str, Any]]:
@@ -51,8 +49,7 @@ def missing(old: dict[str, dict[str, Any]], new: dict[str, dict[str, Any]]) -> I
                 if lost := [
                     parameter
                     for parameter in facts
-                    if parameter not in now
-                    or (now[parameter] != facts[parameter] and parameter != WITHOUT_EFFECT)
+                    if parameter not in now or now[parameter] != facts[parameter]
                 ]:
                     yield f"{name} no longer takes {', '.join(lost)} as before"
                 if more := [
