@@ -65,7 +65,7 @@ from emdiffuse.writers.mrc_metadata import read_mrc_metadata
 
 def acquire(
     source: str | Path | Source,
-    voxel_size: Sequence[float] | None,
+    voxel_size: Sequence[float | None] | None,
     out: Path,
     name: str,
     images: bool = False,
@@ -270,7 +270,7 @@ def warn_of_lost_tilt_angles(volume: Path) -> None:
 
 def canonical_source(
     slices: Source,
-    voxel_size: Sequence[float] | None,
+    voxel_size: Sequence[float | None] | None,
     images: bool,
     reading: Reading,
     override: bool = False,

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.placement import UNKNOWN_PIXEL
 
 SIZE_TOLERANCE = 0.01
 """Relative tolerance between the given voxel size and that of the source."""
@@ -20,20 +22,23 @@ SQUARE = 0.01
 
 def agreed_voxel_size(
     source: Source,
-    given: Sequence[float] | None,
+    given: Sequence[float | None] | None,
     override: bool = False,
     images: bool = False,
     square: bool = True,
 ) -> tuple[float, float, float]:
-    """Return the voxel size (z, y, x) in nanometers: the given one, or else that of the source.
+    """Return the voxel size (z, y, x) in nanometers: the given sides, and else those of the source.
 
-    The two must agree unless `override` is set. Separate `images` need no spacing. With `square` false,
+    The two must agree unless `override` is set. Separate `images` need no size. With `square` false,
     pixels will be resampled and `given` may be the size after resampling.
     """
     stated_size: Size = source.voxel_size or (None, None, None)
     if given is None:
         return _size_from_source(source, stated_size, images, square)
     z, y, x = given
+    if z is None or y is None or x is None:
+        spacing, y, x = _size_from_source(source, with_sides_of_file(given, stated_size), images, square)
+        z = z or spacing
     sides = [side for side in stated_size[1:] if side is not None]
     is_shorter_side = y == x and len(sides) == 2 and abs(y - min(sides)) <= SIZE_TOLERANCE * y
     if is_shorter_side and not (square or override):
@@ -50,20 +55,31 @@ def _size_from_source(
 ) -> tuple[float, float, float]:
     """Return the voxel size stated by a source."""
     z, y, x = stated_size
+    if None in stated_size and not images:
+        raise unknown_size(source.name, stated_size)
     if y is None or x is None:
-        raise DataError(
-            f"{source.name}: the file does not state its voxel size; set `voxel_size` of the dataset"
-        )
+        return (UNKNOWN_PIXEL, UNKNOWN_PIXEL, UNKNOWN_PIXEL)
     if abs(y - x) <= SQUARE * y:
         y = x = (y + x) / 2 if y != x else y
     elif square:
         _require_square(source, y, x)
-    if z is None and not images:
-        raise DataError(
-            f"{source.name}: the file states pixels of {y:.4g} nm, but not the distance between slices; "
-            "set `voxel_size` of the dataset"
-        )
     return (min(y, x) if images or z is None else z, y, x)
+
+
+def unknown_size(name: str, known: Size, alternative: str = "") -> DataError:
+    """Return the error for a volume of whose voxel size only some sides are `known`.
+
+    `alternative` is another remedy that the user has.
+    """
+    if None in known[1:]:
+        problem = "voxel size"
+        remedy = "`voxel_size` (slice spacing, pixel height and width in nanometers, such as 60,10,10)"
+    else:
+        problem = f"slice spacing, only pixels of {known[2]:.4g} nm"
+        remedy = "`voxel_size` (the distance between slices in nanometers, such as z=60)"
+    if alternative:
+        remedy = f"{alternative} or {remedy}"
+    return DataError(f"{name}: the file does not state its {problem}; add {remedy}")
 
 
 def _require_square(source: Source, y: float, x: float) -> None:

@@ -7,13 +7,14 @@ import typer
 
 from emdiffuse.cli.app import DEVICES, source_option
 from emdiffuse.cli.groups import Key, parse_options, section_options, warn_if_given, was_given, with_options
-from emdiffuse.cli.values import parse_crop, parse_factor, parse_raw
+from emdiffuse.cli.values import parse_factor
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.notation import parse_crop, parse_raw
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.shipped import ModelRef, model_ref
-from emdiffuse.config.voxel_sizes import parse_voxel_size
+from emdiffuse.config.voxel_sizes import Size, parse_voxel_size
 
 if TYPE_CHECKING:
     from emdiffuse.enhance.settings import Enhancement
@@ -117,7 +118,7 @@ VoxelSize = Annotated[
     str | None,
     typer.Option(
         help="Voxel size if the file lacks it, in nanometres unless a unit follows: 60,10,10 or "
-        "0.06,0.01,0.01um.",
+        "0.06,0.01,0.01um. With z=60, the pixel size is that of the file.",
         metavar="Z,Y,X",
     ),
 ]
@@ -206,7 +207,7 @@ class InputFields(TypedDict):
     """The fields of `Enhancement` that every command with a model and an input sets."""
 
     factor: Fraction | None
-    voxel_size: tuple[float, float, float] | None
+    voxel_size: Size | None
     instrument: Instrument | None
     thickness: float
     reading: Reading

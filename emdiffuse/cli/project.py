@@ -1,7 +1,5 @@
 """Commands that set up and monitor a workflow: init, doctor, estimate, progress and clean."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import json
@@ -14,10 +12,24 @@ from typing import Annotated
 import typer
 
 from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app, source_option
-from emdiffuse.cli.options import InstrumentName, PairRoles
-from emdiffuse.cli.values import parse_roles
+from emdiffuse.cli.groups import section_options, with_options
+from emdiffuse.cli.options import (
+    READING,
+    READING_KEYS,
+    Factor,
+    Frames,
+    Override,
+    PairRoles,
+    Repair,
+    TissueMask,
+)
+from emdiffuse.cli.values import parse_factor, parse_roles
 from emdiffuse.config import read_config
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.layout import RESULTS
+from emdiffuse.config.notation import parse_raw
+from emdiffuse.config.reading import Raw, Reading
+from emdiffuse.config.settings import parse
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
@@ -28,12 +40,21 @@ WATCH_SECONDS, DISK_UPDATES = 5, 60
 
 
 @app.command(rich_help_panel=PROJECTS)
+@with_options(reading=section_options(Reading, [key for key in READING_KEYS if key.name != "raw"], READING))
 def init(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="Folder to create for the workflow.")],
     raw: Annotated[
         list[str], source_option("PATH", "Data: a file, a folder, a pattern or a URL; may be repeated.")
     ],
-    instrument: InstrumentName = None,
+    *,
+    instrument: Annotated[
+        list[Instrument] | None,
+        typer.Option(
+            metavar="NAME",
+            case_sensitive=False,
+            help=f"How a volume was acquired ({', '.join(Instrument)}): once for all, or once per --raw.",
+        ),
+    ] = None,
     voxel_size: Annotated[
         list[str] | None,
         typer.Option(
@@ -45,7 +66,7 @@ def init(
         bool, typer.Option("--images", help="Stacks contain separate images, not the slices of a volume.")
     ] = False,
     thickness: Annotated[
-        float | None,
+        list[float] | None,
         typer.Option(
             min=0,
             max=1,
@@ -66,12 +87,30 @@ def init(
     gpu_partition: Annotated[str | None, typer.Option(help="SLURM partition for jobs with a GPU.")] = None,
     account: Annotated[str | None, typer.Option(help="SLURM account.")] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Ask no questions; use the defaults.")] = False,
+    factor: Factor = None,
+    frames: Frames = False,
+    tissue_mask: TissueMask = None,
+    reading: Reading,
+    raw_layout: Annotated[
+        str | None,
+        typer.Option(
+            metavar="Z,Y,X,TYPE",
+            help="Layout of a headerless file, like --raw of `enhance`.",
+            rich_help_panel=READING,
+        ),
+    ] = None,
+    repair: Repair = False,
+    override: Override = False,
 ) -> None:
     """Write a workflow folder for your data: configuration, Snakefile, and profiles."""
     from emdiffuse.project.creation.cluster import Cluster, names_a_partition
     from emdiffuse.project.creation.initialise import InitOptions, initialise
+    from emdiffuse.project.creation.opening import Opening
     from emdiffuse.project.creation.proposal import named_model
 
+    if raw_layout:
+        reading = reading.but(raw=parse(Raw, parse_raw(raw_layout, "--raw-layout: "), "--raw-layout"))
+    ratio = None if factor is None else parse_factor(factor)
     request = InitOptions(
         raw=tuple(raw),
         sizes=tuple(parse_voxel_size(text, "--voxel-size") for text in voxel_size or ()),
@@ -82,8 +121,9 @@ def init(
         roles=parse_roles(roles),
         sheet=sheet,
         cluster=Cluster(partition, gpu_partition, account),
-        thickness=thickness,
-        instrument=instrument,
+        thickness=tuple(thickness or ()),
+        instrument=tuple(instrument or ()),
+        opening=Opening(reading.but(frames=frames), repair, override, tissue_mask, ratio),
     )
     initialise(folder, request, _ask if not yes and sys.stdin and sys.stdin.isatty() else None)
     print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")

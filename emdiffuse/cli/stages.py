@@ -88,10 +88,10 @@ def acquire(
     raw = RawInput(dataset, name, out)
     if raw.refusal:
         raise DataError(raw.refusal)
-    if pairs is not None and size is not None:
+    if pairs is not None and dataset.whole_voxel_size is not None:
         acquire_pairs(
             pairs.folder,
-            size,
+            dataset.whole_voxel_size,
             out,
             name,
             pairs.pattern,

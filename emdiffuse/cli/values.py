@@ -6,15 +6,10 @@ import math
 import re
 from collections.abc import Collection
 from fractions import Fraction
-from typing import Any
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import Mention
 from emdiffuse.runtime.progress import logger
-
-_RAW = re.compile(
-    r"(?P<shape>(?:\d{1,18},)*)(?P<dtype>[^,]+)(?:,(?P<byte_order>big|little))?(?:,(?P<offset>\d{1,18}))?"
-)
 
 
 def option_name(key: str) -> str:
@@ -27,7 +22,7 @@ def as_option(mention: Mention, available: Collection[str]) -> str | None:
     key, value = mention
     if key == "byte_order" and value and "raw" in available:
         return f"Z,Y,X,TYPE,{value}"
-    if key == "images" and "model" in available:  # on the command line, this follows from the model
+    if key == "images" and key not in available and "model" in available:  # it follows from the model
         return "--model emdiffuse-n"
     if key not in available:
         return None
@@ -37,6 +32,8 @@ def as_option(mention: Mention, available: Collection[str]) -> str | None:
         value = [f"{axis}={start}:{stop}" for axis, (start, stop) in value.items()]
     elif isinstance(value, dict) and key == "raw":
         value = [*(str(side).upper() for side in value["shape"]), value["dtype"]]
+    if key == "raw" and "raw_layout" in available:  # `init` has its sources in --raw
+        key = "raw_layout"
     if isinstance(value, list):
         value = ",".join(map(str, value))
     return option_name(key) if value is None or value is True else f"{option_name(key)} {value}"
@@ -76,30 +73,6 @@ def parse_roles(text: str | None) -> tuple[str, str] | None:
     if not comma or first == second:
         raise ConfigError(f"--roles: '{text}' does not name an input and a target; write them like fast,slow")
     return first, second
-
-
-def parse_crop(text: str) -> dict[str, tuple[int, int]]:
-    """Parse ``z=10:50,y=0:884`` into the keys of `Crop`."""
-    matches = [re.fullmatch(r"([zyx])=(\d{1,18}):(\d{1,18})", part.strip()) for part in text.split(",")]
-    crop = {match[1]: (int(match[2]), int(match[3])) for match in matches if match}
-    if len(crop) != len(matches):
-        raise ConfigError(f"--crop: '{text}' is not of the form z=START:STOP,y=START:STOP,x=START:STOP")
-    return crop
-
-
-def parse_raw(text: str) -> dict[str, Any]:
-    """Parse ``Z,Y,X,TYPE[,big|little][,OFFSET]`` into the keys of `Raw`. TYPE may be a code such as >u2."""
-    match = _RAW.fullmatch(text.replace(" ", ""))
-    if match is None:
-        raise ConfigError(
-            f"--raw: '{text}' is not of the form Z,Y,X,TYPE, such as 100,768,1024,uint16; the byte order "
-            "and the header's length in bytes may follow: 100,768,1024,uint16,big,512"
-        )
-    raw: dict[str, Any] = {key: value for key, value in match.groupdict().items() if value}
-    if code := re.fullmatch(r"([<>])([uif])([1248])", raw["dtype"]):
-        kind = {"u": "uint", "i": "int", "f": "float"}[code[2]]
-        raw |= {"dtype": f"{kind}{8 * int(code[3])}", "byte_order": "big" if code[1] == ">" else "little"}
-    return raw | {"shape": match["shape"].split(",")[:-1]}
 
 
 def parse_share(text: str) -> tuple[int, int]:

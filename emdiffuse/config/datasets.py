@@ -12,10 +12,11 @@ from pydantic import Field, ValidationInfo, field_validator, model_validator
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import Name
 from emdiffuse.config.reading import PAIR_KEYS, Reading
-from emdiffuse.config.settings import PathText, Section, added_field
+from emdiffuse.config.settings import PathText, Section, added_field, may_be_omitted
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import Scale
-from emdiffuse.config.units import NANOMETERS
+from emdiffuse.config.units import NAMES, NANOMETERS
+from emdiffuse.config.voxel_sizes import SIZES, SMALLEST_PIXEL, THINNEST, Size, size_keys
 from emdiffuse.runtime.errors import ConfigError
 
 MINIMUM_FACTOR, MAXIMUM_FACTOR = 2, 12
@@ -26,18 +27,15 @@ Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
 Repair = Literal["slices", "stripes", "brightness"]
 
-SMALLEST_PIXEL = 0.05
-"""In nanometers; a smaller size without a stated unit is probably in micrometers."""
-SIZES = (1e-3, 1e7)
-"""Plausible range of a voxel's sides, in nanometers."""
-
 
 class VoxelSize(Section):
-    """Size of a voxel along z, y and x."""
+    """Size of a voxel along z, y and x. A side that is left out is taken from the files."""
 
-    z: float = Field(gt=0, description="Distance between slices, in `unit`.")
-    y: float = Field(gt=0, description="Height of a pixel, in `unit`.")
-    x: float = Field(gt=0, description="Width of a pixel, in `unit`.")
+    model_config = may_be_omitted("z", "y", "x")
+
+    z: float | None = Field(gt=0, description="Distance between slices, in `unit`.")
+    y: float | None = Field(gt=0, description="Height of a pixel, in `unit`.")
+    x: float | None = Field(gt=0, description="Width of a pixel, in `unit`.")
     unit: Literal["nanometer", "micrometer", "angstrom"] = Field(
         "nanometer", description="Unit of the three numbers."
     )
@@ -46,24 +44,39 @@ class VoxelSize(Section):
         description="Use this size even if the files state another; by default both must agree within 1 %.",
     )
 
+    @model_validator(mode="before")
+    @classmethod
+    def _with_open_sides(cls, values: Any) -> Any:
+        return dict.fromkeys("zyx") | values if isinstance(values, dict) else values
+
+    @field_validator("unit", mode="before")
+    @classmethod
+    def _any_spelling(cls, unit: Any) -> Any:
+        return NAMES.get(str(unit).lower(), unit)
+
     @model_validator(mode="after")
     def _plausible(self) -> VoxelSize:
-        if not all(SIZES[0] <= side <= SIZES[1] for side in self.nanometers):
+        sides = [side for side in (self.z, self.y, self.x) if side]
+        if not sides:
+            raise ValueError("it has no side; give `z`, `y` and `x`, or those that the files lack")
+        if not all(SIZES[0] <= side <= SIZES[1] for side in self.nanometers if side is not None):
+            typed = " x ".join(f"{side:g}" for side in sides)
             raise ValueError(
-                f"a voxel of {self.z:g} x {self.y:g} x {self.x:g} {self.unit}s is implausible; correct the "
-                "numbers or the `unit`"
+                f"a voxel of {typed} {self.unit}s is implausible; correct the numbers or the `unit`"
             )
-        if "unit" not in self.model_fields_set and self.x < SMALLEST_PIXEL:
+        what, smallest = ("pixels", SMALLEST_PIXEL) if self.y or self.x else ("slices", THINNEST)
+        if "unit" not in self.model_fields_set and sides[-1] < smallest:
             raise ValueError(
-                f"pixels of {self.x:g} nm would be smaller than atoms; state the `unit`, such as micrometer"
+                f"{what} of {sides[-1]:g} nm would be smaller than atoms; state the `unit`, such as "
+                "micrometer"
             )
         return self
 
     @property
-    def nanometers(self) -> tuple[float, float, float]:
-        """Voxel size (z, y, x) in nanometers."""
-        scale = NANOMETERS[self.unit]
-        return (self.z * scale, self.y * scale, self.x * scale)
+    def nanometers(self) -> Size:
+        """Voxel size (z, y, x) in nanometers; None for a side that is left out."""
+        z, y, x = (side and side * NANOMETERS[self.unit] for side in (self.z, self.y, self.x))
+        return z, y, x
 
 
 Amount = Annotated[float, Field(ge=0)]
@@ -268,13 +281,13 @@ class Dataset(Reading):
     )
     images: bool = Field(
         False,
-        description="Whether the source holds separate images rather than the slices of a volume. With "
-        "`degrade`, only the degraded images are written.",
+        description="Whether the source holds separate images rather than the slices of a volume; a file "
+        "with one image needs no such key. With `degrade`, only the degraded images are written.",
     )
     voxel_size: VoxelSize | None = Field(
         None,
-        description="The voxel size; for pairs, that of the clean images. It is required unless the "
-        "`source` states one, in which case the two must agree.",
+        description="The voxel size, also written as in `--voxel-size`; for pairs, that of the clean images. "
+        "A volume needs the sides that its `source` does not state, and the others must agree.",
     )
     instrument: Literal["fib-sem", "sbf-sem", "serial-sections"] | None = added_field(
         None,
@@ -324,10 +337,19 @@ class Dataset(Reading):
         default_factory=Alignment, description="Registration of pairs, and alignment check of slices."
     )
 
+    @field_validator("voxel_size", mode="before")
+    @classmethod
+    def _as_typed(cls, size: Any) -> Any:
+        if size is None or isinstance(size, dict | VoxelSize):
+            return size
+        return size_keys(size)
+
     @field_validator("voxel_size")
     @classmethod
     def _square(cls, size: VoxelSize | None, info: ValidationInfo) -> VoxelSize | None:
-        if size and abs(size.y - size.x) > size.y / 1000 and not info.data.get("square_pixels"):
+        if not (size and size.y and size.x):
+            return size
+        if abs(size.y - size.x) > size.y / 1000 and not info.data.get("square_pixels"):
             raise ValueError(f"pixels must be square, but y is {size.y:g} and x is {size.x:g}")
         return size
 
@@ -352,10 +374,10 @@ class Dataset(Reading):
         origins = (self.source, self.pairs, self.keep_every, self.degrade)
         if sum(origin is not None for origin in origins) != 1:
             raise ValueError("give exactly one of `source`, `pairs`, `keep_every` and `degrade`")
-        if self.derived is None and self.voxel_size is None:
+        if self.derived is None and self.whole_voxel_size is None and not self.images:
             has_metadata = self.source is not None and parse_source(self.source).kind != "raw"
             if not has_metadata:
-                raise ValueError("`voxel_size` is missing")
+                raise ValueError("`voxel_size` is missing, or lacks one of `z`, `y` and `x`")
         if self.source is None:
             self._refuse_keys_of_sources()
         self._check_keys_of_stacks()
@@ -363,6 +385,12 @@ class Dataset(Reading):
         if self.derived is not None:
             self._refuse_inherited_keys()
         return self
+
+    @property
+    def whole_voxel_size(self) -> tuple[float, float, float] | None:
+        """The voxel size (z, y, x) in nanometers, unless a side is left to the files."""
+        z, y, x = self.voxel_size.nanometers if self.voxel_size else (None, None, None)
+        return (z, y, x) if z and y and x else None
 
     @property
     def _is_raw_volume(self) -> bool:

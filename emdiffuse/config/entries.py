@@ -249,15 +249,15 @@ class Entries(Section):
         return self.check and self.truth(item) is None and not enlarges
 
     def voxel_size(self, dataset: str) -> tuple[float, float, float] | None:
-        """Return the voxel size (z, y, x) of a dataset in nanometers, or None if only its source states it.
+        """Return the voxel size (z, y, x) of a dataset in nanometers, or None if it depends on its source.
 
         For pairs it is that of the clean images.
         """
         settings = self.datasets[dataset]
-        size = self.datasets[self.origin(dataset)].voxel_size
+        size = self.datasets[self.origin(dataset)].whole_voxel_size
         if size is None:
             return None
-        z, y, x = size.nanometers
+        z, y, x = size
         if self.datasets[self.origin(dataset)].square_pixels:
             y = x = min(y, x)
         axial = settings.keep_every.factor if settings.keep_every else 1

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from pydantic import Field, ValidatorFunctionWrapHandler, field_validator, model_validator
+from pydantic import Field, ValidationInfo, ValidatorFunctionWrapHandler, field_validator, model_validator
 
+from emdiffuse.config.notation import parse_crop, parse_raw
 from emdiffuse.config.settings import PathText, Section, added_field
 from emdiffuse.config.slice_numbers import SliceNumbers
 from emdiffuse.config.slice_positions import SlicePositions, match_positions
@@ -133,6 +134,14 @@ class Reading(Section):
         description="Resample pixels that are not square to their shorter side, instead of refusing "
         "them; the pixel size is then the shorter side.",
     )
+
+    @field_validator("crop", "raw", mode="before")
+    @classmethod
+    def _short_form(cls, value: Any, info: ValidationInfo) -> Any:
+        if not isinstance(value, str):
+            return value
+        parse = parse_crop if info.field_name == "crop" else parse_raw
+        return parse(value, prefix="")  # the key is added to the message later
 
     @field_validator("damage_mask", mode="wrap")
     @classmethod

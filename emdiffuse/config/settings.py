@@ -119,11 +119,12 @@ def added_field(default: Any, **options: Any) -> Any:
     return Field(default, exclude_if=lambda value: bool(value == default), **options)
 
 
-def may_be_omitted(key: str) -> ConfigDict:
-    """Return the `model_config` of a section whose validator fills in a key that has no default."""
+def may_be_omitted(*keys: str) -> ConfigDict:
+    """Return the `model_config` of a section whose validator fills in keys that have no default."""
 
     def make_optional(schema: dict[str, Any]) -> None:
-        schema["required"].remove(key)
+        for key in keys:
+            schema["required"].remove(key)
 
     return ConfigDict(json_schema_extra=make_optional)
 

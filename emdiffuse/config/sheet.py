@@ -3,8 +3,9 @@
 Conventions
 -----------
 * The sheet is read by `tables`. The columns `name` and `source` are required; the others are keys of a
-  dataset, and `z`, `y`, `x` and `unit` are those of its voxel size, which may also stand in one
-  cell. An empty cell omits its key.
+  dataset, with a dot before an inner key (`alignment.transforms`). Those of the voxel size need no prefix.
+* An empty cell omits its key, and a row that starts with ``#`` is a comment.
+* A mapping or a list is written as in the configuration, or as in the option of the same name.
 * A cell is text: ``040`` is the number 40, and the name 040. The models of the configuration check it.
 * Paths are relative to the run's folder, like those of the configuration.
 * A restoration with the dataset ``"*"`` stands for one per row.
@@ -12,6 +13,7 @@ Conventions
 
 from __future__ import annotations
 
+import difflib
 import os
 import re
 import unicodedata
@@ -19,17 +21,20 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.config import layout
+from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.paths import existing_path
+from emdiffuse.config.settings import path_keys
 from emdiffuse.config.tables import DECIMAL_COMMA, SEPARATORS, Cells, Table, read_table, with_decimal_point
-from emdiffuse.config.text import read_file
+from emdiffuse.config.text import read_file, read_text
 from emdiffuse.config.units import NAMES
+from emdiffuse.config.voxel_sizes import size_keys
 from emdiffuse.runtime.errors import ConfigError
 
 EVERY = "*"
-SIZE = ("z", "y", "x", "unit")
+SIZE = ("z", "y", "x", "unit", "override")
 REQUIRED = ("name", "source")
-KEYS = ("float32", "images", "instrument", "invert", "repair", "square_pixels", "slice_thickness")
-COLUMNS = (*REQUIRED, *SIZE, "voxel_size", *KEYS, "without", "tissue_mask", "alignment", "truth")
+COLUMNS = ("name", *Dataset.model_fields, *SIZE, "truth")
 """Allowed column names; `alignment` is its method, and `truth` a key of the dataset's restoration."""
 NOTES = ("notes", "remarks", "comments")
 """Free-text columns, which are ignored."""
@@ -44,7 +49,7 @@ def expand(values: Any, folders: Sequence[Path] = ()) -> Any:
     if not isinstance(values, dict) or not isinstance(values.get("sheet"), str | os.PathLike):
         return values
     path = Path(existing_path(os.fspath(values["sheet"]), folders, os.path.isfile) or values["sheet"])
-    rows = read_sheet(path)
+    rows = read_sheet(path, _restored_names(folders))
     datasets = dict(values.get("datasets") or {})
     if duplicates := sorted(datasets.keys() & rows.keys()):
         raise ConfigError(f"{path}: '{duplicates[0]}' is also a dataset of the configuration; rename one")
@@ -54,6 +59,12 @@ def expand(values: Any, folders: Sequence[Path] = ()) -> Any:
     if values.get("decide", not values.get("models")):  # the other rows get their restoration later
         restorations += [{"dataset": name, "truth": truths[name]} for name in truths if name not in listed]
     return {**values, "datasets": {**datasets, **rows}, "restorations": restorations}
+
+
+def _restored_names(folders: Sequence[Path]) -> set[str]:
+    """Return the datasets with results whose names begin like a comment, such as ``#3``."""
+    pattern = layout.plan(Path(layout.RESULTS), "#*", "*").as_posix()
+    return {plan.parents[1].name for folder in (Path(), *folders) for plan in folder.glob(pattern)}
 
 
 def _for_each_row(
@@ -73,9 +84,9 @@ def _for_each_row(
     return expanded
 
 
-def read_sheet(path: Path) -> dict[str, dict[str, Any]]:
-    """Return the datasets of a sheet, by name, each in the form of the configuration."""
-    rows = _read_rows(path)
+def read_sheet(path: Path, names: Collection[str] = ()) -> dict[str, dict[str, Any]]:
+    """Return the datasets of a sheet in the form of the configuration. Known `names` are no comments."""
+    rows = _read_rows(path, _read_table(path, names))
     decimal_commas = any(DECIMAL_COMMA.fullmatch(row.get(key, "")) for row in rows.values() for key in "zyx")
     datasets: dict[str, dict[str, Any]] = {}
     for number, row in rows.items():
@@ -87,13 +98,14 @@ def read_sheet(path: Path) -> dict[str, dict[str, Any]]:
     return datasets
 
 
-def _read_rows(path: Path) -> dict[int, dict[str, str]]:
+def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
     """Return the filled cells of each row by their keys, and the rows by line number."""
-    table = _read_table(path)
     keys = _as_keys(table.headings)
     for key in filter(None, keys):
-        if key not in (*COLUMNS, *NOTES):
-            raise ConfigError(f"{path}: unknown column '{key}'; known: {', '.join(COLUMNS)}")
+        if key.partition(".")[0] not in (*COLUMNS, *NOTES):
+            similar = difflib.get_close_matches(key, COLUMNS, n=1)
+            hint = f"did you mean '{similar[0]}'?" if similar else f"known: {', '.join(COLUMNS)}"
+            raise ConfigError(f"{path}: unknown column '{key}'; {hint}")
         if keys.count(key) > 1:
             raise ConfigError(f"{path}: there are two columns '{key}'; keep one")
     if not table.rows:
@@ -106,12 +118,16 @@ def _read_rows(path: Path) -> dict[int, dict[str, str]]:
     return rows
 
 
-def _read_table(path: Path) -> Table:
+def _read_table(path: Path, names: Collection[str]) -> Table:
     """Return the table of a sheet, whatever separates its columns."""
+
+    def is_comment(cell: str) -> bool:
+        return cell.startswith("#") and cell not in names
+
     text = read_file(path)
     for separator in reversed(SEPARATORS):  # ends with tabs, to which the messages below refer
         try:
-            table = read_table(text, separator, _find_header)
+            table = read_table(text, separator, _find_header, is_comment)
         except ValueError as error:
             raise ConfigError(f"{path}: {error}") from None
         if table.headings:
@@ -131,46 +147,67 @@ def _find_header(lines: Sequence[Cells]) -> int | None:
 
 
 def _as_keys(headings: Cells) -> list[str]:
-    return ["_".join(heading.casefold().split()) for heading in headings]
+    keys = ("_".join(heading.casefold().replace("-", " ").split()) for heading in headings)
+    return [key.removeprefix("voxel_size.") for key in keys]
 
 
 def _dataset(row: dict[str, str], where: str, decimal_commas: bool) -> dict[str, Any]:
     """Return a row as a dataset of the configuration, whose models check the values."""
-    row = _with_separate_sides(row, where)
-    dataset: dict[str, Any] = {key: value for key, value in row.items() if key not in ("name", *SIZE, *NOTES)}
-    if parts := re.findall(r"[^][\s,;]+", row.get("repair", "")):
-        dataset["repair"] = parts if len(parts) > 1 else parts[0]
-    if "alignment" in row:
-        dataset["alignment"] = {"method": row["alignment"]}
-    if "slice_thickness" in row:
-        dataset["slice_thickness"] = with_decimal_point(row["slice_thickness"])
-    size = {key: _side(row[key], f"{where}, column {key}", decimal_commas) for key in "zyx" if key in row}
-    if unit := row.get("unit", "").lower().rstrip("."):
-        size["unit"] = NAMES.get(unit, unit)
-    if size:
+    dataset: dict[str, Any] = {}
+    for column, cell in sorted(row.items()):  # a key comes before those inside it
+        if column in ("name", "voxel_size", *SIZE, *NOTES):
+            continue
+        value = _value(column, cell, f"{where}, column {column}")
+        key, _, inner = column.partition(".")
+        if not inner:
+            dataset[key] = value
+        elif isinstance(dataset.setdefault(key, {}), dict):
+            dataset[key][inner] = value
+        else:
+            raise ConfigError(f"{where}: it has both `{key}` and `{column}`; keep one of the two")
+    if size := _voxel_size(row, where, decimal_commas):
         dataset["voxel_size"] = size
     return dataset
 
 
-def _with_separate_sides(row: dict[str, str], where: str) -> dict[str, str]:
-    """Return a row whose cell `voxel_size`, such as ``20,5,5`` or ``20 x 5 x 5``, is split by axis."""
-    if "voxel_size" not in row:
-        return row
-    row = dict(row)
-    cell = row.pop("voxel_size")
-    if any(axis in row for axis in "zyx"):
+def _value(column: str, cell: str, where: str) -> Any:
+    """Return what a cell stands for."""
+    if column == "repair" and (parts := re.findall(r"[^][\s,;]+", cell)):
+        return parts[0] if len(parts) == 1 else parts
+    is_bracketed = cell[0] + cell[-1] in ("[]", "{}")
+    if is_bracketed and column not in path_keys(Dataset):
+        return read_text(cell, where)
+    if column == "alignment":
+        return {"method": cell}
+    if column == "slice_thickness":
+        return with_decimal_point(cell)
+    if column in ("series", "channel") and cell.isdecimal():  # which may also be names
+        return int(cell)
+    return cell
+
+
+def _voxel_size(row: dict[str, str], where: str, decimal_commas: bool) -> dict[str, Any]:
+    """Return the keys of the voxel size of a row, which stands in one cell or in one for each side."""
+    size: dict[str, Any] = {}
+    for axis in "zyx":
+        if axis in row:
+            size[axis] = _side(row[axis], f"{where}, column {axis}", decimal_commas)
+    unit = row.get("unit", "").lower().rstrip(".")
+    if size and "voxel_size" in row:
         raise ConfigError(
             f"{where}: it has both `voxel_size` and the columns z, y and x; keep one of the two"
         )
-    named = dict(re.findall(r"([zyx])\s*[:=]\s*([\d.]+)", cell))
-    if len(named) == 3:
-        return row | named
-    sides = re.split(r"\s*[,;x\N{MULTIPLICATION SIGN}]\s*|\s+", cell)
-    if len(sides) != 3:
-        raise ConfigError(
-            f"{where}, column voxel_size: '{cell}' is not z, y and x; write for instance 20,5,5"
-        )
-    return row | dict(zip("zyx", sides, strict=True))
+    has_units = any(re.search(r"\d\s*[^\W\d]+$", side) for side in size.values())
+    if has_units or "voxel_size" in row:
+        try:
+            size = size_keys(row.get("voxel_size", size), unit)
+        except ValueError as error:
+            raise ConfigError(f"{where}, voxel_size: {error}") from None
+    elif size and unit:
+        size["unit"] = NAMES.get(unit, unit)
+    if size and "override" in row:
+        size["override"] = row["override"]
+    return size
 
 
 def _side(cell: str, where: str, decimal_commas: bool) -> str:

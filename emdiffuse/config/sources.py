@@ -20,11 +20,12 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Literal
 from urllib.parse import unquote
 
-from emdiffuse.config.tiles import refuse_tiles_below
+from emdiffuse.config.tiles import MAX_FOLDERS, refuse_tiles_below
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.paths import PathLike, local_path
@@ -66,6 +67,8 @@ ENDINGS: dict[str, Kind] = {
 """Formats by file extension; files only."""
 PACKED = (".gz", ".bz2")
 NUMBER = "{z}"
+MAX_SUGGESTED = 4
+"""Number of sources that a message suggests."""
 _HDF5 = re.compile(r"(.+\.(?:h5|hdf5|hdf|ims|emd))(?::(.*))?", re.IGNORECASE | re.DOTALL)
 _SEPARATOR = f"[{re.escape(SEPARATORS)}]"
 _IN_HDF5 = re.compile(rf"(.+?\.(?:h5|hdf5|hdf|ims|emd)){_SEPARATOR}(.*)", re.IGNORECASE | re.DOTALL)
@@ -241,12 +244,27 @@ def image_files(location: str) -> list[Path]:
     files = sorted(file for file in entries if is_slice(file))
     if not files:
         refuse_tiles_below(location)
+        _refuse_images_below(location)
         other = f", but '{min(entries).name}'" if entries else ""
         raise DataError(
             f"{location}: this folder contains no image ({', '.join([*SUFFIXES[:2], '.png', '.mrc'])}, "
             f"...){other}; check the path, or export the images as TIFF"
         )
     return _require_one_format(location, without_own_files(files))
+
+
+def _refuse_images_below(location: str) -> None:
+    """Refuse a folder whose images are in subfolders, and name those with the most."""
+    counts = {}
+    for parent, folders, names in islice(os.walk(location), MAX_FOLDERS):
+        folders[:] = sorted(name for name in folders if not name.startswith("."))
+        if count := sum(not name.startswith(".") and _extension(name) is not None for name in names):
+            counts[as_posix(parent)] = count
+    counts.pop(as_posix(location), None)  # its own entries are no readable files
+    if counts:
+        fullest = sorted(counts, key=lambda folder: -counts[folder])[:MAX_SUGGESTED]
+        sources = " or ".join(f"'{folder}'" for folder in fullest)
+        raise DataError(f"{location}: the images are in a subfolder; give {sources} as the source")
 
 
 def _require_one_format(location: str, files: list[Path]) -> list[Path]:

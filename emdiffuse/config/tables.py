@@ -33,14 +33,23 @@ class Table(NamedTuple):
     rows: dict[int, Cells]
 
 
-def read_table(text: str, separator: str, find_header: Callable[[Sequence[Cells]], int | None]) -> Table:
-    """Split a text into cells, or raise `ValueError`; `find_header` picks the header from the first lines."""
+def read_table(
+    text: str,
+    separator: str,
+    find_header: Callable[[Sequence[Cells]], int | None],
+    is_comment: Callable[[str], bool] = lambda cell: False,
+) -> Table:
+    """Split a text into cells, or raise `ValueError`; `find_header` picks the header from the first lines.
+
+    A line is skipped if its first cell `is_comment`.
+    """
     try:
         lines = [
             [cell.strip() for cell in line] for line in csv.reader(io.StringIO(text, ""), delimiter=separator)
         ]
     except csv.Error as error:
         raise ValueError(f"not a table ({error}); save it as text (tab delimited)") from None
+    lines = [[] if line and is_comment(line[0]) else line for line in lines]
     numbers = [number for number, line in enumerate(lines, 1) if any(line)]
     filled = [line for line in lines if any(line)]
     header = find_header(filled[: MAX_TITLE_LINES + 1])

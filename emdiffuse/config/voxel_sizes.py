@@ -1,77 +1,172 @@
-"""The parser of voxel sizes for the command line, Python and interactive prompts.
+"""The one parser of voxel sizes: for options, keywords, prompts, configurations and sheets.
 
-A size is three numbers (z, y, x), or one for cubic voxels; a sequence may also be (y, x). A text may end with
-a unit, as in ``0.06,0.01,0.01um``; the default is nanometers.
+Conventions
+-----------
+* A size is three numbers (z, y, x), or one for cubic voxels; a sequence may also be (y, x).
+* Sides may be named, as in ``z=40``. Those that are left out are None, and are taken from the file.
+* A unit may follow the size or each side, as in ``0.06,0.01,0.01um``; the default is nanometers.
+* A comma is a decimal one if the sides are named, or are separated by something else.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from emdiffuse.config.datasets import SIZES, SMALLEST_PIXEL
-from emdiffuse.config.units import UNITS
+from emdiffuse.config.tables import with_decimal_point
+from emdiffuse.config.units import NAMES, NANOMETERS
 from emdiffuse.runtime.errors import ConfigError
 
+SMALLEST_PIXEL = 0.05
+"""In nanometers; a smaller size without a stated unit is probably in micrometers."""
+SIZES = (1e-3, 1e7)
+"""Plausible range of a voxel's sides, in nanometers."""
 THINNEST = 1.0
 """Smallest plausible slice spacing in nanometers. Tomograms have finer voxels, but cubic ones."""
 LIKELY_SCALES = (1e3, 1e6, 1e9)
 """Nanometers in a micrometer, a millimeter and a meter."""
-Size = tuple[float, float, float]
+STORED_UNITS = ("nanometer", "micrometer", "angstrom")
+"""The units that a configuration keeps; others are converted."""
+SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x]\s*|\s+(?=[\d.])")
+"""What may stand between three sides. A bare comma comes last, as it may be a decimal one."""
+Size = tuple[float | None, float | None, float | None]
+"""Sizes along (z, y, x), None where unknown."""
+Sides = dict[str, float]
 
 
 def parse_voxel_size(value: Any, name: str = "voxel_size") -> Size:
-    """Return a voxel size (z, y, x) in nanometers.
-
-    A value that is probably in another unit or order raises a `ConfigError` that suggests the correction and
-    names the option or keyword `name`.
-    """
-    sides, unit = _split_unit(value)
-    counts = (1, 3) if isinstance(value, str) else (1, 2, 3)  # "60,10" would be ambiguous
-    if len(sides) not in counts or not all(0 < side < math.inf for side in sides):
-        raise ConfigError(
-            f"{name}: '{value}' is not a voxel size; give Z,Y,X in nanometers, such as 60,10,10"
-        )
-    size = {1: 3 * sides, 2: (sides[0], *sides)}.get(len(sides), sides)
-    ordered = size[::-1] if math.isclose(size[0], size[1], rel_tol=1e-3) and size[2] > 1.5 * size[1] else size
-    scale = UNITS[unit] if unit else _likely_scale(ordered)
-    z, y, x = (side * scale for side in ordered)
-    if scale != 1 and not unit:
-        raise ConfigError(
-            f"{name}: {_format(size)} nm would be smaller than atoms; did you mean {_format((z, y, x))}? "
-            f"Otherwise add the unit: {_format(size)}nm"
-        )
-    if ordered != size:
-        raise ConfigError(f"{name}: the order is Z,Y,X; did you mean {_format(ordered)}?")
-    if not all(SIZES[0] <= side <= SIZES[1] for side in (z, y, x)):
-        raise ConfigError(f"{name}: voxels of {_format((z, y, x))} nm are implausible; correct the numbers")
+    """Return a voxel size (z, y, x) in nanometers; errors name the option or keyword `name`."""
+    try:
+        keys = size_keys(value)
+    except ValueError as error:
+        raise ConfigError(f"{name}: {error}") from None
+    scale = NANOMETERS[keys.get("unit", "nanometer")]
+    z, y, x = (keys[axis] * scale if axis in keys else None for axis in "zyx")
     return z, y, x
 
 
-def _split_unit(value: Any) -> tuple[tuple[float, ...], str | None]:
-    """Return the numbers of a size, and its unit if it has one; no numbers if it is not a size."""
+def size_keys(value: Any, unit: str = "") -> dict[str, Any]:
+    """Return a size as the keys of the configuration; `unit` applies if it has none itself.
+
+    A value that is probably in another unit or order raises a `ValueError` that suggests the correction.
+    """
     try:
-        if not isinstance(value, str):
-            return tuple(map(float, value if hasattr(value, "__len__") else [value])), None
-        match = re.fullmatch(r"([-+.,;\dxeE\s]*\d\.?)\s*([^\W\d]*)", value.strip())
-        unit = match[2].lower() if match else None
-        if match is None or (unit and unit not in UNITS):
-            return (), None
-        numbers = tuple(float(part) for part in re.split(r"\s*[,;x]\s*|\s+", match[1]))
-        return numbers, unit or None
-    except (TypeError, ValueError):
-        return (), None
+        sides, unit = _in_one_unit(_split(value), unit)
+    except (KeyError, TypeError, ValueError):
+        sides = {}
+    if not sides or not all(0 < side < math.inf for side in sides.values()):
+        raise ValueError(
+            f"'{value}' is not a voxel size; give Z,Y,X in nanometers, such as 60,10,10, or only z=60"
+        )
+    _require_plausible(sides, unit)
+    return {**sides, "unit": unit} if unit else dict(sides)
 
 
-def _likely_scale(size: Sequence[float]) -> float:
+def with_sides_of_file(given: Sequence[float | None] | None, in_file: Size | None) -> Size:
+    """Return a size whose missing sides are those of a file. One side of a square pixel stands for both."""
+    z, y, x = (None, None, None) if given is None else given
+    spacing, height, width = in_file or (None, None, None)
+    is_rectangular = height and width and not math.isclose(height, width, rel_tol=0.01)
+    if not is_rectangular:
+        y, x = y or x, x or y
+    return z or spacing, y or height, x or width
+
+
+def format_voxel_size(size: Size) -> str:
+    """Return a size as it is typed, with its unit."""
+    sides = {axis: side for axis, side in zip("zyx", size, strict=True) if side}
+    return f"{_format(sides, digits=15)}nm"
+
+
+def _split(value: Any) -> dict[str, Any]:
+    """Return what stands for each side of a size, and for its `unit`."""
+    if isinstance(value, Mapping):
+        return dict(value)
+    if not isinstance(value, str):
+        parts = list(value) if hasattr(value, "__len__") else [value]
+        if len(parts) in (1, 2):
+            parts = [parts[0], parts[0], parts[-1]]
+        return dict(zip("zyx", parts, strict=True))
+
+    text = re.sub(r"""[][(){}"']""", "", value).strip().lower()
+    before, *named = re.split(r"\b([zyx]|unit)\s*[:=]", text)
+    if named:
+        keys = named[::2]
+        if before or len(set(keys)) < len(keys):
+            raise ValueError(text)
+        return {key: part.strip(" ,;") for key, part in zip(keys, named[1::2], strict=True)}
+    for separator in SEPARATORS:
+        parts = re.split(separator, text)
+        if len(parts) == 3:
+            return {axis: part.strip(" ,;") for axis, part in zip("zyx", parts, strict=True)}
+    if "," in text:  # "60,10" may be one number or two
+        raise ValueError(text)
+    return dict.fromkeys("zyx", text)
+
+
+def _in_one_unit(parts: dict[str, Any], unit: str) -> tuple[Sides, str]:
+    """Return the numbers of the sides, and their common unit if any is stated."""
+    unit = str(parts.pop("unit", unit)).lower()
+    if not parts.keys() <= {"z", "y", "x"}:
+        raise KeyError(parts)
+    lengths = {axis: _length(part) for axis, part in parts.items() if part not in (None, "")}
+    *_, (_, last_unit) = lengths.values()
+    units = {axis: own or last_unit or unit for axis, (_, own) in lengths.items()}
+    sides = {axis: lengths[axis][0] for axis in "zyx" if axis in lengths}
+    if not any(units.values()):
+        return sides, ""
+    names = {axis: NAMES[spelling or "nm"] for axis, spelling in units.items()}
+    common, *others = set(names.values())
+    if common in STORED_UNITS and not others:
+        return sides, common
+    return {axis: side * NANOMETERS[names[axis]] for axis, side in sides.items()}, "nanometer"
+
+
+def _length(part: Any) -> tuple[float, str]:
+    """Return the number of a side, and the unit behind it."""
+    if isinstance(part, bool):
+        raise TypeError(part)
+    if not isinstance(part, str):
+        return float(part), ""
+    match = re.fullmatch(r"(.*[\d.])\s*([^\W\d]*)", part.strip().lower())
+    if match is None or re.fullmatch(r"[1-9]\d{0,2},\d{3}", match[1]):  # 1,250 may be either of two numbers
+        raise ValueError(part)
+    return float(with_decimal_point(match[1])), match[2]
+
+
+def _require_plausible(sides: Sides, unit: str) -> None:
+    ordered = sides
+    if len(sides) == 3:
+        z, y, x = sides.values()
+        if math.isclose(z, y, rel_tol=1e-3) and x > 1.5 * y:
+            ordered = {"z": x, "y": y, "x": z}
+    scale = NANOMETERS[unit] if unit else _likely_scale(ordered)
+    nanometers = {axis: side * scale for axis, side in ordered.items()}
+    if scale != 1 and not unit:
+        raise ValueError(
+            f"{_format(sides)} nm would be smaller than atoms; did you mean {_format(nanometers)}? "
+            f"Otherwise add the unit: {_format(sides)}nm"
+        )
+    if ordered != sides:
+        raise ValueError(f"the order is Z,Y,X; did you mean {_format(ordered)}?")
+    if not all(SIZES[0] <= side <= SIZES[1] for side in nanometers.values()):
+        raise ValueError(f"voxels of {_format(nanometers)} nm are implausible; correct the numbers")
+
+
+def _likely_scale(sides: Sides) -> float:
     """Return 1 for a size in nanometers, or the nanometers of the unit that it is probably in."""
-    z, y, _ = size
-    if y >= SMALLEST_PIXEL and not (z < THINNEST and z > 1.5 * y):
+    spacing = sides.get("z", math.inf)
+    pixel = sides.get("y") or sides.get("x", 0)
+    is_too_thin = 1.5 * pixel < spacing < THINNEST
+    smallest = pixel or spacing
+    if smallest >= SMALLEST_PIXEL and not is_too_thin:
         return 1.0
-    return next((scale for scale in LIKELY_SCALES if y * scale >= THINNEST), LIKELY_SCALES[-1])
+    return next((scale for scale in LIKELY_SCALES if smallest * scale >= THINNEST), LIKELY_SCALES[-1])
 
 
-def _format(numbers: Sequence[float]) -> str:
-    return ",".join(f"{number:.6g}" for number in numbers)
+def _format(sides: Sides, digits: int = 6) -> str:
+    if len(sides) == 3:
+        return ",".join(f"{side:.{digits}g}" for side in sides.values())
+    return ",".join(f"{axis}={side:.{digits}g}" for axis, side in sides.items())

@@ -15,6 +15,7 @@ from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import LONGEST_NAME
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import ModelRef, model_in, model_ref
+from emdiffuse.config.voxel_sizes import Size
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import local_path
 
@@ -61,7 +62,7 @@ class Request:
     model: ModelRef | Path | None
     sampler: Sampler = field(default_factory=Sampler)
     factor: Fraction | None = None
-    voxel_size: tuple[float, float, float] | None = None
+    voxel_size: Size | None = None
     override: bool = False
     thickness: float = 0.0
     reading: Reading = field(default_factory=Reading)

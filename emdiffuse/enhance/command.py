@@ -11,6 +11,7 @@ import numpy as np
 from emdiffuse.config import Tiling
 from emdiffuse.config.reading import ArrayName, Crop, Raw
 from emdiffuse.config.settings import Section
+from emdiffuse.config.voxel_sizes import format_voxel_size
 from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.results import beside
 from emdiffuse.enhance.settings import Enhancement, defaults_of
@@ -70,7 +71,7 @@ def _option(key: str, value: Any) -> Iterator[str]:
     """Yield the words that set an option."""
     yield f"--{'no-' if value is False else ''}{key.replace('_', '-')}"
     if key == "voxel_size":
-        yield f"{_text(value)}nm"
+        yield format_voxel_size(value)
     elif not isinstance(value, bool):
         yield _text(value)
 

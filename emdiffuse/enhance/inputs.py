@@ -18,12 +18,13 @@ from emdiffuse.acquisition.checksums import checksums, state_of
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.repair import is_screened_in_parts
-from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size
+from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size, unknown_size
 from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
+from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.core.boxes import central_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import plain_name
@@ -235,7 +236,7 @@ def _pixel_beside_positions(source: Source, settings: Enhancement) -> tuple[floa
     if settings.factor is not None:
         raise ConfigError("give either `--factor` or `--positions`, not both")
     in_file = source.voxel_size or (None, None, None)
-    _, y, x = settings.voxel_size or in_file
+    _, y, x = with_sides_of_file(settings.voxel_size, in_file)
     if y is None or x is None:
         raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
     stated = (in_file[0] or y, y, x)  # its spacing is not used, so it need only agree with the file
@@ -252,28 +253,25 @@ def _voxel_size(
     """
     if settings.factor is not None and settings.voxel_size is not None:
         raise ConfigError("give either `--factor` or `--voxel-size`, not both")
-    spacing, height, pixel = source.voxel_size or (None, None, None)
+    spacing, height, pixel = with_sides_of_file(settings.voxel_size, source.voxel_size)
     positions = settings.reading.slice_positions(source.shape[0], source.name) if volumetric else ()
     if positions:
         return (mean_spacing(positions), *_pixel_beside_positions(source, settings)), (True, True)
     stated = settings.voxel_size
-    measured = pixel is not None or settings.voxel_size is not None
+    measured = pixel is not None
     if settings.factor is not None:
         sides = (height or 1.0, pixel or 1.0)
         stated = (float(settings.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)
-    elif stated is None and volumetric and None in (pixel, spacing):
-        raise DataError(
-            f"{source.name}: the file does not state its slice spacing; add `--factor` (6, or "
-            "45/8) or `--voxel-size` (z,y,x in nanometers, such as 60,10,10)"
-        )
-    if stated is None and pixel is None:
+    elif volumetric and None in (pixel, spacing):
+        raise unknown_size(source.name, (spacing, height, pixel), "`--factor` (6, or 45/8)")
+    elif pixel is None:
         return (spacing or 1.0, 1.0, 1.0), (spacing is not None, False)
     z, y, x = agreed_voxel_size(
         source, stated, settings.override, not volumetric, not settings.reading.square_pixels
     )
-    if not stated and spacing:
+    if spacing and not settings.factor:
         z = spacing
-    return (z, y, x), (bool(stated or spacing), measured)
+    return (z, y, x), (bool(settings.factor or spacing), measured)
 
 
 def source_of(given: Any, settings: Enhancement, images: bool) -> Source:

@@ -29,6 +29,7 @@ from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.sources import source_text
+from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, portions
@@ -101,7 +102,7 @@ class Scan(_Opened):
         self.dtype = source.dtype
         self.shape = source.shape[1:] if _is_flat(source) else source.shape
         self.chunks = portions(source.shape, source.block, self.dtype.itemsize)[-self.ndim :]
-        stated = settings.voxel_size or source.voxel_size or (None, None, None)
+        stated = with_sides_of_file(settings.voxel_size, source.voxel_size)
         known = tuple(side for side in stated[-self.ndim :] if side is not None)
         self.voxel_size = known if len(known) == self.ndim else None
 

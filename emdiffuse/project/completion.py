@@ -8,7 +8,9 @@ the survey of the data, and only its answer reaches the voxels.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache
+from pathlib import Path
 from typing import ClassVar
 
 from pydantic import Field
@@ -18,10 +20,12 @@ from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import SHIPPED, ModelRef, model_folder, model_ref, shipped_model_for
 from emdiffuse.config.slice_positions import mean_spacing
+from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import decide, default_denoiser
 from emdiffuse.decision.in_project import ProjectRequest, is_numbered
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
+from emdiffuse.project.single_images import as_image, is_single_image
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
 
@@ -49,10 +53,35 @@ class Project(Config):
         return {**self.model_dump(mode="json"), "requests": requests}
 
 
-def complete(config: Config, where: str = "config") -> Project:
-    """Return a configuration with all its models and restorations; errors begin with `where`."""
+def complete(config: Config, where: str = "config", folder: Path = Path()) -> Project:
+    """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
+    project = _completed(config, where)
+    images = _unmarked_images(config, project, folder)
+    if not images:
+        return project
+    return _completed(config.but(datasets=config.datasets | images), where)
+
+
+def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str, Dataset]:
+    """Return the entries for single images that a `project` would convert as volumes.
+
+    If a model or a key asks for a volume, the entry stays, so that only its own job fails.
+    """
+    fillers = {name for name, model in project.models.items() if TASKS[model.task].volumetric}
+    volumes = {item.dataset for item in config.restorations if item.model in fillers}
+    volumes.update(*(project.models[name].datasets for name in fillers))
+    images = {}
+    for name, dataset in config.datasets.items():
+        is_settled = name in volumes or "images" in dataset.model_fields_set or project.datasets[name].images
+        if dataset.source and not is_settled and is_single_image(name, dataset, folder):
+            with suppress(ConfigError):
+                images[name] = as_image(dataset)
+    return images
+
+
+def _completed(config: Config, where: str) -> Project:
     if not config.has_requests:
         return Project.model_construct(config.model_fields_set, **dict(config))
 
@@ -87,7 +116,7 @@ def stated_survey(dataset: Dataset) -> Survey:
     """Return what a configuration says about a dataset that has a `source`."""
     if dataset.images:
         return Survey(stack=dataset.aligned_by is not None)
-    spacing, *pixel = dataset.voxel_size.nanometers if dataset.voxel_size else (UNKNOWN_FACTOR, 1, 1)
+    spacing, *pixel = dataset.whole_voxel_size or (UNKNOWN_FACTOR, 1, 1)
     if len(dataset.positions) > 1:
         spacing = mean_spacing(dataset.positions)
     return Survey(True, spacing / min(pixel), uneven=bool(dataset.positions), missing=bool(dataset.without))
@@ -206,7 +235,7 @@ class _Completion:
         dataset = self.config.datasets[item.dataset]
         if item.model or dataset.images:
             return False
-        return dataset.voxel_size is None or dataset.repairs_slices
+        return dataset.whole_voxel_size is None or dataset.repairs_slices
 
     def _with_defaults(
         self, request: ProjectRequest, decision: Decision[Request], is_uncertain: bool

@@ -162,6 +162,16 @@ class Source(ABC):
         if 0 in shape:
             raise DataError(f"{name}: there are no pixels in {times(shape)}; export it again")
 
+    def take_description(self, first: Source) -> None:
+        """Take what the `first` of several files says about the images of all."""
+        self.bar = first.bar
+        self.upright = first.upright
+        self.display_range = first.display_range
+        self.channel = first.channel
+        self.channel_count = first.channel_count
+        self.frames = first.frames
+        self.interval = first.interval
+
     @property
     def valid(self) -> tuple[slice, slice]:
         """Rows and columns of the image, without the data bar."""

@@ -42,18 +42,23 @@ def are_separate_images(files: Sequence[Path]) -> bool:
     ordered = sorted(files, key=lambda file: natural_key(file.name))
     if len(ordered) < 2 or is_marked(ordered[0].parent):  # emdiffuse marks the stacks that it writes
         return False
+    return show_one_field(ordered) is False
+
+
+def show_one_field(ordered: Sequence[Path]) -> bool | None:
+    """Return whether most files resemble the next; None unless they are single images that can tell."""
     similarities = []
     for number in np.unique(np.linspace(0, len(ordered) - 2, COMPARED).astype(int)):
         try:
             sources = [open_source(str(file)) for file in ordered[number : number + 2]]
             side = min(WINDOW, *(length for source in sources for length in source.shape[1:]))
             if side < SMALLEST or any(source.shape[0] > 1 for source in sources):
-                return False
+                return None
             images = [source.read(0, 1, *central_box(source.shape[1:], side))[0] for source in sources]
         except DataError:  # which is reported when the files are used
-            return False
+            return None
         similarities.append(similarity(*images))
-    return float(np.median(similarities)) < RELATED
+    return float(np.median(similarities)) >= RELATED
 
 
 def holds_separate_images(source: str) -> bool:

@@ -12,18 +12,20 @@ Conventions
 
 from __future__ import annotations
 
+import glob
 import logging
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from fnmatch import fnmatchcase
 from itertools import islice, pairwise
 from pathlib import Path
 from statistics import median_low
 from typing import NamedTuple
 
-from emdiffuse.config.sources import ENDINGS, NUMBER, PACKED
+from emdiffuse.config.sources import ENDINGS, MAX_SUGGESTED, NUMBER, PACKED
 from emdiffuse.config.tiles import refuse_tiles
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
@@ -85,6 +87,56 @@ def sort_slices(
     return [by_number.get(n) for n in expected]
 
 
+def number_parts(source: str, files: Sequence[Path]) -> Numbered:
+    """Return the number of each file of a stack that is saved in parts, in their order."""
+    marked = NUMBER in source and not Path(source).exists()
+    numbers = _numbers_at_placeholder(source, files) if marked else _infer_numbers(source, files)
+    return {file: number for number, file in sorted(_files_by_number(source, numbers).items())}
+
+
+def stacks_among(files: Sequence[Path]) -> list[list[Path]]:
+    """Return the groups of several files whose names differ only by slice, the largest first."""
+    by_form = defaultdict(list)
+    for file in files:
+        by_form[file.parent, file.suffix, *_parts(file)[::2]].append(file)
+    stacks = defaultdict(list)
+    for form, alike in by_form.items():
+        columns = list(zip(*(_parts(file)[1::2] for file in alike), strict=True))
+        counts = [len(set(column)) for column in columns]
+        # Unless one number tells all files apart, those with fewer values name a region or a detector.
+        regions = [n for n, count in enumerate(counts) if count < max(counts) < len(alike)]
+        for row, file in enumerate(alike):
+            stacks[form, *(columns[n][row] for n in regions)].append(file)
+    return sorted((stack for stack in stacks.values() if len(stack) > 1), key=len, reverse=True)
+
+
+def marked_pattern(stack: Sequence[Path], mark: str = NUMBER) -> str:
+    """Return a source for files that are numbered alike, with a `mark` for the first number that varies."""
+    pieces = []
+    for column in zip(*(_DIGITS.split(file.name) for file in stack), strict=False):
+        if len(set(column)) == 1:
+            pieces.append(glob.escape(column[0]))
+        else:
+            pieces.append("*" if mark in pieces else mark)
+    return Path(glob.escape(str(stack[0].parent)), "".join(pieces)).as_posix()
+
+
+def _selection(files: Sequence[Path]) -> str:
+    """Return the advice to select one of the stacks among some files, with the source for each."""
+    patterns = []
+    for stack in stacks_among(files)[:MAX_SUGGESTED]:
+        pattern = marked_pattern(stack, "*")
+        name = Path(pattern).name
+        if sum(fnmatchcase(file.name, name) for file in files) > len(stack):
+            pattern = marked_pattern(stack)
+        if len(stack) < len(files):
+            patterns.append(f"'{pattern}'")
+    if not patterns:
+        return "select one stack with a pattern such as 'slice_*.tif'"
+    what = {1: "the stack", 2: "one of the two detectors or regions"}.get(len(patterns), "one stack")
+    return f"select {what} with the pattern {' or '.join(patterns)}"
+
+
 def _files_by_number(source: str, numbers: Numbered) -> dict[int, Path]:
     """Return the file of each slice number, of which there must be only one."""
     by_number: dict[int, Path] = {}
@@ -92,7 +144,7 @@ def _files_by_number(source: str, numbers: Numbered) -> dict[int, Path]:
         if number in by_number:
             raise DataError(
                 f"{source}: '{by_number[number].name}' and '{file.name}' have the same number {number}; "
-                "keep one, or select one stack with a pattern such as 'ch0_*.tif'"
+                f"keep one, or {_selection(list(numbers))}"
             )
         by_number[number] = file
     return by_number
@@ -206,7 +258,7 @@ def _require_same_pattern(source: str, names: dict[Path, list[str]]) -> None:
     first, second = (other, outlier) if count > 1 else sorted((other, outlier))
     raise DataError(
         f"{source}: '{first.name}' and '{second.name}' are not numbered alike; keep one stack per folder, or "
-        "select it with a pattern such as 'slice_*.tif'; if these are separate images, set `images: true`"
+        f"{_selection(list(names))}; if these are separate images, set `images: true`"
     )
 
 

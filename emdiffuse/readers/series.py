@@ -1,4 +1,4 @@
-"""A folder or pattern of files with one slice each, in any format.
+"""A folder or pattern of files with one slice each, in any format; for files with several, see `parts`.
 
 Conventions
 -----------
@@ -13,6 +13,7 @@ import hashlib
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +32,7 @@ from emdiffuse.readers.canvas import (
     warn_of_canvas,
 )
 from emdiffuse.readers.contents import Location, times
-from emdiffuse.readers.names import sort_slices
+from emdiffuse.readers.names import number_parts, sort_slices
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.readers.selection import Stack, open_location
 from emdiffuse.readers.sizes import Size
@@ -72,13 +73,7 @@ class NumberedSlices(Source):
             labels=first.labels,
         )
         self.separate = True
-        self.bar = first.bar
-        self.upright = first.upright
-        self.display_range = first.display_range
-        self.channel = first.channel
-        self.channel_count = first.channel_count
-        self.frames = first.frames
-        self.interval = first.interval
+        self.take_description(first)
         self._reading = reading
         self._file_of = [  # or of the nearest slice
             present.get(z) or present[min(present, key=lambda other: abs(other - z))]
@@ -131,7 +126,7 @@ def _open(file: Path, reading: Reading, labels: bool, content: bytes | None = No
 def open_series(
     location: Location, files: Sequence[Path], reading: Reading, repair: bool, images: bool
 ) -> Source:
-    """Open a folder or pattern of files with one slice each; on a canvas, their sizes may differ."""
+    """Open a folder or pattern of files as one stack; on a canvas, the sizes of slices may differ."""
     source, labels = location.name, location.labels
     first = _open(files[0], reading, labels)
     if len(first.files) > 1 and kind_of(files[0].name) == "image":  # an OME-TIFF, which states their order
@@ -141,6 +136,10 @@ def open_series(
                 f"folder has {len(files)}; keep only those of one image in it"
             )
         return first
+    if first.shape[0] > 1 and not reading.step:
+        numbers = number_parts(source, files)
+        if _open(next(iter(numbers)), reading, labels).shape[0] > 1:  # `{z}` may have left out the first file
+            return _open_parts(source, numbers, reading, labels)
     slices = sort_slices(source, files, repair, reading.step, images)
     present = [file for file in slices if file is not None]
     first = _open(present[0], reading, labels)
@@ -151,7 +150,7 @@ def open_series(
         image.close()
         if image.shape[0] > 1:
             raise DataError(
-                f"{file}: there are {image.shape[0]} pages, but a numbered stack has one slice per file"
+                f"{file}: there are {image.shape[0]} pages, but this stack has one slice per file; move it"
             )
         _require_same_format(image, first, location.canvas)
         shapes[file] = image.shape[1:]
@@ -161,6 +160,38 @@ def open_series(
     if len(set(shapes.values())) > 1 and not labels:
         warn_of_canvas(source, stack.shape[1:])
     return stack
+
+
+def _open_parts(source: str, numbers: dict[Path, int], reading: Reading, labels: bool) -> Source:
+    """Open numbered files with several slices each."""
+    from emdiffuse.readers.parts import JoinedParts, require_one_stack
+
+    files = list(numbers)
+    open_part = partial(_open, reading=reading, labels=labels)
+    first = open_part(files[0])
+    if len(files) == 1:
+        return first
+    first.close()
+    depths = {}
+    for file in files:
+        with _perhaps_unfinished(file, files[-1]):
+            part = open_part(file)
+        part.close()
+        if part.shape[1:] != first.shape[1:] or not _have_same_spacing(part, first):
+            raise DataError(
+                f"{source}: '{files[0].name}' and '{file.name}' are volumes whose pages differ in size or "
+                "spacing, so they are not one stack; give each on its own"
+            )
+        _require_same_format(part, first, canvas=False)
+        depths[file] = part.shape[0]
+    stack = JoinedParts(source, depths, open_part)
+    require_one_stack(stack, numbers)
+    return stack
+
+
+def _have_same_spacing(*parts: Source) -> bool:
+    spacings = [part.voxel_size[0] for part in parts if part.voxel_size and part.voxel_size[0]]
+    return max(spacings, default=0) <= (1 + PIXEL_TOLERANCE) * min(spacings, default=0)
 
 
 def _size_of_own_slices(files: Sequence[Path], depth: int) -> Size | None:
@@ -180,7 +211,7 @@ def _size_of_own_slices(files: Sequence[Path], depth: int) -> Size | None:
 def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:
     """Refuse a slice with another shape, type or pixel size than the first; see also `canvas`."""
     similar = candidate.stored == first.stored and are_similar(candidate.shape[1:], first.shape[1:])
-    if not similar or (candidate.shape != first.shape and not canvas):
+    if not similar or (candidate.shape[1:] != first.shape[1:] and not canvas):
         actual, other = (f"{times(s.shape[1:])} pixels of {s.stored.name}" for s in (candidate, first))
         problem = (
             f"{candidate.name}: {actual}, unlike {first.name} with {other}; all slices must have "

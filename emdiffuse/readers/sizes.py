@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from emdiffuse.config.units import UNITS
+from emdiffuse.config.voxel_sizes import Size as Size
 from emdiffuse.readers.contents import Axis
 
 SECONDS = {
@@ -25,8 +26,6 @@ SECONDS = {
 """Units of time in seconds, without the final s."""
 MIN_SIZE, MAX_SIZE = 0.005, 10_000.0
 """Range of the plausible voxel sizes, in nanometers."""
-Size = tuple[float | None, float | None, float | None]
-"""Sizes along (z, y, x)."""
 
 
 def unit_of(text: Any) -> float | None:

@@ -13,6 +13,7 @@ from emdiffuse.acquisition.screening import screened
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
+from emdiffuse.config.voxel_sizes import Size, with_sides_of_file
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
@@ -46,7 +47,7 @@ class StackOptions:
     tolerance: float = 1.0
     transforms: Path | None = None
     reading: Reading = field(default_factory=Reading)
-    voxel_size: tuple[float, float, float] | None = None
+    voxel_size: Size | None = None
 
 
 def align_stack(
@@ -55,7 +56,8 @@ def align_stack(
     """Align a stack and write it in the format of `out`; an aligned stack is copied unchanged."""
     labels = open_segmentation(path, options.reading) if options.transforms else None
     source = labels or open_source(path, repair=True, reading=options.reading, canvas=True)
-    source.voxel_size = options.voxel_size or source.voxel_size
+    if options.voxel_size:
+        source.voxel_size = with_sides_of_file(options.voxel_size, source.voxel_size)
     transforms_only = out.suffix.lower() == ".json"
     stem = out.with_name(out.name.removesuffix(out.suffix).removesuffix(".ome"))
     transforms_file = out if transforms_only else stem.with_name(f"{stem.name}.transforms.json")

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
+from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.continuity import are_separate_images
@@ -27,7 +28,7 @@ from emdiffuse.readers.placing import require_overlap
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.facts import EMPTY_LAYER, Display
-from emdiffuse.stores.placement import Step
+from emdiffuse.stores.placement import RECORD, Placement, Step, known_size
 from emdiffuse.writers import VolumeFormat, require_writable, write
 from emdiffuse.writers.from_source import display_of, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
@@ -53,7 +54,7 @@ def export_volume(
     format: VolumeFormat | None = None,
     bits: int | None = None,
     span: tuple[float, float] | None = None,
-    voxel_size: Sequence[float] | None = None,
+    voxel_size: Sequence[float | None] | None = None,
     overwrite: bool = False,
     reading: Reading | None = None,
     labels: bool | None = None,
@@ -121,14 +122,21 @@ def _labels_like(
     source: Path | str,
     reading: Reading,
     like: Path | str,
-    measured_size: Sequence[float] | None,
+    measured_size: Sequence[float | None] | None,
     drawn_on: Path | str | None,
 ) -> OutputImage:
     """Return labels on the grid of a volume, by nearest neighbour."""
     labels = open_labels(source, reading)
     volume = open_stack(like, Reading(), repair=True)
     canvas = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
-    mapping = mapping_to_labels(volume, labels, measured_size, canvas)
+    sides = None
+    if measured_size is not None:
+        sides = [side for side in with_sides_of_file(measured_size, labels.voxel_size) if side]
+        if len(sides) < 3:
+            raise DataError(
+                f"{source}: the file lacks the other sides of its voxels; give `--voxel-size Z,Y,X`"
+            )
+    mapping = mapping_to_labels(volume, labels, sides, canvas)
     require_overlap(mapping, labels.placement, volume.placement, labels.name)
     image = image_of_source(labels, Path(source), reading)
     return replace(
@@ -181,6 +189,8 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
     z, y, x = (
         side if unit == "nanometer" else None for side, unit in zip(image.scale, image.units, strict=True)
     )
+    if separate and _lacks_pixel_size(image):
+        z = y = x = None
     origin = [position if side else 0.0 for position, side in zip(image.translation, (z, y, x), strict=True)]
     return OutputImage(
         levels[0],
@@ -195,6 +205,14 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
         scales=[(level[0], level[1], level[2]) for level in image.factors[1:]],
         placement=placement,
     )
+
+
+def _lacks_pixel_size(image: StoredImage) -> bool:
+    """Return whether the scale of our own images only stands for a size that nobody has stated."""
+    record = image.facts["emdiffuse"].get(RECORD)
+    with contextlib.suppress(ValueError):  # earlier versions did not record it
+        return Placement.model_validate(record).raw.voxel_size[2] is None
+    return known_size(image.scale[2]) is None
 
 
 def _main_image(path: Path, images: Sequence[StoredImage]) -> StoredImage:
@@ -224,10 +242,10 @@ def _level(group: Path, image: StoredImage, number: int) -> Voxels:
     return open_source(str(group), reading=Reading(level=number)).voxels
 
 
-def resampled(image: OutputImage, voxel_size: Sequence[float], source: Path | str) -> OutputImage:
+def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Path | str) -> OutputImage:
     """Return an image resampled to another voxel size, covering the same region."""
     stated = list(image.voxel_size)
-    new = [float(side) for side in voxel_size]
+    new = [float(side or 0) for side in with_sides_of_file(voxel_size, image.voxel_size)]
     single_image = image.voxels.shape[0] == 1 and stated[0] is None
     if image.display.frames or single_image:  # which have no z to resample
         stated[0] = new[0] = 1.0

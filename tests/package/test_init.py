@@ -204,7 +204,7 @@ def test_images_are_restored_without_a_pixel_size(raw, tmp_path):
 MISTAKES = {
     "nothing there": (("nowhere.tif",), {}, "nowhere.tif: "),
     "an empty folder": (("empty",), {}, "empty"),
-    "no voxel size": (("thick.tif",), {}, "thick.tif: .*--voxel-size"),
+    "no voxel size": (("thick.tif",), {}, "thick.tif: .*`voxel_size`"),
     "sizes for others": (("thick.tif",), {"sizes": (THICK, THICK)}, "--voxel-size .*2 .*--raw"),
     "one pair": (("pair",), {"sizes": (CUBE,)}, "pair: .*--raw"),
     "small images alone": (("scans",), {"sizes": (CUBE,)}, "cell_a.tif: 64 x 64 .*--model"),

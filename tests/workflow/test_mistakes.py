@@ -114,7 +114,7 @@ def broken(folder):
         "nan": "nan.tif", "colour": "colour.tif", "unlike": "unlike", "gap": "gap", "lost": "lost.zarr",
         "bad": "bad.zarr", "mrc": "no.mrc", "hdf5": "no.h5",
     }  # fmt: skip
-    return {name: {"source": source, "voxel_size": SIZE} for name, source in whole.items()}
+    return {name: {"source": source, "voxel_size": SIZE, "images": False} for name, source in whole.items()}
 
 
 def test_unusable_data_end_with_one_line_errors(folder, commands):

@@ -15,7 +15,6 @@ from emdiffuse.decision.steps import Decision
 from emdiffuse.project.completion import Project, expected_decision
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal
 from emdiffuse.project.creation.survey import RawData
-from emdiffuse.readers import open_source
 
 GIVEN_DENOISER = "denoiser"
 """The entry of the model that ``--denoiser`` names."""
@@ -57,11 +56,10 @@ def as_training_data(data: RawData, proposal: Proposal) -> RawData:
     if data.kind == "pairs" or not (is_trained_on or data in proposal.thinned):
         return data
     if data in proposal.restored:
-        source = open_source(data.typed_path, images=data.kind == "images")
-        data = replace(data, float32=has_few_counts(source))
+        data = replace(data, float32=has_few_counts(data.open()))
     if data.kind != "volume" or data.instrument:
         return data
-    if all(model.noisy for model in models):
+    if all(model.noisy for model in models) and not data.opening.needs_volume:
         return replace(data, kind="images")
     return replace(data, alignment=IF_NEEDED)
 

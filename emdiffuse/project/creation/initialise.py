@@ -10,20 +10,20 @@ import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import zip_longest
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from emdiffuse.acquisition.sizes import SQUARE
+from emdiffuse.acquisition.sizes import SQUARE, unknown_size
 from emdiffuse.config import Config, validate
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
-from emdiffuse.config.voxel_sizes import parse_voxel_size
+from emdiffuse.config.voxel_sizes import parse_voxel_size, with_sides_of_file
 from emdiffuse.decision.steps import Denoise
 from emdiffuse.project.completion import Project, complete
 from emdiffuse.project.creation.cluster import Cluster, complete_cluster
 from emdiffuse.project.creation.entries import as_training_data, entry_for, lines_of, surveyed_decision
+from emdiffuse.project.creation.opening import PLAINLY, Opening
 from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for, with_recipe
 from emdiffuse.project.creation.survey import Kind, RawData, first_scans, survey, with_unique_names
 from emdiffuse.project.creation.write import (
@@ -36,7 +36,7 @@ from emdiffuse.project.creation.write import (
 )
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime import machine
-from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
+from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
@@ -56,21 +56,22 @@ MAX_LISTED = 4
 class InitOptions:
     """The options of `emdiffuse init`.
 
-    `sizes` are voxel sizes (z, y, x) in nanometers: one for all of `raw`, or one each. `thickness` is the
-    fraction of the slice spacing that each slice averages over.
+    `sizes` are voxel sizes (z, y, x) in nanometers, and `thickness` is the fraction of the slice spacing that
+    each slice averages over. Like `instrument`, they have one value for all of `raw`, or one for each.
     """
 
     raw: tuple[str, ...]
-    sizes: tuple[tuple[float, float, float], ...] = ()
+    sizes: tuple[Size, ...] = ()
     images: bool = False
     model: GivenModel | None = None
     train: bool = False
     sheet: bool = False
     cluster: Cluster = field(default_factory=Cluster)
-    thickness: float | None = None
-    instrument: Instrument | None = None
+    thickness: tuple[float, ...] | float | None = None
+    instrument: tuple[Instrument, ...] | Instrument | None = None
     denoiser: GivenModel | None = None
     roles: tuple[str, str] | None = None
+    opening: Opening = PLAINLY
 
 
 def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
@@ -159,24 +160,24 @@ def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
         warn_no_effect(["train"], "a model is given")
     if options.roles and not any(data.roles == options.roles for data in datasets):
         warn_no_effect(["roles"], "no pairs in these data are named like that")
+    keys = options.opening.dataset_keys(is_volume=True)
+    if keys and any(data.kind == "pairs" for data in datasets):
+        logger.warning("image pairs are read without %s", ", ".join(f"`{key}`" for key in keys))
     if options.instrument and not any(data.instrument for data in datasets):
         warn_no_effect(["instrument"], "there is no volume in these data")
-    if options.thickness and not any(data.thickness for data in datasets):
+    if any(_as_tuple(options.thickness)) and not any(data.thickness for data in datasets):
         warn_no_effect(["thickness"], "no gaps between slices are filled in these data")
 
 
 def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
-    """Inspect all data, and assign the given voxel sizes."""
-    if len(options.sizes) not in (0, 1, len(options.raw)):
-        raise ConfigError(
-            f"--voxel-size is given {len(options.sizes)} times for {len(options.raw)} of --raw; give it once "
-            "for all, or once for each"
-        )
-    sizes = options.sizes * len(options.raw) if len(options.sizes) == 1 else options.sizes
-    # beside other data, the instrument may be meant for those
-    expects_volume = options.instrument is not None and len(options.raw) == 1
+    """Inspect all data, each with the options that are meant for it."""
+    sizes = _for_each_source("--voxel-size", options.sizes, options.raw)
+    instruments = _for_each_source("--instrument", options.instrument, options.raw)
+    thicknesses = _for_each_source("--thickness", options.thickness, options.raw)
+    # beside other data, a single instrument may be meant for those
+    expects_volume = len(_as_tuple(options.instrument)) == len(options.raw)
     datasets = []
-    for path, size in zip_longest(options.raw, sizes):
+    for path, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):
         inspected = survey(
             path,
             folder,
@@ -184,11 +185,31 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
             options.roles,
             expects_volume,
             trains=options.model is None,
+            opening=replace(options.opening, size=size, canvas=expects_volume, images=options.images),
         )
-        datasets += [replace(data, size=size or data.size) for data in inspected]
+        datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
     if all(data.keys.scans for data in datasets):  # there is nothing else to restore
         datasets += [scan for data in datasets for scan in first_scans(data, folder)]
     return with_unique_names(datasets)
+
+
+def _for_each_source(option: str, given: object, sources: Sequence[str]) -> tuple[Any, ...]:
+    """Return the value of an option for each source; it is None if the option is not given."""
+    values = _as_tuple(given) or (None,)
+    if len(values) == 1:
+        return values * len(sources)
+    if len(values) != len(sources):
+        raise ConfigError(
+            f"{option} is given {len(values)} times for {len(sources)} of --raw; give it once for all, or "
+            "once for each"
+        )
+    return values
+
+
+def _as_tuple(given: object) -> tuple[Any, ...]:
+    if given is None:
+        return ()
+    return given if isinstance(given, tuple) else (given,)
 
 
 def _may_be_separate(options: InitOptions, size: Size | None) -> bool | None:
@@ -196,42 +217,38 @@ def _may_be_separate(options: InitOptions, size: Size | None) -> bool | None:
     if options.images:
         return options.sheet
     fills_gaps = options.model is not None and TASKS[options.model.task].volumetric
-    one_volume = fills_gaps or options.instrument or options.thickness is not None
-    return False if one_volume or (size and size[0] != size[1]) else None
+    one_volume = fills_gaps or options.instrument or _as_tuple(options.thickness)
+    has_spacing = size is not None and size[0] not in (None, size[1])
+    return False if one_volume or has_spacing or options.opening.needs_volume else None
 
 
 def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
     """Determine what the files do not state: whether it is a volume, the voxel size, and the thickness."""
-    if data.kind == "volume" and options.images:
-        data = replace(data, kind="images")
-    elif data.kind == "volume" and ask is not None and data.size[0] is None and not options.instrument:
+    is_described = data.size[0] or data.instrument or data.opening.needs_volume
+    if data.kind == "volume" and ask is not None and not is_described:
         question = f"{data.typed_path}: are these slices of one volume (v), or separate images (i)?"
         kinds: dict[str, Kind] = {"v": "volume", "volume": "volume", "i": "images", "images": "images"}
         data = replace(data, kind=_ask_choice(ask, question, kinds))
     if data.kind != "volume":
+        data = replace(data, instrument=None, thickness=None)
         pixel = data.size[1]  # separate images have no slice spacing
         if pixel is None:  # denoising does not need a pixel size
             return replace(data, size=UNSTATED, sized=False)
         return replace(data, size=(pixel, pixel, pixel)) if None in data.size else data
-    if None in data.size:
+    while None in data.size:
         if ask is None:
-            raise DataError(
-                f"{data.typed_path}: the files do not state a voxel size; add --voxel-size Z,Y,X "
-                "(nanometers: slice spacing, pixel height and width), or --images if these are separate "
-                "images"
-            )
-        data = replace(data, size=_ask_size(data, ask))
-    data = replace(data, instrument=options.instrument)
+            raise unknown_size(data.typed_path, data.size, "`--images` (if these are separate images)")
+        data = replace(data, size=with_sides_of_file(_ask_size(data, ask), data.size))
     if data.isotropic or (options.model and not TASKS[options.model.task].volumetric):
-        return data
-    if ask is not None and options.thickness is None and not options.instrument:
+        return replace(data, thickness=None)
+    if ask is not None and data.thickness is None and not data.instrument:
         question = (
             f"{data.typed_path}: is each slice about as thick as the slice spacing, as in SBF-SEM and serial "
             "sections (y), or much thinner, as in FIB-SEM with skipped slices (n)?"
         )
         thickness = _ask_choice(ask, question, {"y": 1.0, "yes": 1.0, "n": 0.0, "no": 0.0})
         return replace(data, thickness=thickness)
-    return replace(data, thickness=options.thickness)
+    return data
 
 
 def _ask_choice(ask: Ask, question: str, answers: Mapping[str, Answer]) -> Answer:

@@ -29,7 +29,6 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import default_model
 from emdiffuse.models.description import read_description
 from emdiffuse.project.creation.survey import RawData, as_given
-from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
 from emdiffuse.training.recipes import Device, disturbances_of, recipe
@@ -169,9 +168,7 @@ def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     if volumetric and proposal.restored:
         thicknesses = [data.slice_thickness for data in proposal.restored]
         thin, thick = min(thicknesses), max(thicknesses)
-        volume, *isotropic = (
-            open_source(data.typed_path).voxels for data in (proposal.restored[0], *proposal.training[:1])
-        )
+        volume, *isotropic = (data.open().voxels for data in (proposal.restored[0], *proposal.training[:1]))
         keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
         keys = {"thickness": thick if thin == thick else [thin, thick], **keys}
     settings = {key: value for key, value in keys.items() if value}

@@ -13,29 +13,35 @@ import os
 import re
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 from emdiffuse.acquisition.frames.sources import open_side
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
 from emdiffuse.acquisition.layouts import NoPairsError, Pair, PairListing
 from emdiffuse.acquisition.pair_names import Roles
 from emdiffuse.acquisition.pair_purpose import check_sides, kinds_of_pairs_in
-from emdiffuse.acquisition.pair_words import kept_for_testing
+from emdiffuse.acquisition.pair_words import kept_for_testing, names_scans
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.reading import AS_STORED
 from emdiffuse.config.sources import is_slice, parse_source
+from emdiffuse.config.voxel_sizes import with_sides_of_file
+from emdiffuse.project.creation.opening import PLAINLY, Opening
 from emdiffuse.readers import open_source
+from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import REMEDY, UnequalSectionsError
-from emdiffuse.readers.continuity import are_unrelated
+from emdiffuse.readers.continuity import are_unrelated, show_one_field
+from emdiffuse.readers.names import stacks_among
+from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
-from emdiffuse.runtime.wording import first_few, plural
+from emdiffuse.runtime.wording import first_few, natural_key, plural
 
 Kind = Literal["volume", "images", "pairs"]
 UNKNOWN: Size = (None, None, None)
@@ -67,7 +73,8 @@ class RawData:
     pixels will be made square. `size` is a placeholder unless `sized`. `thickness` is a fraction of
     the slice spacing. `groups` lists, for each specimen or field, the names that select its pairs, and
     `own_test` those that the owner keeps for testing. `first_scans` are the files of the first repeated scan.
-    `alignment` is the method for the configuration, if the default would not do.
+    `alignment` is the method for the configuration, if the default would not do. `further_keys` are those
+    for the options in `opening`.
     """
 
     typed_path: str
@@ -89,6 +96,12 @@ class RawData:
     keys: PairsKeys = PairsKeys()
     own_test: tuple[str, ...] = ()
     first_scans: tuple[str, ...] = ()
+    opening: Opening = PLAINLY
+    further_keys: dict[str, Any] = field(default_factory=dict, hash=False)
+
+    def open(self) -> Source:
+        """Open the source."""
+        return self.opening.open(self.typed_path)
 
     @property
     def ratio(self) -> float:
@@ -133,6 +146,7 @@ def survey(
     roles: Roles | None = None,
     expects_volume: bool = False,
     trains: bool = True,
+    opening: Opening = PLAINLY,
 ) -> list[RawData]:
     """Inspect a file, folder, pattern or URL; sources are made relative to the workflow `folder`.
 
@@ -140,22 +154,33 @@ def survey(
     `roles` of pairs apply if the folder has such names. `expects_volume` says that the user has described the
     path as a volume, and `trains` that no model is given.
     """
+
+    def inspect(part: str) -> RawData:
+        return _describe(part, opening.open(part), folder, opening)
+
     directory = Path(path)
-    if not directory.is_dir() or parse_source(path).kind != "image":
-        return [_inspect_source(path, folder, canvas=expects_volume)]
-    if pairs := _inspect_pairs(directory, folder, roles, expects_volume, trains):
-        return pairs
-    parts = [str(part) for part in without_own_files(sorted(filter(_is_data, directory.iterdir())))]
+    if not directory.is_dir() or parse_source(path).kind != "image" or opening.reading.frames:
+        return [inspect(path)]
+    files = without_own_files(sorted(filter(_is_data, directory.iterdir())))
+    parts = list(map(str, files))
+    may_be_pairs = roles or not (expects_volume and _are_regions(files, opening))
+    if may_be_pairs and (pairs := _inspect_pairs(directory, folder, roles, expects_volume, trains)):
+        return [
+            replace(data, size=with_sides_of_file(opening.size, data.size), opening=opening) for data in pairs
+        ]
     try:
-        stack = _inspect_source(path, folder, canvas=expects_volume)
+        stack = opening.open(path)
     except DataError as error:
-        if not parts:
-            raise DataError(f"{path}: neither slices of one volume nor several files ({error})") from None
+        if not parts or isinstance(error, MissingPartError):
+            raise
         if isinstance(error, UnequalSectionsError):
             logger.warning("%s: the files differ in size, so each is a dataset; %s", path, REMEDY)
-        return [_inspect_source(part, folder) for part in parts]
-    undecided = separate is None and len(parts) > 1 and stack.size[0] in (None, stack.size[1])
-    if undecided and are_unrelated(open_source(path)):
+        elif not opening.images and _are_one_stack(files, opening, expects_volume, separate):
+            raise
+        return list(map(inspect, parts))
+    spacing, pixel, _ = stack.voxel_size or UNKNOWN
+    undecided = separate is None and len(parts) > 1 and spacing in (None, pixel)
+    if undecided and are_unrelated(stack):
         separate = True
         logger.info(
             "%s: consecutive files show different fields, so each is a dataset; if they are the slices of "
@@ -163,20 +188,55 @@ def survey(
             path,
             directory / f"*{Path(parts[0]).suffix}",
         )
-    return [_inspect_source(part, folder) for part in parts] if separate else [stack]
+    if separate:
+        return list(map(inspect, parts))
+    return [_describe(path, stack, folder, opening)]
 
 
-def _inspect_source(path: str, folder: Path, canvas: bool = False) -> RawData:
-    source = open_source(path, canvas=canvas)
-    size = source.voxel_size or UNKNOWN
-    kind: Kind = "images" if source.shape[0] == 1 else "volume"
-    return RawData(path, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size)
+def _numbered_images(files: Sequence[Path], opening: Opening) -> list[list[Path]]:
+    """Return the series of single images in a folder, the largest first, if they are most of its files."""
+    stacks = stacks_among(files)
+    if 2 * sum(map(len, stacks)) <= len(files):
+        return []
+    of_one_file = opening.reading.but(crop=None, step=None, without=(), damage_mask=None)
+    with suppress(DataError):  # which the stack reports
+        if Opening(of_one_file).open(str(stacks[0][0])).shape[0] > 1:
+            return []
+    return stacks
+
+
+def _are_regions(files: Sequence[Path], opening: Opening) -> bool:
+    """Return whether a folder has several series whose names, unlike those of pairs, describe no scans."""
+    words = [set(re.split(r"[\W_]+", stack[0].stem)) for stack in _numbered_images(files, opening)]
+    return len(words) > 1 and not names_scans(sorted(set.union(*words) - set.intersection(*words)))
+
+
+def _are_one_stack(
+    files: Sequence[Path], opening: Opening, expects_volume: bool, separate: bool | None
+) -> bool:
+    """Return whether files that do not open as a stack are slices nevertheless, and no datasets."""
+    stacks = _numbered_images(files, opening)
+    if not stacks or expects_volume:
+        return bool(stacks)
+    are_related = show_one_field(sorted(stacks[0], key=lambda file: natural_key(file.name)))
+    return separate is False if are_related is None else are_related
+
+
+def _describe(path: str, source: Source, folder: Path, opening: Opening) -> RawData:
+    is_volume = source.shape[0] > 1 and not opening.images
+    kind: Kind = "volume" if is_volume else "images"
+    size = opening.size_of(source, is_volume)
+    keys = opening.dataset_keys(is_volume)
+    for key in keys.keys() & {"damage_mask", "tissue_mask"}:
+        keys[key] = as_given(keys[key], folder)
+    data = RawData(path, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size)
+    return replace(data, opening=opening, further_keys=keys)
 
 
 def first_scans(data: RawData, folder: Path) -> list[RawData]:
     """Return the first of some repeated scans, as images to restore."""
-    scans = [_inspect_source(path, folder) for path in data.first_scans]
-    return [replace(scan, kind="images", size=data.size) for scan in scans]
+    scans = [_describe(path, open_source(path), folder, Opening(images=True)) for path in data.first_scans]
+    return [replace(scan, size=data.size) for scan in scans]
 
 
 def _inspect_pairs(

@@ -142,7 +142,8 @@ def _resource_value(text: str) -> str:
 def sheet_text(restored: tuple[RawData, ...]) -> str:
     """Return ``datasets.tsv``."""
     rows = [_sheet_row(data) for data in restored]
-    columns = [key for key in rows[0] if key == "images" or any(row[key] for row in rows)]
+    keys = dict.fromkeys(key for row in rows for key in row)
+    columns = [key for key in keys if key in ("z", "y", "x", "images") or any(row.get(key) for row in rows)]
     text = io.StringIO()
     writer = csv.DictWriter(text, columns, extrasaction="ignore", delimiter="\t", lineterminator="\n")
     writer.writeheader()
@@ -152,16 +153,22 @@ def sheet_text(restored: tuple[RawData, ...]) -> str:
 
 def _sheet_row(data: RawData) -> dict[str, str]:
     return {
-        "name": f"'{data.name}" if data.name.startswith(FORMULA) else data.name,
+        "name": f"'{data.name}" if data.name.startswith((*FORMULA, "#")) else data.name,
         "source": f"./{data.source}" if data.source.startswith((*FORMULA, " ", "'")) else data.source,
-        **{axis: f"{side:.15g}" for axis, side in zip("zyx", data.size, strict=True)},
+        **{axis: f"{side:.15g}" if data.sized else "" for axis, side in zip("zyx", data.size, strict=True)},
+        "override": "true" if data.opening.override else "",
         "images": "true" if data.kind == "images" else "",
         "square_pixels": "true" if data.stretched else "",
         "instrument": data.instrument or "",
         "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
         "float32": "true" if data.float32 else "",
         "alignment": data.alignment or "",
+        **{key: _cell(value) for key, value in data.further_keys.items()},
     }
+
+
+def _cell(value: object) -> str:
+    return value if isinstance(value, str) else _yaml_line(value)
 
 
 def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:

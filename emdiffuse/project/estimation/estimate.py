@@ -23,6 +23,7 @@ from emdiffuse.config.registry import import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.uniform import uniform_value
@@ -224,7 +225,8 @@ def _extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
     z, y, x = source.shape
     size = config.voxel_size(name)
     factor = dataset.keep_every.factor if dataset.keep_every else 1
-    spacing, height, width = source.voxel_size or (None, None, None)
+    given = origin.voxel_size.nanometers if origin.voxel_size else None
+    spacing, height, width = with_sides_of_file(given, source.voxel_size)
     if size is None and spacing and height and width:
         size = (spacing * factor, height, width)
     z = ceil(z / factor)

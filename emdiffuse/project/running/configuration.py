@@ -38,7 +38,7 @@ class Origin:
     def validated(self, values: dict[str, Any], folder: Path) -> Project:
         """Return the configuration of the run in a `folder`. Its raw data may still have to be made."""
         config = validate(values, self._label, self._folders(folder), require_raw=False)
-        return complete(config, self._label)
+        return complete(config, self._label, folder)
 
     def missing_raw_data(self, config: Config, name: str, folder: Path) -> str | None:
         """Return the error message if the raw data of a dataset are neither present nor converted."""

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.cli.values import as_option, parse_crop, parse_factor, parse_range, parse_raw
+from emdiffuse.cli.values import as_option, parse_factor, parse_range
+from emdiffuse.config.notation import parse_crop, parse_raw
 from emdiffuse.config.reading import Raw
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import Mention, python_wording, respell

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from emdiffuse.config import Dataset, validate
 from emdiffuse.config.sheet import read_sheet
 from emdiffuse.runtime.errors import ConfigError
 
@@ -69,3 +70,21 @@ def test_any_thousands_separator_is_accepted(tmp_path, cell):
 def test_thickness_may_have_a_decimal_comma(tmp_path, separator):
     (tmp_path / "a.csv").write_text('name|source|slice thickness\na|b.tif|"0,5"\n'.replace("|", separator))
     assert read_sheet(tmp_path / "a.csv")["a"]["slice_thickness"] == "0.5"
+
+
+def test_every_key_of_a_dataset_is_a_column(tmp_path):
+    cells = dict.fromkeys(Dataset.model_fields, "") | {"name": "a", "source": "[a]", "channel": "1"}
+    cells |= {"crop": "{z: [1, 5]}", "alignment": "rigid", "alignment.least_correlation": "0.5", "z": "40 nm"}
+    (tmp_path / "a.tsv").write_text("\t".join(cells) + "\n" + "\t".join(cells.values()))
+    alignment = {"method": "rigid", "least_correlation": 0.5}
+    expected = Dataset(source="[a]", channel=1, crop={"z": (1, 5)}, alignment=alignment, voxel_size={"z": 40})
+    assert Dataset(**read_sheet(tmp_path / "a.tsv")["a"]) == expected
+
+
+def test_row_with_a_hash_is_a_comment_unless_it_is_marked_as_text_or_has_results(tmp_path):
+    rows = ["# name,source", "name,source", "# b,b.tif", " #one, two, three", "'#1,c.tif", "#2,d.tif"]
+    (tmp_path / "a.csv").write_text("\n".join(rows))
+    assert list(read_sheet(tmp_path / "a.csv")) == ["#1"]
+    (tmp_path / "results/restored/#2/m").mkdir(parents=True)
+    (tmp_path / "results/restored/#2/m/plan.json").touch()
+    assert list(validate({"sheet": "a.csv"}, folders=[tmp_path], require_raw=False).datasets) == ["#1", "#2"]

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from emdiffuse.config.voxel_sizes import parse_voxel_size
+from emdiffuse.config.voxel_sizes import format_voxel_size, parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError
 
 PIXEL = st.floats(0.5, 500).map(lambda side: float(f"{side:.4g}"))
@@ -51,3 +51,29 @@ def test_invalid_voxel_size_is_refused_with_an_example(text):
 def test_one_number_sets_a_voxel_and_two_set_a_pixel():
     assert parse_voxel_size("8") == parse_voxel_size(8) == (8, 8, 8)
     assert parse_voxel_size((10, 8)) == (10, 10, 8)
+
+
+@settings(max_examples=60)
+@given(
+    st.dictionaries(st.sampled_from("zyx"), st.integers(40, 55), min_size=1),
+    st.sampled_from(".,"),
+    st.sampled_from([" ", ",", "; "]),
+)
+def test_named_sides_keep_their_decimals_and_leave_the_others_open(tenths, mark, separator):
+    text = separator.join(f"{axis}={side // 10}{mark}{side % 10}" for axis, side in tenths.items())
+    size = parse_voxel_size(text)
+    assert size == tuple(tenths[axis] / 10 if axis in tenths else None for axis in "zyx")
+    assert parse_voxel_size(format_voxel_size(size)) == size
+
+
+@pytest.mark.parametrize(
+    "text", ["50;4,5;4,5", "50, 4,5, 4,5", "[50, 4.5, 4.5]", "0.05 um x 4.5 nm x 45 A", "50nm 4.5nm 4.5nm"]
+)
+def test_commas_and_units_may_stand_in_each_side(text):
+    assert parse_voxel_size(text) == pytest.approx((50, 4.5, 4.5))
+
+
+@pytest.mark.parametrize("text", ["50,4,5,4,5", "z=1,250", "z=40 z=50", "z=0.05", "40 y=4", "z=", True])
+def test_doubtful_size_is_refused(text):
+    with pytest.raises(ConfigError, match=r"^voxel_size: "):
+        parse_voxel_size(text)

@@ -45,7 +45,9 @@ def test_file_names_survive_init(name, sheet, specimen, tmp_path):
     assert (tmp_path / dataset.source).samefile(f"{name}.tif")
     if sheet:
         with (tmp_path / "datasets.tsv").open(encoding="utf-8") as file:
-            assert not any(cell[0] in "=+-@" for row in csv.reader(file, delimiter="\t") for cell in row)
+            assert not any(
+                cell.startswith(tuple("=+-@")) for row in csv.reader(file, delimiter="\t") for cell in row
+            )
 
 
 @pytest.mark.parametrize(("step", "datasets"), [(1, 1), (15, 4)])

@@ -1,0 +1,70 @@
+"""How `init` opens a source: with the options of `enhance`, which become keys of its dataset."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import Any
+
+from emdiffuse.acquisition.frames.sources import open_combined
+from emdiffuse.acquisition.sizes import agreed_voxel_size
+from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.config.slice_positions import mean_spacing
+from emdiffuse.config.voxel_sizes import Size, with_sides_of_file
+from emdiffuse.readers.base import Source
+from emdiffuse.runtime.errors import ConfigError, DataError
+
+
+@dataclass(frozen=True)
+class Opening:
+    """The options that concern a source. On a `canvas`, its slices may differ in size."""
+
+    reading: Reading = AS_STORED
+    repair: bool = False
+    override: bool = False
+    tissue_mask: str | None = None
+    factor: Fraction | None = None
+    size: Size | None = None
+    canvas: bool = False
+    images: bool = False
+
+    def open(self, path: str) -> Source:
+        """Open a source as its conversion will."""
+        return open_combined(path, self.reading, self.repair, canvas=self.canvas)
+
+    def size_of(self, source: Source, is_volume: bool) -> Size:
+        """Return what the options and a source say about its voxel size, which must agree."""
+        z, y, x = with_sides_of_file(self.size, source.voxel_size)
+        if self.factor and is_volume:
+            if self.size:
+                raise ConfigError("give either `--factor` or `--voxel-size`, not both")
+            if not (y and x):
+                raise DataError(
+                    f"{source.name}: the file does not state its pixel size, which a project needs; give "
+                    "`--voxel-size` instead of `--factor`"
+                )
+            z = float(self.factor) * min(y, x)
+        if z is None and self.reading.positions:
+            z = mean_spacing(self.reading.slice_positions(source.shape[0], source.name))
+        if y and x:
+            agreed_voxel_size(source, (z, y, x), self.override, images=not (is_volume and z), square=False)
+        return z, y, x
+
+    @property
+    def needs_volume(self) -> bool:
+        """Whether an option applies only to the slices of a volume."""
+        reading = self.reading
+        return bool(self.repair or self.factor or reading.positions or reading.without or reading.damage_mask)
+
+    def dataset_keys(self, is_volume: bool) -> dict[str, Any]:
+        """Return the keys of a dataset for these options, apart from those about the size of its voxels."""
+        changed = set(self.reading.changed) - {"square_pixels"}
+        keys = self.reading.model_dump(mode="json", include=changed, exclude_none=True)
+        if self.repair and is_volume:
+            keys["repair"] = True
+        if self.tissue_mask:
+            keys["tissue_mask"] = self.tissue_mask
+        return keys
+
+
+PLAINLY = Opening()

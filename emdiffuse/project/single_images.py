@@ -1,0 +1,55 @@
+"""Recognise a source that is one image, although its entry does not say so. Only its header is read."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from pathlib import Path
+
+from emdiffuse.config import Dataset, layout
+from emdiffuse.config.reading import ALL_CHANNELS
+from emdiffuse.config.settings import parse
+from emdiffuse.config.sources import PACKED, parse_source
+from emdiffuse.readers import open_source
+from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.progress import silenced
+
+LARGEST_PACKED = 2**26
+"""Bytes of a compressed file above which it is taken for a volume, as it is unpacked to be opened."""
+OF_THE_INSTRUMENT = {"instrument", "slice_thickness", "alignment"}
+"""Keys that a sheet may give to all its rows, and that mean nothing for one image."""
+
+
+def is_single_image(name: str, dataset: Dataset, folder: Path) -> bool:
+    """Return whether the source of a dataset is one image.
+
+    What the run in `folder` has made of it comes first, as a raw file may have been archived or cut short.
+    A folder or a pattern is never one image, as it may hold the first slice of an acquisition.
+    """
+    source = parse_source(dataset.source or "")
+    path = Path(source.path)
+    earlier_depth = _earlier_depth(name, folder / layout.RESULTS)
+    if earlier_depth > 1 or source.remote or (source.kind == "image" and not path.is_file()):
+        return earlier_depth == 1 and not source.exists
+    with suppress(EmdiffuseError, OSError), silenced():  # its job reports what is wrong with a file
+        if path.suffix.lower() in PACKED and path.stat().st_size > LARGEST_PACKED:
+            return False
+        channel = 0 if dataset.channel == ALL_CHANNELS else dataset.channel
+        reading = dataset.reading.but(channel=channel, damage_mask=None, missing_chunks="fill")
+        return open_source(str(dataset.source), reading=reading).shape[0] == 1
+    return earlier_depth == 1
+
+
+def as_image(dataset: Dataset) -> Dataset:
+    """Return a dataset as if its entry said that it is an image."""
+    keys = {key: getattr(dataset, key) for key in dataset.model_fields_set - OF_THE_INSTRUMENT}
+    return parse(Dataset, keys | {"images": True})
+
+
+def _earlier_depth(name: str, results: Path) -> int:
+    """Return the slices of the converted dataset, or else of one of its results; 0 if there is neither."""
+    plans = results.glob(layout.plan(Path(), name, "*").as_posix())
+    for file in (layout.acquired(results, name) / "0" / "zarr.json", *plans):
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            return int(json.loads(file.read_bytes())["shape"][0])
+    return 0
