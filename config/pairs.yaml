@@ -21,7 +21,8 @@ models:
     task: emdiffuse-n
     datasets: [pairs]
     patches: {size: 64}
-    training: {init_from: emdiffuse-n, steps: 2000, learning_rate: 1.0e-3, ema: 0.99, mean_share: 1}
+    network: {reverse_process: true}   # so that `sharpen` and samples restore structure
+    training: {init_from: emdiffuse-n, steps: 2000, learning_rate: 1.0e-3, ema: 0.99, mean_share: 0.75, uncertainty_share: 0.1}
   shipped:
     task: emdiffuse-n
     weights: emdiffuse-n

@@ -1,6 +1,6 @@
-# The 3-D U-Net beside the default network: both are trained from scratch for the same time on one isotropic volume, and
-# restore another from every 6th slice. The 3-D U-Net denoises all slices of a gap together, so it serves only one factor.
-# benchmarks/training.md has the result; on a GPU, raise `channels`, `batch` and `minutes`.
+# The 3-D U-Net beside the default network: both are trained from scratch for 400 steps on one isotropic volume, and
+# restore another from every 6th slice. The 3-D U-Net restores all slices of a gap together, so it serves only one factor.
+# benchmarks/training.md has the result; on a GPU, raise `channels`, `batch` and `steps`.
 #   python pretraining/prepare.py DATA --volumes
 #   snakemake --profile profiles/local --configfile config/unet3d.yaml
 datasets:
@@ -13,13 +13,13 @@ models:
     <<: &gaps {task: vemdiffuse-i, datasets: [medulla], factor: 6, patches: {size: 32, overlap: 0, limit: 3000}}
     network: {architecture: unet3d, channels: 16, multipliers: [1, 2], blocks: 1}
     training: &training
-      {steps: 100000, minutes: 4, batch: 4, optimizer: muon, learning_rate: 3.0e-3, warmup: 20, ema: 0.99, validate_every: 100000}
+      {steps: 400, batch: 4, mean_share: 0.75, optimizer: muon, learning_rate: 3.0e-3, warmup: 20, ema: 0.99}
   native:
     <<: *gaps
-    training: {<<: *training, mean_share: 0.75}
+    training: *training
 
 restorations:
-  - {dataset: thinned, model: unet3d, sampler: {samples: 4}}  # it gives no mean, so its samples are averaged
+  - {dataset: thinned, model: unet3d}
   - {dataset: thinned, model: native}
 
-title: The 3-D U-Net and the default network, at equal training time
+title: The 3-D U-Net and the default network, after 400 steps

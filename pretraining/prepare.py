@@ -7,6 +7,7 @@ DATA is a folder with the files listed in `config/pretrained/README.md`. The scr
 * ``tissue`` and ``cells``: clean images, from which training simulates scans. They are included at several
   pixel sizes, because binning removes most of their own grain. Photographs add further textures.
 * ``sections``: cortex with all of its own grain, which a denoiser must learn to keep.
+* ``organelles``: the cleanest finely sampled images, from which the reverse process learns ultrastructure.
 * ``brain``, ``spheres`` and ``scans``: pairs of real scans. ``transplanted``: tissue with their noise.
 * ``validation``: other slices of the training tissue, with noise.
 * ``held_out`` and ``last_look``: images for measuring, on which no model is trained.
@@ -83,6 +84,7 @@ def write_images(data: Path, raw: Path) -> None:
     tissues = tissues_of(data, raw)
     write_tissues(tissues, raw)
     write_cells(more, raw)
+    write_organelles(data, raw)
     write_validation(data, raw)
     plain = [binned(tissues[name]) for name in ("cortex_nw", "medulla_1", "cortex_se", "medulla_2", "liver")]
     images = [image for stack in plain for image in stack]
@@ -184,6 +186,21 @@ def write_cells(more: Path, raw: Path) -> None:
     write(raw / "islet.tif", stacks["islet_1"])
 
 
+def write_organelles(data: Path, raw: Path) -> None:
+    """Write images that resolve vesicles, cristae and double membranes, each as its own target."""
+    more = data / "more"
+    stacks = {
+        "brain": tifffile.imread(data / "brain22_level07_gt.tif")[None, :512],
+        "liver": tifffile.imread(more / "mouse_liver_2x256.tif"),
+        "cell": tifffile.imread(more / "neubias_fibsem_slice_517x360.tif")[None],
+        "islet": binned(tifffile.imread(more / "mouse_islet_sem_1024.tif")[None, :704]),
+        "fibroblast": tifffile.imread(more / "mef_hsv1_fibsem_26x94x302.tif")[::6],
+    }
+    for name, stack in stacks.items():
+        for number, image in enumerate(stack):
+            pair(raw / "organelles", f"{name}_{number}", image, image)
+
+
 def write_scans(
     data: Path, raw: Path, clean: list[NDArray[np.uint8]], brain_noise: NDArray[np.float32], flow: Flow
 ) -> None:
@@ -208,7 +225,7 @@ def write_validation(data: Path, raw: Path) -> None:
     cortex = tifffile.imread(data / "more" / "mouse_cortex_atum_se_63x480.tif")[2::16, :320]
     random = np.random.default_rng(0)
     for name, images in (("medulla", medulla), ("cortex", cortex)):
-        for number, (image, level) in enumerate(zip(images, (8, 12, 18, 27), strict=True)):
+        for number, (image, level) in enumerate(zip(images, (8, 14, 27, 54), strict=True)):
             noisy = np.clip(np.rint(image + level * random.standard_normal(image.shape)), 0, 255)
             pair(raw / "validation", f"{number}_{name}", noisy.astype(np.uint8), image)
 

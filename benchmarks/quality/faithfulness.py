@@ -99,9 +99,9 @@ def correlated(shape: tuple[int, ...]) -> Image:
     return np.asarray(noise / noise.std())
 
 
-def scrambled(image: Image) -> Image:
+def scrambled(image: Image, seed: int = 0) -> Image:
     """Return Gaussian noise with the mean and the power spectrum of an image or a volume."""
-    phases = np.fft.fftn(white(image.shape))
+    phases = np.fft.fftn(white(image.shape, seed))
     amplitudes = np.abs(np.fft.fftn(image - image.mean()))
     return image.mean() + np.fft.ifftn(amplitudes * phases / np.abs(phases)).real
 

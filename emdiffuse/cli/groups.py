@@ -28,6 +28,7 @@ class Key(NamedTuple):
     metavar: str | None = None
     help: str | None = None
     parser: Callable[[str], Any] | None = None
+    hidden: bool = False
 
 
 def with_options(**groups: Function) -> Callable[[Function], Function]:
@@ -104,7 +105,12 @@ def _parameter(key: Key, field: FieldInfo, panel: str, is_path: bool) -> Paramet
     names = [option_name(key.name)] if default is False else []  # a plain flag, without a --no- form
     parser = source_text if is_path else None
     option = typer.Option(
-        *names, help=key.help or field.description, metavar=metavar, parser=parser, rich_help_panel=panel
+        *names,
+        help=key.help or field.description,
+        metavar=metavar,
+        parser=parser,
+        rich_help_panel=panel,
+        hidden=key.hidden,
     )
     return Parameter(key.name, Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, option])
 

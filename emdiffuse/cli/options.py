@@ -35,8 +35,12 @@ SAMPLER_KEYS = (
     Key("smooth_uncertainty", help="Smooth the spread of the samples. On for shipped models."),
     Key("steps", "N", "Network evaluations per sample; by default the model's own number."),
     Key("texture", "0..1", "How much generated texture to keep: 0 gives the mean, 1 a diffusion sample."),
-    Key("sharpen", "0..1", "How much to sharpen the mean. This stays closer to the truth than --texture."),
-    Key("ensemble", help="With 8, average over all flips and rotations, which takes 8 times as long."),
+    Key(
+        "sharpen",
+        "0..1",
+        "For looking: try 0.3. It sharpens with a model trained on your pairs; shipped ones add grain.",
+    ),
+    Key("ensemble", hidden=True),
     Key("seed", "N"),
 )
 SELECTION_KEYS = (
@@ -150,9 +154,7 @@ Thickness = Annotated[
         show_default=False,
     ),
 ]
-Even = Annotated[
-    bool, typer.Option(help="Give measured slices the texture of the new ones.", rich_help_panel=RESTORING)
-]
+Even = Annotated[bool, typer.Option(help="Give measured slices the texture of the new ones.", hidden=True)]
 Align = Annotated[
     bool,
     typer.Option(

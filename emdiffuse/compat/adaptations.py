@@ -13,11 +13,13 @@ class RecipeParts:
     * restored_planes: gaps are learned from lateral planes that were restored, not interpolated.
     * other_noise: simulated noise is mixed into the pairs.
     * uncertainty: a variance head is trained at the end.
+    * reverse_process: the mean network of images also learns to sharpen and to draw samples.
     """
 
     restored_planes: bool = True
     other_noise: bool = True
     uncertainty: bool = True
+    reverse_process: bool = True
 
 
 def recipe_parts(recorded: Container[str] | None) -> RecipeParts:
@@ -28,4 +30,5 @@ def recipe_parts(recorded: Container[str] | None) -> RecipeParts:
         restored_planes="restored_planes" in recorded,
         other_noise="other_noise" in recorded,
         uncertainty="uncertainty" in recorded,
+        reverse_process="reverse_process" in recorded,
     )

@@ -81,6 +81,17 @@ class Examples(Section):
         "and scaled. Some examples show particles, lattices or random fields instead.",
     )
     recorded: Shares = Field({}, description="Datasets whose patches are used as they are.")
+    heavy: Shares = added_field(
+        {},
+        description="Datasets of pairs whose clean images are rotated, enlarged, and given noise of up to "
+        "twice their contrast. If there are any, they alone train the later steps of the reverse process.",
+    )
+    teacher: str | None = added_field(
+        None,
+        pattern=r"^emdiffuse-[nr]@\d+$",
+        description="A version of the shipped model, such as emdiffuse-n@8. The mean is held close to its "
+        "result on all but the `heavy` examples, so that it does not forget what that version knows.",
+    )
 
 
 class MeanNetwork(Section):
@@ -98,8 +109,8 @@ class Network(Section):
         "native",
         pattern=NAME_PATTERN,
         description="`native`: the efficient network; `unet`: the published U-Net; `unet3d`: that U-Net in "
-        "3-D, which restores all slices of a gap together (volumes, one factor); or the name that a "
-        "plug-in registers.",
+        "3-D, which is trained like the native network, and restores all slices of a gap together (volumes, "
+        "one factor); or the name that a plug-in registers.",
     )
     channels: Channels = Field(
         32, description="Channels at the finest level (for native, at half resolution)."
@@ -124,6 +135,12 @@ class Network(Section):
         description="Adds a separate network for the posterior mean of images, which preserves brightness "
         "and contrast. The native network then only draws samples. By default, fine-tuning keeps the mean "
         "network of the starting model.",
+    )
+    reverse_process: bool = added_field(
+        False,
+        description="For images: train the mean network on the whole way from the scan to the clean image, "
+        "so that it also sharpens and draws samples. The model then has no other sampler. Fine-tuning keeps "
+        "the reverse process of the starting model.",
     )
     options: dict[str, Any] = added_field(
         {}, description="For the network of a plug-in: keyword arguments of its constructor."
@@ -188,16 +205,17 @@ class Training(Section):
         gt=0,
         le=1,
         description="Fraction of a batch at pure noise, where a native network learns the posterior mean. "
-        "The rest trains the sampler. With 1, training is fastest, but a model of gaps draws no samples. "
-        "One of images gets its sampler from `uncertainty_share`, or keeps that of its starting model.",
+        "The rest trains the sampler, or the later steps of a reverse process. With 1, training is fastest, "
+        "but a model of gaps draws no samples. One of images then gets a sampler of grain from "
+        "`uncertainty_share`, or keeps the sampler of its starting model.",
     )
     uncertainty_share: float = added_field(
         0.0,
         ge=0,
         le=1,
         description="Fraction of `steps` and `minutes` for a last round, in which a native model learns the "
-        "errors of its mean: their variance, which gives the uncertainty in one pass, and for images the "
-        "samples around the mean. With 1, the mean of the starting model is kept.",
+        "errors of its mean: their variance, which gives the uncertainty in one pass, and for images without "
+        "a reverse process their grain. With 1, the mean of the starting model is kept.",
     )
     blind_spot: tuple[Reach, Reach] | None = Field(
         None,
@@ -313,7 +331,7 @@ class Model(Section):
     @property
     def simulates_examples(self) -> bool:
         """Whether scans or gaps are simulated during training, as for a model of general use."""
-        return self.examples is not None and bool(self.examples.simulated)
+        return self.examples is not None and bool(self.examples.simulated or self.examples.heavy)
 
     @model_validator(mode="after")
     def _check_task(self) -> Model:
@@ -386,18 +404,25 @@ class Model(Section):
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
         if self.network.mean and not sees_single_images:
             raise ValueError("`network.mean` is for single images; remove it")
+        if self.network.reverse_process and not sees_single_images:
+            raise ValueError("`network.reverse_process` is for single images; remove it")
 
     @model_validator(mode="after")
     def _check_examples(self) -> Model:
         if self.examples is None:
             return self
-        named = {*self.examples.simulated, *self.examples.recorded}
+        named = {*self.examples.simulated, *self.examples.recorded, *self.examples.heavy}
         if not named:
             raise ValueError("`examples` names no dataset; give `simulated` or `recorded`, or remove it")
         if unknown := named - set(self.datasets):
             raise ValueError(f"`examples` names {min(unknown)}, which is not in `datasets`")
         if self.examples.simulated and (self.task == "vemdiffuse-a" or self.patches.context):
             raise ValueError("`examples.simulated` is for single images and isotropic volumes; remove it")
+        teacher = self.examples.teacher
+        if (self.examples.heavy or teacher) and (TASKS[self.task].volumetric or self.patches.context):
+            raise ValueError("`examples.heavy` and `examples.teacher` are for single images; remove them")
+        if teacher and not teacher.startswith(self.task):
+            raise ValueError(f"`examples.teacher` has another task; name a version of {self.task}")
         if self.training.feed == "device":
             raise ValueError("`examples` are drawn on the CPU; remove `training.feed`")
         return self

@@ -52,7 +52,7 @@ _UNET = Architecture(_SIZES | {"network.dropout"}, ("mse", "difficulty"), channe
 ARCHITECTURES = {
     "native": Architecture(
         _SIZES
-        | {"network.mean", "patches.context", "patches.restored_planes"}
+        | {"network.mean", "network.reverse_process", "patches.context", "patches.restored_planes"}
         | {"training.blind_spot", "training.uncertainty_share"},
         ("mse", "even"),
     ),

@@ -28,14 +28,14 @@ class Sampler(Section):
     """How a trained network is run."""
 
     name: Literal["ddpm", "ddim", "dpm++", "unipc", "heun"] | None = Field(
-        None, description="Sampler; by default the model's own."
+        None, description="Sampler; by default the model's own, which a reverse process always uses."
     )
     steps: int | None = Field(
         None,
         ge=1,
         le=100_000,
         description="The number of sampling steps, each of which takes one network evaluation (two with "
-        "Heun). The default is that of the model, which is 8 for native ones; fewer steps give samples that "
+        "Heun). The default is that of the model, which is usually 8; fewer steps give samples that "
         "are too smooth and too similar. For a native model, 1 gives the posterior mean, and 2 or more ask "
         "for a sample.",
     )
@@ -64,9 +64,9 @@ class Sampler(Section):
         0.0,
         ge=0,
         le=1,
-        description="Sharpen the mean by adding noise of this level and sampling from there. At equal "
-        "sharpness, this stays closer to the truth than `texture`. It needs a native model, and cannot be "
-        "combined with `texture`.",
+        description="Make the mean less smooth, for looking; try 0.3. A model with a reverse process "
+        "(`network.reverse_process`) sharpens membranes, whereas others, such as the shipped ones, only add "
+        "grain. It needs a native model, and cannot be combined with `texture`.",
     )
     ensemble: Literal[1, 8] = Field(
         1,

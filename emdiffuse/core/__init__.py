@@ -9,10 +9,12 @@ Read it in this order:
 2. `schedules`, `objectives` and `samplers`: diffusion, as pure functions.
 3. `process` and `flow`: how our networks are trained, and how they restore.
 4. `networks.native`, which is built from `networks.layers`; denoisers add `networks.mean`.
-5. `uncertainty` and `networks.uncertainty`: the variance of the mean's error, and samples around the mean.
-6. `slice_grid` and `tiles`: where the slices of a result lie, and how it is cut into tiles and blended.
+5. `uncertainty` and `networks.uncertainty`: the variance of the mean's error, and grain around the mean.
+6. `reverse` and `networks.reverse`: the way from a scan to a sharpened image or a sample.
+7. `slice_grid` and `tiles`: where the slices of a result lie, and how it is cut into tiles and blended.
 
-`published` and `networks.unet` are the process and the network of Lu et al. (Nature Communications 2024).
+`published` and `networks.unet` are the process and the network of Lu et al. (Nature Communications 2024), and
+`networks.joint` is that network in 3-D.
 `boxes`, `devices` and `errors` are small helpers.
 
 Conventions

@@ -81,6 +81,9 @@ def _of_the_model(decision: Decision[Asked]) -> Unused:
         )
     if model.native and not sampler.draws:
         yield from _given("the result is not random; see `--samples`", seed=sampler.seed)
+    if model.has_reverse_process:
+        is_only_sharpened = sampler.sharpen and sampler.samples == 1
+        yield from _given("this model sharpens without noise", seed=is_only_sharpened and sampler.seed)
     if sampler.samples < 2:
         yield from _given(
             "it smooths only a map that comes from `--samples`", smooth_uncertainty=sampler.smooth_uncertainty

@@ -47,6 +47,7 @@ from emdiffuse.enhance.adapt_settings import (
     settings_for_pairs,
     settings_for_planes,
     usable_pairs,
+    without_reverse_process,
     without_uncertainty,
 )
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
@@ -233,6 +234,8 @@ def _adapting(
 
     `pairs` is the largest number of pairs that are used, which a resumed call must keep.
     """
+    if model.network.reverse_process and not _parts(out).reverse_process:
+        model = without_reverse_process(model)
     if model.training.uncertainty_share and not _parts(out).uncertainty:
         model = without_uncertainty(model, device)
     with resumed(out, "adapting") as work:
@@ -240,6 +243,7 @@ def _adapting(
             "restored_planes": model.patches.restored_planes,
             "other_noise": model.augmentation.scan_noise,
             "uncertainty": model.training.uncertainty_share,
+            "reverse_process": model.network.reverse_process,
         }
         used: dict[str, int] = {name: True for name, part in parts.items() if part}
         if pairs is not None:

@@ -66,7 +66,10 @@ def settings_for_pairs(task: str, settings: Enhancement, side: int, limits: Limi
         raise ConfigError(
             f"--model {settings.given_model}: it cannot learn from these pairs; use `--model {task}`"
         )
-    return parse(Model, {**_fine_tuning(task, settings, side, limits), "datasets": ("pairs",)})
+    keys = _fine_tuning(task, settings, side, limits)
+    keys["network"] = keys["network"].but(reverse_process=True)
+    model = parse(Model, {**keys, "datasets": ("pairs",)})
+    return model if spec.mean else without_reverse_process(model)  # which would start from scratch
 
 
 def settings_for_planes(volume: Voxels, factor: Fraction, settings: Enhancement, limits: Limits) -> Model:
@@ -120,6 +123,12 @@ def settings_for(
     return parse(
         Model, {**keys, "datasets": ("volume",), "network": _network_like(spec), "training": training}
     )
+
+
+def without_reverse_process(model: Model) -> Model:
+    """Return a recipe for images whose steps all train the mean, and whose samples only add grain."""
+    network = model.network.but(reverse_process=False)
+    return model.but(network=network, training=model.training.but(mean_share=1.0))
 
 
 def without_uncertainty(model: Model, device: str) -> Model:

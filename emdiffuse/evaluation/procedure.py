@@ -263,8 +263,10 @@ class Procedure:
             yield f"The predictions were averaged over {sampler.ensemble} flips and rotations."
         if sampler.texture:
             yield f"The texture of a diffusion sample was added with a weight of {sampler.texture:g}."
-        if sampler.sharpen:
-            yield f"The result was sharpened by diffusion from a noise level of {sampler.sharpen:g}."
+        if sampler.sharpen and "reverse process" in estimator:
+            yield f"The result was sharpened by diffusion from the scan (amount {sampler.sharpen:g})."
+        elif sampler.sharpen:
+            yield f"Grain was added by diffusion from a noise level of {sampler.sharpen:g}."
 
     def _sampling(self) -> str:
         """Return the sampler and its number of steps in brackets, if they were recorded."""

@@ -76,6 +76,8 @@ def _usage(description: Description) -> list[str]:
     factor_option = "--factor N " if description.fills_gaps else ""
     calls = plural(description.sampler.steps, "network evaluation")
     sampling = f"A sample takes {calls} ({description.sampler.name}) by default."
+    if description.has_reverse_process:
+        sampling = f"`--sharpen 0.3` and `--texture 1` go on from the mean for {calls}."
     if description.mean_only:
         sampling = "It gives the mean, and draws no samples."
     if description.has_variance:

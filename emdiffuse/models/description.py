@@ -27,7 +27,7 @@ from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.shipped import SHIPPED, model_file, shipped_file, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.models.specs import LinearSpec, NativeSpec, NetworkSpec, PluginSpec
+from emdiffuse.models.specs import LinearSpec, NativeSpec, NetworkSpec, PluginSpec, has_direct_mean
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.runtime.paths import PathLike
@@ -170,7 +170,7 @@ class Description(Record):
     @property
     def native(self) -> bool:
         """Whether the network gives the posterior mean in one evaluation."""
-        return isinstance(self.network, NativeSpec | PluginSpec)
+        return has_direct_mean(self.network)
 
     @property
     def fills_gaps(self) -> bool:
@@ -230,6 +230,11 @@ class Description(Record):
         return self.has_variance and not self.fills_gaps
 
     @property
+    def has_reverse_process(self) -> bool:
+        """Whether the mean network sharpens and draws samples itself; see `core.reverse`."""
+        return isinstance(self.network, NativeSpec) and self.network.reverse_process
+
+    @property
     def mean_only(self) -> bool:
         """Whether the model cannot draw samples."""
         plain = isinstance(self.network, PluginSpec | LinearSpec)
@@ -248,6 +253,8 @@ class Description(Record):
         """
         self._require_possible(sampler)
         name = sampler.name or self.sampler.name
+        if self.has_reverse_process:  # it has only one method
+            name = self.sampler.name
         steps = sampler.steps or self._default_steps(sampler, name)
         texture = self._texture(sampler, steps)
         resolved = sampler.but(name=name, steps=steps, texture=texture)
@@ -347,7 +354,8 @@ class Description(Record):
         sampler = self.resolve(sampler)
         if isinstance(self.network, LinearSpec):
             return "linear interpolation of the measured slices"
-        cost = f"{plural(_calls_per_sample(sampler), 'network evaluation')} ({sampler.name})"
+        method = "reverse process from the scan" if self.has_reverse_process else sampler.name
+        cost = f"{plural(_calls_per_sample(sampler), 'network evaluation')} ({method})"
         samples = f"{sampler.samples} samples" if sampler.samples > 1 else "one sample"
         if not self.native:
             texture = f", plus {sampler.texture:g} of the texture of the first" if sampler.texture else ""
@@ -366,7 +374,9 @@ class Description(Record):
             text += f", averaged over {sampler.ensemble} flips and rotations"
         if sampler.texture:
             text += f", plus {sampler.texture:g} of the texture of a sample of {cost}"
-        if sampler.sharpen:
+        if sampler.sharpen and self.has_reverse_process:
+            text += f", sharpened by {sampler.sharpen:g} in {cost}"
+        elif sampler.sharpen:
             text += f", sharpened from noise of level {sampler.sharpen:g} in {cost}"
         if sampler.strength != 1 and not self.fills_gaps:
             text += f", {sampler.strength:g} of the way from the scan"

@@ -27,6 +27,7 @@ from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.process import Process, White, evaluated
+from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.core.uncertainty import sample_around
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import device_errors, exclusive, total_memory
@@ -160,6 +161,10 @@ class RestorationModel:
         """Return a sample, or the sharpened mean."""
         if self.description.draws_residuals:
             assert self.uncertainty is not None and mean is not None
+            if isinstance(self.process, ReverseProcess):
+                deviation = self.uncertainty.deviation(batch, mean)
+                noise = None if sharpen else white
+                return self.process.go_on(self.network, batch.condition, mean, deviation, sampler, noise)
             time = sampler.sharpen if sharpen else 1.0
             return sample_around(self.uncertainty, batch, mean, sampler, white, time)
         if sharpen:

@@ -10,11 +10,14 @@ from emdiffuse.config import Training
 from emdiffuse.config.registry import LOSSES
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import GAMMA_LAST, NativeProcess
+from emdiffuse.core.networks.joint import JointNetwork
 from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.core.objectives import masked_mse
 from emdiffuse.core.process import Draws, Process, Sampler, White
 from emdiffuse.core.published import JointProcess, PublishedProcess, published_levels
+from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.models.description import Description
 from emdiffuse.models.networks.plugin import PluginNetwork
 from emdiffuse.models.specs import NativeSpec, PluginSpec, Unet3dSpec
@@ -40,8 +43,12 @@ def process_of(description: Description) -> Process:
     network = description.network
     if isinstance(network, PluginSpec):
         return DirectProcess()
+    if isinstance(network, NativeSpec) and network.reverse_process:
+        return ReverseProcess(network.residual_scale)
     if isinstance(network, NativeSpec):
         return NativeProcess(network.residual_scale, blind_spot=network.blind_spot)
+    if isinstance(network, Unet3dSpec) and network.residual_scale:
+        return NativeProcess(network.residual_scale)
     kind = JointProcess if isinstance(network, Unet3dSpec) else PublishedProcess
     return kind(network.out_channels == 2)
 
@@ -50,9 +57,13 @@ def new_process(network: nn.Module, training: Training, noisy: bool = False) -> 
     """Return the process for training a new network; from `noisy` data it learns only the mean."""
     if isinstance(network, PluginNetwork):
         return DirectProcess()
+    share = 1.0 if noisy else training.mean_share
+    if isinstance(network, ReverseNetwork):
+        return ReverseProcess(network.residual_scale, share, even=training.loss == "even")
     if isinstance(network, NativeNetwork):
-        share = 1.0 if noisy else training.mean_share
         return NativeProcess(network.residual_scale, share, network.blind_spot, training.loss == "even")
+    if isinstance(network, JointNetwork):
+        return NativeProcess(network.residual_scale, share)
     kind = JointProcess if isinstance(network, UNet) and network.dims == 3 else PublishedProcess
     return kind(training.loss == "difficulty")
 

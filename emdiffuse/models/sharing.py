@@ -28,6 +28,7 @@ from torch import Tensor, nn
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.card import CARD_FILE, card_text
 from emdiffuse.models.description import model_link, read_description
@@ -56,7 +57,7 @@ class PosteriorMean(nn.Module):
 
     positions: Tensor
 
-    def __init__(self, network: NativeNetwork, factor: int = 1, scale: int = 1) -> None:
+    def __init__(self, network: NativeNetwork | ReverseNetwork, factor: int = 1, scale: int = 1) -> None:
         super().__init__()
         self.network = network
         self.factor = factor
@@ -72,6 +73,7 @@ class PosteriorMean(nn.Module):
         if self.network.mean is not None:
             restored: Tensor = self.network.mean(condition)
             return restored
+        assert isinstance(self.network, NativeNetwork)
         zeros = torch.zeros_like(condition[:, 0, 0, 0])
         positions = self.positions.expand(condition.shape[0], -1)
         base = plain_estimate(condition, positions, self.network.blind_spot)
@@ -84,9 +86,9 @@ def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
     """Load a native model as its one-evaluation mean; `factor` is required if it supports several."""
     description = read_description(model)
     network = load_network(model)
-    if not isinstance(network, NativeNetwork):
+    if not isinstance(network, NativeNetwork | ReverseNetwork):
         raise ConfigError(
-            f"{model}: only native models can be exported, not published networks or those of plug-ins"
+            f"{model}: only native models can be exported, not U-Nets or the networks of plug-ins"
         )
     task = TASKS[description.task]
     if not task.volumetric:

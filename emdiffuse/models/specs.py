@@ -31,7 +31,10 @@ class MeanSpec(Record):
 
 
 class NativeSpec(Record):
-    """The native network: arguments of `networks.native.NativeNetwork`."""
+    """The native network: arguments of `networks.native.NativeNetwork`.
+
+    With `reverse_process`, the model is a `networks.reverse.ReverseNetwork`, whose sizes are those of `mean`.
+    """
 
     architecture: Literal["native"] = "native"
     conditions: Literal[1, 3, 4] = 4
@@ -45,11 +48,14 @@ class NativeSpec(Record):
     mean: MeanSpec | None = added_field(None)
     uncertainty: bool = added_field(False)
     sees_removed: bool = added_field(False)
+    reverse_process: bool = added_field(False)
 
     @model_validator(mode="after")
     def _ordered(self) -> NativeSpec:
         if self.mean and (self.conditions > 1 or self.blind_spot):
             raise ValueError("`mean` is for networks that see one whole image")
+        if self.reverse_process and not (self.mean and self.uncertainty):
+            raise ValueError("`reverse_process` needs `mean` and `uncertainty`")
         if self.sees_removed and not (self.architecture == "native" and self.fits(volumetric=True)):
             raise ValueError("`sees_removed` is for native networks that fill gaps")
         if self.uncertainty and (self.architecture != "native" or self.blind_spot):
@@ -106,14 +112,22 @@ class UnetSpec(PublishedSpec):
 
 
 class Unet3dSpec(PublishedSpec):
-    """The joint 3-D U-Net: `networks.unet.UNet` with three dimensions.
+    """The 3-D U-Net: arguments of `networks.joint.JointNetwork`.
 
-    Its channels are the real slices after and before the gap, each slice's position, and the noisy slices.
+    Without a `residual_scale`, it is a plain `networks.unet.UNet` that generates whole slices from noise
+    (`core.published.JointProcess`), as in stored models and with the published difficulty-aware loss.
     """
 
     architecture: Literal["unet3d"] = "unet3d"
-    in_channels: Literal[4] = 4
+    in_channels: Literal[4, 7] = 4
     dims: Literal[3] = 3
+    residual_scale: float | None = added_field(None, gt=0, le=100)
+
+    @model_validator(mode="after")
+    def _channels_of_its_process(self) -> Unet3dSpec:
+        if (self.in_channels == 7) != (self.residual_scale is not None):
+            raise ValueError("`in_channels` must be 7 with a `residual_scale`, and 4 without")
+        return self
 
     def fits(self, volumetric: bool) -> bool:
         """Return whether the network matches the images of a task."""
@@ -142,3 +156,10 @@ NetworkSpec = Annotated[
     NativeSpec | FirstNativeSpec | LinearSpec | UnetSpec | Unet3dSpec | PluginSpec,
     Field(discriminator="architecture"),
 ]
+
+
+def has_direct_mean(network: NetworkSpec) -> bool:
+    """Return whether a network gives the posterior mean in one evaluation."""
+    if isinstance(network, Unet3dSpec):
+        return network.residual_scale is not None
+    return isinstance(network, NativeSpec | PluginSpec)

@@ -51,8 +51,9 @@ def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str,
     for section, keys in ROUNDING.items():
         settings[section] |= {key: rounding.get(section, {}).get(key) for key in keys}
     if model.examples:  # in the order of the datasets, whose names do not matter
-        kinds = model.examples.model_dump().items()
+        kinds = model.examples.model_dump(exclude={"teacher"}).items()
         settings["examples"] = {kind: [shares.get(n, 0) for n in model.datasets] for kind, shares in kinds}
+        settings["examples"] |= model.examples.model_dump(include={"teacher"})
     start = [] if initial is None else [model_link(model_folder(initial))]
     installed = [
         NETWORKS.installed_file(model.network.architecture),

@@ -45,12 +45,13 @@ def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> R
     volumetric = TASKS[task].volumetric
     fine_tuning = bool(init_from)
     size, network, training = _for_gpu(side) if device == "gpu" else _for_cpu(fine_tuning)
-    if not volumetric:  # its sampler is trained with the variance; that of gaps with the mean
-        training["mean_share"] = 1
     if device == "cpu with bfloat16":
         training["precision"] = "bfloat16"
     if network and not volumetric:
         network = {**network, "mean": {**network, "blocks": 2}}
+    if not volumetric:
+        network["reverse_process"] = True
+        training["mean_share"] = 0.75
     if task == "vemdiffuse-a" and fine_tuning:  # it has little to learn, and much to forget
         training["learning_rate"] = 4e-4
     # scan noise has a direction

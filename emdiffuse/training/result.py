@@ -24,7 +24,9 @@ from torch import nn
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.process import Process
+from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio, tissue_pixels
 from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
 from emdiffuse.models.backups import keep_model
@@ -74,7 +76,8 @@ if TYPE_CHECKING:
 
 NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
 """Default sampler of a native model: see ``benchmarks/README.md``."""
-
+REVERSE_SAMPLER = DefaultSampler(name="ddim", steps=4)
+"""The steps of a reverse process after its first; it has only one method."""
 
 FILTER_COST = 0.1
 """Loss in dB from which a denoiser gives up the filter that keeps lattices."""
@@ -279,7 +282,7 @@ def _description(run: Run) -> Description:
     patches = run.patches
     state = run.state
     provenance = run.rounds[-1]
-    native = isinstance(state.network, NativeNetwork)
+    native = isinstance(state.process, NativeProcess)
     zoom = patches.facts.zoom
     init_from = model.training.init_from
     start = read_description(model_folder(init_from)) if init_from else None
@@ -292,7 +295,7 @@ def _description(run: Run) -> Description:
         network=state.spec,
         learned_from=patches.facts.noisy,
         objective=None if isinstance(state.spec, PluginSpec) else objective,
-        sampler=NATIVE_SAMPLER if native else PUBLISHED_SAMPLER,
+        sampler=_default_sampler(state.process),
         untrained_sampler=native
         and not patches.facts.noisy
         and not _has_sampler(model.training, state, zoom),
@@ -311,6 +314,12 @@ def _description(run: Run) -> Description:
     )
 
 
+def _default_sampler(process: Process) -> DefaultSampler:
+    if isinstance(process, ReverseProcess):
+        return REVERSE_SAMPLER
+    return NATIVE_SAMPLER if isinstance(process, NativeProcess) else PUBLISHED_SAMPLER
+
+
 def _denoises_images(model: Model) -> bool:
     return model.task == "emdiffuse-n" and not model.patches.context
 
@@ -326,8 +335,7 @@ def _is_specialised(model: Model) -> bool:
     """Return whether a model of images is trained for its recorded scans, rather than for all kinds."""
     noise = model.augmentation.scan_noise
     only_simulated_noise = noise is not None and not noise.share
-    has_simulated_examples = model.examples is not None and bool(model.examples.simulated)
-    return not (TASKS[model.task].volumetric or only_simulated_noise or has_simulated_examples)
+    return not (TASKS[model.task].volumetric or only_simulated_noise or model.simulates_examples)
 
 
 def _input_noise(patches: PatchStore) -> list[list[float]] | None:

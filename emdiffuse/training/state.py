@@ -10,6 +10,7 @@ Conventions
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -84,8 +85,10 @@ class TrainingState:
     round_starts: list[tuple[int, float]] = field(default_factory=lambda: [(0, 0.0)])
 
 
-def new_state(model: Model, patches: PatchStore, device: torch.device) -> TrainingState:
-    """Build the network, its moving average and the optimizer."""
+def new_state(
+    model: Model, patches: PatchStore, device: torch.device, whole_slices: bool = False
+) -> TrainingState:
+    """Build the network, its moving average and the optimizer; see `began_with_whole_slices`."""
     training = model.training
     import_plugins(model.plugins)
     torch.manual_seed(training.seed)
@@ -99,7 +102,7 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
         start = RestorationModel.load(model_folder(training.init_from), str(device))
     initial = start.description.network if start else None
     if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):
-        initial = initial.but(uncertainty=False)  # its errors are those of another zoom
+        initial = initial.but(uncertainty=False, reverse_process=False)  # both are those of another zoom
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
     for message in self_supervision_summary(patches, training).values():
@@ -110,7 +113,9 @@ def new_state(model: Model, patches: PatchStore, device: torch.device) -> Traini
         raise ConfigError(
             "training.uncertainty_share: errors cannot be learned without clean images; remove it"
         )
-    spec = network_spec(model, scale, initial, spot)
+    if patches.facts.noisy and model.network.reverse_process:
+        raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
+    spec = _published_spec(model) if whole_slices else network_spec(model, scale, initial, spot)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start:
         _load_initial_weights(network, spec, start)
@@ -148,7 +153,11 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
             name,
         )
     shape = {"conditions", "channels", "multipliers"}
-    if spec.model_dump(include=shape) == initial.model_dump(include=shape) and initial.blocks != spec.blocks:
+    if spec.reverse_process or initial.reverse_process:
+        _copy_shared_parts(start.network, network, with_mean=new == old)
+    elif (
+        spec.model_dump(include=shape) == initial.model_dump(include=shape) and initial.blocks != spec.blocks
+    ):
         assert isinstance(start.network, NativeNetwork) and isinstance(network, NativeNetwork)
         grow(start.network, network, with_mean=new == old)
     else:
@@ -160,6 +169,14 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
         if spec.sees_removed != initial.sees_removed:
             fresh += ["removed_entry.", "bypass."]
         load_weights(start.directory, network, tuple(fresh))
+
+
+def _copy_shared_parts(start: nn.Module, network: nn.Module, with_mean: bool) -> None:
+    """Copy the weights that both networks have, where at least one of them has no separate sampler."""
+    weights = start.state_dict()
+    if not with_mean:
+        weights = {name: tensor for name, tensor in weights.items() if name.startswith(UNCERTAINTY)}
+    network.load_state_dict(weights, strict=False)
 
 
 def network_spec(
@@ -178,7 +195,12 @@ def network_spec(
         return plugin_spec(settings.architecture, TASKS[model.task].volumetric, dict(settings.options))
     if settings.architecture == "native":
         return _native_spec(model, residual_scale, initial, blind_spot)
-    return _published_spec(model)
+    spec = _published_spec(model)
+    if isinstance(spec, UnetSpec) or model.training.loss == "difficulty":
+        return spec
+    if isinstance(initial, Unet3dSpec):
+        return spec.but(in_channels=initial.in_channels, residual_scale=initial.residual_scale)
+    return spec.but(in_channels=7, residual_scale=residual_scale)
 
 
 def _native_spec(
@@ -200,12 +222,17 @@ def _native_spec(
 
     # for an estimate, a starting model is named but not known
     starts_with_uncertainty = getattr(initial, "uncertainty", bool(training.init_from))
-    keeps_uncertainty = starts_with_uncertainty and not training.trains_sampler
+    mean = _mean_spec(model, start, blind_spot)
+    reverse_process = settings.reverse_process or bool(mean and start and start.reverse_process)
+    keeps_uncertainty = starts_with_uncertainty and (reverse_process or not training.trains_sampler)
     has_uncertainty = training.uncertainty_share > 0 or keeps_uncertainty
+    if reverse_process and not has_uncertainty:
+        raise ConfigError("training.uncertainty_share: the reverse process needs the variance; set it to 0.1")
+    if reverse_process and mean is None:
+        mean = _mean_like(settings, start)
     optional = _multipliers(settings)
     if not volumetric:
         optional["conditions"] = 1 + 2 * model.patches.context
-    mean = _mean_spec(model, start, blind_spot)
     spec = NativeSpec(
         blind_spot=blind_spot,
         factors=(min(factors), max(factors)),
@@ -216,6 +243,7 @@ def _native_spec(
         mean=mean,
         uncertainty=blind_spot is None and has_uncertainty,
         sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
+        reverse_process=reverse_process,
         **optional,
     )
     return spec if start is None else _match_depth(spec, start)
@@ -235,6 +263,17 @@ def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: Reach | None)
             return None
         mean = start.mean
     return mean.but(drop_faint=start.mean.drop_faint, keep_periodic=False)
+
+
+def _mean_like(settings: Network, start: NativeSpec | None) -> MeanSpec:
+    """Return the network of a reverse process without the key `mean`; it has the sizes of `settings`."""
+    if start is not None:
+        raise ConfigError(
+            "network.reverse_process: the starting model has no mean network to fine-tune; remove this key, "
+            "or start from a shipped model"
+        )
+    blocks = max(blocks_per_level(settings.blocks, 1))
+    return MeanSpec(channels=settings.channels, blocks=blocks, **_multipliers(settings))
 
 
 def _published_spec(model: Model) -> UnetSpec | Unet3dSpec:
@@ -270,6 +309,16 @@ def save(run: Path, identity: str, state: TrainingState) -> None:
     content = {name: getattr(state, name) for name in PROGRESS_FIELDS}
     parts = {name: getattr(state, name).state_dict() for name in STATEFUL}
     checkpoints.write(run / "state.pt", numbered("training", {"identity": identity, **content, **parts}))
+
+
+def began_with_whole_slices(run: Path, identities: Sequence[str]) -> bool:
+    """Return whether a saved training is that of a 3-D U-Net without a residual, as which it must go on."""
+    for path in (run / "state.pt", run / "round-0" / "state.pt"):
+        identity = checkpoints.identity_of(path)
+        if identity is not None and identity in identities:
+            saved = checkpoints.read(path, identity) or {}
+            return "cond_embed.0.weight" in saved.get("network", ())
+    return False
 
 
 def resume(run: Path, identity: str, state: TrainingState) -> None:

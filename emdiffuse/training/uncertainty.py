@@ -88,7 +88,8 @@ class UncertaintyRound(Run):
         resume(folder, link.hash, state)
         run.ranks.share_weights(network)
         logger.info("%s: learning the errors of the mean, for the uncertainty", link.name)
-        model = run.model.but(training=training)
+        # the variance is that of the first step, so it learns from the examples of that step
+        model = run.model.but(training=training, network=run.model.network.but(reverse_process=False))
         return cls(state, model, run.patches, folder, [link], run.ranks, run.stop)
 
     @property

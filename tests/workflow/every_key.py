@@ -188,6 +188,8 @@ MODELS: dict[str, tuple[Values, Any]] = {
         {"iso": 1, "iso2": 9},
     ),
     "examples.recorded": (OF_TWO, {"iso2": 1}),
+    "examples.heavy": (OF_PAIRS, {"pairs": 1}),
+    "examples.teacher": ({**OF_PAIRS, "examples": {"recorded": {"pairs": 1}}}, "emdiffuse-n@8"),
     "augmentation.noise": (MODEL, 0.1),
     "augmentation.disturbances.noise": (MODEL, 0.05),
     "augmentation.denoiser": (MODEL, "emdiffuse-n@7"),

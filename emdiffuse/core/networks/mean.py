@@ -21,7 +21,7 @@ The fit is made on a grid of `CELL` pixels, as tiles are, and reaches about 3 `C
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import pairwise
 
 import torch
@@ -30,6 +30,9 @@ from torch import Tensor, nn
 
 from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth, zeroed
 from emdiffuse.core.networks.periodic import periodic_part
+
+Modulation = tuple[Tensor, Tensor]
+"""The scale and the shift of the features within a block."""
 
 INITIAL_GAIN = 0.1
 """Size of the output of a new block, relative to its input."""
@@ -55,9 +58,12 @@ class PlainBlock(nn.Module):
         nn.init.kaiming_normal_(self.conv1.weight, nonlinearity="relu")
         nn.init.normal_(self.conv2.weight, std=INITIAL_GAIN / (9 * channels) ** 0.5)
 
-    def forward(self, x: Tensor) -> Tensor:
+    def forward(self, x: Tensor, modulation: Modulation | None = None) -> Tensor:
         """Map x (N, C, H, W) to the same shape."""
         h = self.conv1(x)
+        if modulation is not None:
+            scale, shift = modulation
+            h = torch.addcmul(shift, h, scale)
         return add(self.conv2(F.relu(h, inplace=not torch.is_grad_enabled())), x)
 
 
@@ -67,6 +73,7 @@ class MeanNetwork(nn.Module):
     Level i has ``channels * multipliers[i]`` channels; the first is at half resolution. With
     `keep_periodic`, periodic structure in the predicted noise stays in the image (`networks.periodic`). With
     `drop_faint`, faint detail that the network adds is taken out, except in training (`faint_part`).
+    `block_sizes` lists the stride and the channels of each block, in the order in which they run.
     """
 
     def __init__(
@@ -83,6 +90,8 @@ class MeanNetwork(nn.Module):
         self.drop_faint = drop_faint
         widths = [channels * m for m in multipliers]
         steps = list(pairwise(widths))
+        way_down = [(2 << level, width) for level, width in enumerate(widths) for _ in range(blocks)]
+        self.block_sizes = way_down + way_down[::-1]
         self.entry = nn.Conv2d(4 * inputs, widths[0], 3, bias=False)
         self.down, self.up = (
             nn.ModuleList(nn.Sequential(*(PlainBlock(w) for _ in range(blocks))) for w in widths)
@@ -102,20 +111,23 @@ class MeanNetwork(nn.Module):
             noise = noise - faint_part(image, noise)
         return image - noise + periodic_part(noise) if self.keep_periodic else image - noise
 
-    def residual(self, image: Tensor) -> Tensor:
+    def residual(self, image: Tensor, modulations: Iterable[Modulation] = ()) -> Tensor:
         """Map images (N, inputs, H, W) to what is to be subtracted (N, 1, H, W)."""
+        remaining = iter(modulations)
         kernel = self.entry.weight
         kernel = kernel - kernel.mean((1, 2, 3), keepdim=True)
         # zero padding would look like an edge
         h = F.conv2d(F.pad(space_to_depth(image), (1, 1, 1, 1), mode="replicate"), kernel)
         skips = []
         for level, blocks in enumerate(self.down):
-            h = blocks(h)
+            for block in blocks.children():
+                h = block(h, next(remaining, None))
             if level < len(self.narrow):
                 skips.append(h)
                 h = self.narrow[level](h)
         for level in reversed(range(len(self.up))):
-            h = self.up[level](h)
+            for block in self.up[level].children():
+                h = block(h, next(remaining, None))
             if level:
                 h = add(self.widen[level - 1](h), skips.pop())
         return depth_to_space(self.exit(h))

@@ -18,7 +18,8 @@ Conventions
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Literal
 
 import torch
@@ -35,7 +36,7 @@ class UNet(nn.Module):
 
     `in_channels` counts the condition and the noisy image; a second output channel is the difficulty map.
     Level i has ``base_channels * multipliers[i]`` channels and `blocks` residual blocks, plus one on the way
-    up. Only the middle block has attention.
+    up. Only the middle block has attention. A `local` network has none, and normalises each pixel by itself.
     """
 
     def __init__(
@@ -50,6 +51,7 @@ class UNet(nn.Module):
         slice_index: bool = False,
         dims: int = 2,
         checkpointing: bool = False,
+        local: bool = False,
     ) -> None:
         super().__init__()
         if dims not in (2, 3):
@@ -59,6 +61,7 @@ class UNet(nn.Module):
         self.checkpointing = checkpointing
         self.granularity = 2 ** (len(multipliers) - 1)
         groups = math.gcd(32, base_channels)
+        norm = ChannelNorm if local else partial(GroupNorm, groups)
         width = 4 * base_channels
 
         def embedding() -> nn.Sequential:
@@ -66,7 +69,7 @@ class UNet(nn.Module):
 
         def residual(before: int, after: int, resampling: Resampling = "none") -> ResidualBlock:
             embedded = 2 * width if slice_index else width
-            return ResidualBlock(dims, before, after, embedded, groups, dropout, resampling)
+            return ResidualBlock(dims, before, after, embedded, norm, dropout, resampling)
 
         self.cond_embed = embedding()
         self.channel_embed = embedding() if slice_index else None
@@ -84,7 +87,7 @@ class UNet(nn.Module):
                 skips.append(channels)
 
         first = residual(channels, channels)
-        attention = AttentionBlock(channels, head_channels, groups)
+        attention = nn.Identity() if local else AttentionBlock(channels, head_channels, groups)
         self.middle_block = nn.ModuleList([first, attention, residual(channels, channels)])
 
         self.output_blocks = nn.ModuleList()
@@ -97,7 +100,7 @@ class UNet(nn.Module):
                 self.output_blocks.append(stage)
 
         self.out = nn.Sequential(
-            GroupNorm(groups, channels), nn.SiLU(), zeroed(convolution(dims, channels, out_channels, 3))
+            norm(channels), nn.SiLU(), zeroed(convolution(dims, channels, out_channels, 3))
         )
 
     def forward(self, x: Tensor, gamma: Tensor, index: Tensor | None = None) -> Tensor:
@@ -195,6 +198,19 @@ class GroupNorm(nn.GroupNorm):
         return channels.mean(2, keepdim=True).expand_as(channels).flatten(1)
 
 
+class ChannelNorm(nn.LayerNorm):
+    """Normalisation over the channels of each pixel, with the arguments of `GroupNorm.forward`."""
+
+    def forward(self, x: Tensor, modulation: tuple[Tensor, Tensor] | None = None) -> Tensor:
+        """Normalise (N, C, ...), then apply any scale and shift (N, C)."""
+        h = super().forward(x.movedim(1, -1)).movedim(-1, 1)
+        if modulation is None:
+            return h
+        ones = (1,) * (x.ndim - 2)
+        scale, shift = (factor.unflatten(1, (-1, *ones)) for factor in modulation)
+        return torch.addcmul(shift, h, 1 + scale)
+
+
 class ResidualBlock(nn.Module):
     """Residual block scaled and shifted by the embedding, with optional resampling by 2 in the plane."""
 
@@ -204,18 +220,18 @@ class ResidualBlock(nn.Module):
         in_channels: int,
         out_channels: int,
         embedding_channels: int,
-        groups: int,
+        norm: Callable[[int], nn.Module],
         dropout: float = 0.0,
         resampling: Resampling = "none",
     ) -> None:
         super().__init__()
         self.resampling = resampling
         self.in_layers = nn.Sequential(
-            GroupNorm(groups, in_channels), nn.SiLU(), convolution(dims, in_channels, out_channels, 3)
+            norm(in_channels), nn.SiLU(), convolution(dims, in_channels, out_channels, 3)
         )
         self.emb_layers = nn.Sequential(nn.SiLU(), nn.Linear(embedding_channels, 2 * out_channels))
         self.out_layers = nn.Sequential(
-            GroupNorm(groups, out_channels),
+            norm(out_channels),
             nn.SiLU(),
             nn.Dropout(dropout),
             zeroed(convolution(dims, out_channels, out_channels, 3)),

@@ -13,14 +13,23 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.config.registry import NETWORKS
+from emdiffuse.core.networks.joint import JointNetwork
 from emdiffuse.core.networks.layers import NativeBlock, zeroed
 from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.native_before_1 import FirstNativeNetwork
 from emdiffuse.models.networks.plugin import PluginNetwork, warn_if_edited
 from emdiffuse.models.networks.weights import load_weights, require_weights
-from emdiffuse.models.specs import FirstNativeSpec, LinearSpec, NetworkSpec, PluginSpec
+from emdiffuse.models.specs import (
+    FirstNativeSpec,
+    LinearSpec,
+    NativeSpec,
+    NetworkSpec,
+    PluginSpec,
+    Unet3dSpec,
+)
 
 __all__ = ["NativeNetwork", "UNet", "build_network", "load_network"]
 
@@ -33,9 +42,11 @@ def build_network(spec: NetworkSpec, checkpointing: bool = False) -> nn.Module:
         return NoDetail()
     if isinstance(spec, FirstNativeSpec):
         return FirstNativeNetwork(spec)
-    sizes = {name: value for name, value in spec if name != "architecture"}
-    if sizes.get("mean") is not None:
-        sizes["mean"] = dict(sizes["mean"])
+    if isinstance(spec, NativeSpec) and spec.mean and spec.reverse_process:
+        return ReverseNetwork(dict(spec.mean), spec.residual_scale)
+    sizes = spec.model_dump(exclude={"architecture"})
+    if isinstance(spec, Unet3dSpec) and spec.residual_scale:
+        return JointNetwork(**sizes, checkpointing=checkpointing)
     network: nn.Module = NETWORKS.load(spec.architecture)(**sizes, checkpointing=checkpointing)
     return network
 

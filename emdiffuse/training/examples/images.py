@@ -19,7 +19,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 from scipy.fft import fft2, fftfreq, irfft2, rfft2, rfftfreq
-from scipy.ndimage import gaussian_filter
+from scipy.ndimage import convolve1d, gaussian_filter
 
 from emdiffuse.imaging.resampling import block_means, enlarge
 
@@ -33,6 +33,8 @@ GREY_LEVELS = 100
 """Grey levels per network unit, at which tissue has a standard deviation of about 40."""
 MAX_CONTRAST = 45
 """Standard deviation to which a scan is scaled down, as restoration scales an image by its range."""
+LEAST_CONTRAST = 20
+"""Standard deviation that is assumed for the tissue around a plain patch."""
 GRAIN = 0.08
 """Share of light noise that stays in the target of a denoiser.
 
@@ -63,7 +65,36 @@ class Scans:
     def draw(self, for_mean: bool) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Return a scan and its target, in network units; only the mean learns from Wiener estimates."""
         truths, estimates = self.kinds()
-        pair = choose(self.random, truths | estimates if for_mean else truths)()
+        return self.in_network_units(choose(self.random, truths | estimates if for_mean else truths)())
+
+    def draw_heavy(self, for_mean: bool) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
+        """Return a fast scan of finely sampled tissue, and that tissue, in network units.
+
+        The mean learns light noise from `draw`, whereas the later steps of a reverse process learn it here.
+        """
+        clean = self.magnified() if self.chance(0.7) else self.clean
+        lightest = 0.7 if for_mean else 0.2
+        level = self.random.uniform(lightest, 2) * max(clean.std(), LEAST_CONTRAST)
+        return self.in_network_units(self.fast_scan(clean, level))
+
+    def fast_scan(self, clean: Image, level: float) -> Pair:
+        """Add noise, which is weaker the more it is correlated, as behind a slow detector."""
+        amplitude = self.noise_filter(0.7)
+        return self.scan(clean, level * amplitude / np.sqrt(amplitude[0, 0]))
+
+    def magnified(self) -> Image:
+        """Return the patch rotated by any angle, and enlarged up to twice."""
+        centre = (self.side - MARGIN) / 2
+        zoom = 0.9 + 1.1 * self.random.random() ** 2
+        matrix = cv2.getRotationMatrix2D((centre, centre), self.random.uniform(0, 360), zoom)
+        size = (self.side, self.side)
+        rotated = cv2.warpAffine(
+            self.clean, matrix, size, flags=cv2.INTER_CUBIC, borderMode=cv2.BORDER_REFLECT
+        )
+        return rotated.astype(float)
+
+    def in_network_units(self, pair: Pair) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
+        """Cut a scan and its target from their canvases, and scale them."""
         scan, target = (image[: self.side - MARGIN, : self.side - MARGIN] for image in pair)
         unit = GREY_LEVELS * max(1, scan.std() / MAX_CONTRAST)
         return (scan / unit).astype(np.float32), (target / unit).astype(np.float32)
@@ -253,6 +284,19 @@ class CoarseScans(Scans):
         """Blur and bin an image before noise is added."""
         coarse = block_means(gaussian_filter(clean, self.random.uniform(0, 0.7)), 2)
         return _doubled(super().scan(np.tile(coarse, (2, 2)), amplitude)[0]), clean
+
+    def fast_scan(self, clean: Image, level: float) -> Pair:
+        """Scan with a wide beam, and often interpolate the result, as a registration does.
+
+        That blurs tissue and noise alike. A network that has not seen it assumes sharp tissue under
+        correlated noise, and so weakens the membranes and keeps the noise.
+        """
+        coarse = block_means(gaussian_filter(clean, self.random.uniform(0, 1.4)), 2)
+        scan = coarse + level * self.between(0.15, 0.7) * self.random.standard_normal(coarse.shape)
+        if self.chance(0.7):
+            for axis, weight in enumerate(self.random.uniform(0, 0.22, 2)):
+                scan = convolve1d(scan, [weight, 1 - 2 * weight, weight], axis)
+        return enlarge(scan, 2), clean
 
 
 def choose(random: np.random.Generator, shares: Mapping[Option, float]) -> Option:

@@ -14,16 +14,22 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config import Model
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
+from emdiffuse.core.networks.mean import MeanNetwork
+from emdiffuse.models.inference import shared_model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, Cut
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.training.examples.gaps import simulated_gap
 from emdiffuse.training.examples.images import CoarseScans, Pair, Scans, choose
 
 Example = tuple[Cut, float, float]
 """A patch, with its anisotropy factor and slice thickness."""
+SCANS = {1: Scans, 2: CoarseScans}
+TEACHER_WEIGHT = 0.85
+"""Share of the teacher's result in a target, close to that which `pretraining/fine_tissue.py` needed."""
 
 
 def draw_examples(
@@ -32,25 +38,61 @@ def draw_examples(
     """Return the batch and target (N, D, H, W) of some slots, given the seed of their step."""
     if patches.facts.noisy:
         raise DataError(f"{patches.path}: `examples` needs pairs with clean images; remove this key")
-    if patches.facts.zoom and model.examples and model.examples.simulated:
+    assert model.examples is not None
+    if patches.facts.zoom and model.simulates_examples:
         raise DataError(f"{patches.path}: `examples.simulated` needs pairs of scale 1 or 2; remove this key")
-    examples = (
-        _example(patches, model, slot, np.random.default_rng([seed, slot])) for slot in slots.tolist()
-    )
+    examples = []
+    taught = []
+    for row, slot in enumerate(slots.tolist()):
+        random = np.random.default_rng([seed, slot])
+        for_mean = slot < round(model.training.mean_share * model.training.batch)
+        heavy = _is_heavy(model, for_mean, random)
+        draw = _heavy_example if heavy else _example
+        examples.append(draw(patches, model, for_mean, random))
+        if for_mean and not heavy:
+            taught.append(row)
     cuts, factors, thicknesses = zip(*examples, strict=True)
     condition, target, positions, factor, thickness = (
         torch.from_numpy(np.array(part, np.float32))
         for part in (*zip(*cuts, strict=True), factors, thicknesses)
     )
+    if model.examples.teacher and taught:
+        estimates = _estimates_of(model.examples.teacher, condition[taught])
+        target[taught] = torch.lerp(target[taught], estimates, TEACHER_WEIGHT)
     return Batch(condition, positions, factor, thickness), target
 
 
-def _example(patches: PatchStore, model: Model, slot: int, random: np.random.Generator) -> Example:
+@torch.no_grad()
+def _estimates_of(teacher: str, scans: Tensor) -> Tensor:
+    """Return the results of a shipped mean network without its filters, which training leaves out too."""
+    network = shared_model(model_folder(teacher), "cpu").network.mean
+    if not isinstance(network, MeanNetwork):
+        raise ConfigError(f"examples.teacher: {teacher} has no mean network; name a later version")
+    return scans - network.residual(scans)
+
+
+def _is_heavy(model: Model, for_mean: bool, random: np.random.Generator) -> bool:
+    """Choose whether an example comes from `examples.heavy`."""
+    examples = model.examples
+    if examples is None or not examples.heavy:
+        return False
+    if model.network.reverse_process and not for_mean:
+        return True
+    others = sum(examples.simulated.values()) + sum(examples.recorded.values())
+    return choose(random, {True: sum(examples.heavy.values()), False: others})
+
+
+def _heavy_example(patches: PatchStore, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
     assert model.examples is not None
-    simulated, recorded = (
-        {number: shares[name] for number, name in enumerate(model.datasets) if name in shares}
-        for shares in (model.examples.simulated, model.examples.recorded)
-    )
+    _, clean = _pair(patches, _by_number(model, model.examples.heavy), random)
+    scans = SCANS[TASKS[model.task].scale](clean, None, random)
+    return _of_image(*scans.draw_heavy(for_mean))
+
+
+def _example(patches: PatchStore, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
+    assert model.examples is not None
+    simulated = _by_number(model, model.examples.simulated)
+    recorded = _by_number(model, model.examples.recorded)
     if choose(random, {True: sum(recorded.values()), False: sum(simulated.values())}):
         return _stored(patches, recorded, random)
     task = TASKS[model.task]
@@ -58,9 +100,15 @@ def _example(patches: PatchStore, model: Model, slot: int, random: np.random.Gen
         blocks = patches.blocks[choose(random, simulated)]
         return simulated_gap(blocks[random.integers(len(blocks))], model, patches.target.shape[1], random)
     real_pair = partial(_pair, patches, recorded, random) if recorded else None
-    kind = Scans if task.scale == 1 else CoarseScans
-    scans = kind(_pair(patches, simulated, random)[1], real_pair, random)
-    scan, target = scans.draw(for_mean=slot < round(model.training.mean_share * model.training.batch))
+    scans = SCANS[task.scale](_pair(patches, simulated, random)[1], real_pair, random)
+    return _of_image(*scans.draw(for_mean))
+
+
+def _by_number(model: Model, shares: Mapping[str, float]) -> dict[int, float]:
+    return {number: shares[name] for number, name in enumerate(model.datasets) if name in shares}
+
+
+def _of_image(scan: NDArray[np.float32], target: NDArray[np.float32]) -> Example:
     return Cut(scan[None], target[None], np.array([0.5], np.float32)), 1, 0
 
 

@@ -1,21 +1,25 @@
-"""The joint 3-D U-Net: trained like the published one, it restores all slices of a gap together."""
+"""The joint 3-D U-Net: trained like the native network, it restores all slices of a gap together."""
 
 import json
 
+import numpy as np
 import pytest
 import torch
 from helpers import write_volume
 from restoring import content, run
 
+import emdiffuse
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.settings import parse
 from emdiffuse.core.process import Draws
 from emdiffuse.evaluation.evaluate import evaluate
+from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch, JointProcess
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.training import state
 from emdiffuse.training.train import train
 
 NETWORK = {"architecture": "unet3d", "channels": 16, "multipliers": [1, 2], "blocks": 1}
@@ -71,18 +75,75 @@ def test_slices_of_a_gap_are_restored_together(trained):
     """Changing only the last slice's noise changes the first restored slice."""
     model = RestorationModel.load(trained["vemdiffuse-i"])
     with torch.no_grad():
-        for parameter in model.network.out[-1].parameters():  # zero at first: it has hardly learned anything
+        for parameter in model.network.unet.out[
+            -1
+        ].parameters():  # zero at first: it has hardly learned anything
             parameter.add_(0.05)
-    batch, _ = gaps(depth=5)
+    batch, _ = gaps(depth=3)
     noise = torch.randn((*batch.shape,), generator=torch.Generator().manual_seed(1))
     other = noise.clone()
     other[:, -1] += 1
     results = [
-        model.restore(batch, Sampler(name="ddim", steps=2), lambda sample, step, white=white: white)[0]
+        model.restore(
+            batch, Sampler(name="ddim", steps=2, texture=1), lambda sample, step, white=white: white
+        )[0]
         for white in (noise, other)
     ]
     assert results[0].shape == batch.shape
     assert not torch.allclose(results[0][:, 0], results[1][:, 0])
+
+
+@pytest.mark.slow
+def test_default_result_is_a_direct_mean_that_beats_interpolation(trained, specimen, tmp_path):
+    training = {
+        "steps": 40,
+        "batch": 2,
+        "warmup": 2,
+        "mean_share": 1,
+        "optimizer": "muon",
+        "learning_rate": 3e-3,
+    }
+    train(
+        trained["vemdiffuse-i"].parent.with_suffix(".zarr"), settings(training=training), "m", tmp_path, "cpu"
+    )
+    assert read_description(tmp_path / "best").calls(Sampler()) == 1
+    truth = specimen[:13, :48, 64:112].astype(float)
+    ours, linear = (
+        np.mean((np.asarray(emdiffuse.restore(truth[::FACTOR], model, factor=FACTOR)) - truth) ** 2)
+        for model in (tmp_path / "best", "linear")
+    )
+    assert ours < 0.98 * linear
+
+
+@pytest.mark.slow
+@torch.no_grad()
+def test_mean_does_not_depend_on_distant_pixels(trained):
+    model = RestorationModel.load(trained["vemdiffuse-i"])
+    batch, _ = gaps(size=64)
+    other = batch.condition.clone()
+    other[..., 56:] = 5
+    first, second = (
+        model.process.mean(model.network, each) for each in (batch, batch._replace(condition=other))
+    )
+    assert torch.equal(first[..., :8], second[..., :8])
+
+
+@pytest.mark.slow
+def test_network_without_a_residual_is_continued_fine_tuned_and_run(trained, specimen, tmp_path, monkeypatch):
+    store = trained["vemdiffuse-i"].parent.with_suffix(".zarr")
+    model = settings()
+    monkeypatch.setattr("emdiffuse.training.validation.PATCHES", 8)
+    with monkeypatch.context() as earlier:
+        earlier.setattr(state, "network_spec", lambda model, *_: state._published_spec(model))
+        train(store, model, "m", tmp_path / "old", "cpu")
+    for name, keys in {
+        "old": {"extra_steps": (1,)},
+        "tuned": {"init_from": str(tmp_path / "old/best")},
+    }.items():
+        train(store, model.but(training=model.training.but(**keys)), "m", tmp_path / name, "cpu")
+        assert isinstance(RestorationModel.load(tmp_path / name / "best").process, JointProcess)
+    restored = emdiffuse.restore(specimen[:4:FACTOR, :16, :16], tmp_path / "old/best", factor=FACTOR, steps=2)
+    assert np.asarray(restored)[1].std() > 0
 
 
 @pytest.mark.parametrize("difficult", [False, True])
