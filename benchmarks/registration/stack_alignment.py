@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import product
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import cv2
 import numpy as np
@@ -136,11 +136,11 @@ def stackreg(slices: NDArray[np.uint8], spacing: int) -> Fields:
     )
 
 
-def sofima(slices: NDArray[np.uint8], spacing: int) -> Fields:
+def sofima(slices: NDArray[np.uint8], spacing: int, step: int = 20, points: Any = ...) -> Fields:
     """Return the fields of SOFIMA: patch flow between neighbours, cleaned, and relaxed on an elastic mesh."""
     from sofima import flow_field, flow_utils, map_utils, mesh  # type: ignore[import-not-found]
 
-    patch, step = 80, 20
+    patch = 80
     calculator = flow_field.JAXMaskedXCorrWithStatsCalculator()
     flows = [
         calculator.flow_field(previous, following, (patch, patch), (step, step), batch_size=64)
@@ -172,7 +172,7 @@ def sofima(slices: NDArray[np.uint8], spacing: int) -> Fields:
         solved.append(np.asarray(moved))
     size = slices.shape[1:]
     rows, columns = solved[0].shape[-2:]
-    y, x = (identity(size) - patch / 2) / step
+    y, x = (identity(size)[points] - patch / 2) / step
     at = np.stack([np.clip(y, 0, rows - 1), np.clip(x, 0, columns - 1)])
     # a mesh says where a slice goes, a field where it comes from
     return -np.stack(

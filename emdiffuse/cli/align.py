@@ -37,11 +37,16 @@ def align(
         Literal["shift", "rigid", "affine", "elastic"],
         typer.Option(help="For a stack: the most flexible transform that a slice may get."),
     ] = "elastic",
+    drift: Annotated[
+        Literal["keep", "remove"],
+        typer.Option(help="For a stack: what to do with a steady drift, which looks like oblique tissue."),
+    ] = "keep",
     voxel_size: VoxelSize = None,
     transforms: Annotated[
         Path | None,
         typer.Option(
-            help="For a stack: apply a file from emdiffuse (.json), TrakEM2 (.xml) or SOFIMA (.npy)."
+            help="For a stack: apply a file from emdiffuse (.json), IMOD (.xf, .xg), TrakEM2 (.xml) or "
+            "SOFIMA (.npy), or the folder of XML files from Fiji's Register Virtual Stack Slices."
         ),
     ] = None,
     scale: Annotated[
@@ -68,7 +73,7 @@ def align(
             raise ConfigError("--without names slices of a stack, but these are two images; remove it")
         from emdiffuse.registration.pairs.align_pair import align as run
 
-        of_stacks = ["method", "transforms", *(key.name for key in READING_KEYS)]
+        of_stacks = ["method", "drift", "transforms", *(key.name for key in READING_KEYS)]
         warn_if_given(context, of_stacks, "two images are aligned, not a stack")
         run(Path(moving), fixed, out, scale, weights, overwrite, size)
         return
@@ -76,8 +81,8 @@ def align(
 
     warn_if_given(context, ["scale", "weights"], "a stack is aligned, not two images")
     if transforms:
-        warn_if_given(context, ["method"], "the transforms are given")
-    options = StackOptions(method, transforms=transforms, reading=reading, voxel_size=size)
+        warn_if_given(context, ["method", "drift"], "the transforms are given")
+    options = StackOptions(method, transforms=transforms, reading=reading, voxel_size=size, drift=drift)
     align_stack(moving, fixed, options, overwrite)
 
 

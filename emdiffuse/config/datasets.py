@@ -184,8 +184,8 @@ class Alignment(Section):
         description="`check` only measures the alignment, and `auto` warps pairs and checks volumes. "
         "`shift`, `rigid`, `affine` and `elastic` align the slices of a volume, and name the most flexible "
         "transform that a slice may get. `warp` follows the optical flow if the anisotropy factor is at "
-        "most 2, and otherwise equals `elastic`. `if-needed` equals `elastic` around the slices that a "
-        "quick check finds displaced by more than `tolerance`, and leaves the others.",
+        "most 2, and otherwise equals `elastic`. `if-needed` equals `elastic`: every method leaves "
+        "slices as they are where none is displaced by more than `tolerance`.",
     )
     tolerance: float = Field(
         1.0,
@@ -207,14 +207,26 @@ class Alignment(Section):
     )
     transforms: PathText | None = added_field(
         None,
-        description="A file from `emdiffuse align` (.json), TrakEM2 (.xml) or SOFIMA (.npy), whose "
-        "transforms are applied to a volume instead of estimated ones.",
+        description="Transforms that are applied to a volume instead of estimated ones: a file from "
+        "`emdiffuse align` (.json), IMOD (.xf, .xg), TrakEM2 (.xml) or SOFIMA (.npy), or the folder of XML "
+        "files from Fiji's Register Virtual Stack Slices.",
+    )
+    drift: Literal["keep", "remove"] = added_field(
+        "keep",
+        description="What to do with a steady drift of a volume, which looks like oblique tissue. `remove` "
+        "needs the `method` `shift`, `rigid`, `affine`, `elastic` or `if-needed`.",
     )
     equal_brightness: bool = added_field(
         False,
         description="Give the clean image of a pair the brightness and contrast of the noisy one, so that "
         "the model learns to preserve them.",
     )
+
+    @model_validator(mode="after")
+    def _drift_can_be_removed(self) -> Alignment:
+        if self.drift == "remove" and (self.method in ("auto", "check", "warp") or self.transforms):
+            raise ValueError("a drift is removed only by estimated transforms; set `method: elastic`")
+        return self
 
     @property
     def moves_slices(self) -> bool:

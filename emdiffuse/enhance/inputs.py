@@ -153,13 +153,9 @@ class OpenedInput:
             return False
         if not self.raw.files:  # remote or lazily computed pixels are too expensive to check
             return False
-        from emdiffuse.registration.stacks.alignment_check import describe_unrelated
-        from emdiffuse.registration.stacks.quick_check import check_stack
+        from emdiffuse.registration.stacks.alignment_check import is_displaced  # loads OpenCV
 
-        verdict = check_stack(self.raw, self.survey.factor)
-        if verdict.unrelated and not verdict.needs_alignment:
-            warn_once("%s: %s", self.raw.name, describe_unrelated(verdict.unrelated))
-        return verdict.needs_alignment
+        return is_displaced(self.raw, self.survey.factor)
 
     def stamp_for(self, output: Path) -> Stamp:
         """Return the stamp by which an output names this input."""

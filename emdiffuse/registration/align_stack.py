@@ -18,18 +18,17 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.registration.stacks.alignment_check import describe_unrelated
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
 from emdiffuse.registration.stacks.external_transforms import read_transforms
-from emdiffuse.registration.stacks.quick_check import check_stack
+from emdiffuse.registration.stacks.judging import describe_unrelated
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
+from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import digest
-from emdiffuse.stores.transforms import Transforms
 from emdiffuse.writers import outcome, require_writable, write
 from emdiffuse.writers.from_source import image_of_source
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
@@ -48,6 +47,7 @@ class StackOptions:
     transforms: Path | None = None
     reading: Reading = field(default_factory=Reading)
     voxel_size: Size | None = None
+    drift: str = "keep"
 
 
 def align_stack(
@@ -75,7 +75,9 @@ def align_stack(
         if not overwrite and (names_its_input(written) or is_the_stack):
             require_replaceable(written, input_stamp)
     spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
-    stack, alignment = aligned(source, spacing, options.method, options.tolerance, options.transforms)
+    stack, alignment = aligned(
+        source, spacing, options.method, options.tolerance, options.transforms, drift=options.drift
+    )
     if figure.exists() and not (overwrite or transforms_file.exists()):  # which would name its input
         set_aside(figure)
     outcomes = {file: outcome(file) for file in outputs}
@@ -104,6 +106,7 @@ def aligned(
     transforms: Path | None = None,
     journal: Journal = NO_JOURNAL,
     saved: Path | None = None,
+    drift: str = "keep",
 ) -> tuple[Aligned, StackAlignment]:
     """Return a lazily aligned view of a stack, and the alignment.
 
@@ -115,7 +118,7 @@ def aligned(
         Slice spacing, in pixels.
     method : str
         The most flexible model that a slice may use: "shift", "rigid", "affine" or "elastic". "if-needed"
-        equals "elastic" around the slices that a quick check finds displaced, and leaves the others.
+        equals "elastic", but does not correct the odd slices of an aligned stack.
     tolerance : float
         Displacement that needs no correction, in pixels; see `Alignment.tolerance`.
     transforms : Path, optional
@@ -124,6 +127,8 @@ def aligned(
         Shares the measurements among processes, and lets them resume.
     saved : Path, optional
         File that keeps the estimate for later calls with the same settings. It must belong to this source.
+    drift : str
+        Whether to "keep" or "remove" a steady drift, which looks like oblique tissue.
 
     Returns
     -------
@@ -137,22 +142,33 @@ def aligned(
     DataError
         If the transforms cannot be read or belong to another stack.
     """
-    suspects = None
-    if method == IF_NEEDED and transforms is None:
-        method = "elastic"
-        suspects = journal.once("suspects", lambda: check_stack(source, spacing, tolerance, journal).suspects)
-        if suspects is not None and len(suspects) == 0:
-            still = Transforms.still(source.shape[0], source.shape[1:])
-            return Aligned(source, still), StackAlignment(still)
-    source = screened(source, aligning=transforms is None)
-    key = digest(str((source.shape, source.altered, float(spacing), method, float(tolerance))))
-    alignment = StackAlignment.load(saved, key) if saved else None
+    if drift not in ("keep", "remove"):
+        raise ConfigError(f"drift: '{drift}' is unknown; choose keep or remove")
     if transforms:
-        alignment = StackAlignment(read_transforms(transforms, source.shape))
-    elif alignment is None:
-        alignment = estimate(source, spacing, method, tolerance, journal, suspects)
-        if saved:
-            alignment.save(saved, key)
+        source = screened(source)
+        alignment = StackAlignment(read_transforms(transforms, source.shape, source.upright))
+        return Aligned(source, alignment.transforms), alignment
+    freedom = "elastic" if method == IF_NEEDED else method
+
+    def estimated(stack: Source, file: Path | None) -> StackAlignment:
+        settings = str((stack.shape, stack.altered, float(spacing), freedom, float(tolerance)))
+        key = digest(settings if drift == "keep" else settings + drift)
+        if file and (earlier := StackAlignment.load(file, key)):
+            return earlier
+        found = estimate(stack, spacing, freedom, tolerance, journal, drift)
+        if file:
+            found.save(file, key)
+        return found
+
+    # A lazy restoration of an aligned stack screens only the slices that it reads.
+    if method == IF_NEEDED and source.odd_slices != "keep":
+        alignment = estimated(source, None)
+        if not (alignment.transforms.moved or alignment.unrelated):
+            return Aligned(source, alignment.transforms), alignment
+    source = screened(source, aligning=True)
+    alignment = estimated(source, saved)
     if alignment.unrelated:
         logger.warning("%s: %s", source.name, describe_unrelated(alignment.unrelated))
+    if alignment.quality and not alignment.quality["aligned"]:
+        logger.warning("%s: some slices remain displaced: %s", source.name, alignment.quality["reason"])
     return Aligned(source, alignment.transforms), alignment

@@ -8,7 +8,7 @@ from emdiffuse.config import Alignment
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import require_made
 from emdiffuse.stores.pairs import open_pairs
-from emdiffuse.stores.provenance import Link, made_by, raw_file
+from emdiffuse.stores.provenance import Link, digest, made_by, raw_file
 from emdiffuse.stores.volume import open_volume
 
 SHIPPED = Path(__file__).parent / "weights" / "raft_small_em.safetensors"
@@ -31,6 +31,15 @@ def link_of_weights(weights: str) -> Link:
     return raw_file(file_of_weights(weights))
 
 
+def link_of_transforms(path: Path) -> Link:
+    """Return the provenance of a file of transforms, or of Fiji's folder of them."""
+    if not path.is_dir():
+        return raw_file(path)
+    return made_by(
+        "raw", path.name, {"files": digest([raw_file(file).hash for file in sorted(path.glob("*.xml"))])}
+    )
+
+
 def is_widely_spaced(store: Path) -> bool:
     """Return whether slices are so far apart that the flow between them is mostly tissue."""
     spacing, _, pixel = open_volume(store).voxel_size
@@ -50,7 +59,7 @@ def alignment_link(kind: str, name: str, alignment: Alignment, source: Link, wid
     if alignment.method == "warp" or (kind == "pairs" and alignment.method != "check"):
         files.append(link_of_weights(alignment.weights))
     if alignment.transforms is not None and kind == "volume":
-        files.append(raw_file(Path(alignment.transforms)))
+        files.append(link_of_transforms(Path(alignment.transforms)))
     settings = alignment.model_dump(mode="json", exclude={"weights", "transforms"})
     if alignment.method == "warp" and widely_spaced:
         settings["method"] = "elastic"  # earlier versions used the flow, with other results

@@ -8,6 +8,7 @@
 * In the file, positions are (x, y) in pixels, and pixel centres have integer coordinates, as in OpenCV and
   TrakEM2. A slice may be given by its `matrix` (two rows of three numbers), or by a `shift` (x, y) and a
   `turn` in degrees about the centre; omitted keys default to the identity.
+* Large bends lie in a Zarr array beside the file, which names it under `meshes`, with its checksum.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import zlib
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
@@ -26,13 +28,16 @@ from scipy.sparse import csr_array
 
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.imaging.warping import Map, Matrix, about_centre, mapped, warp
-from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.outputs import PROGRAM
 from emdiffuse.runtime.wording import plural
+from emdiffuse.stores.array import Array, create_array
 
-MAX_NODES = 65
+MAX_NODES = 257
 """Largest number of nodes along a side of a bend that is extended to a larger slice."""
+MAX_LISTED, MAX_PLACED = 2**15, 2**22
+"""Most numbers of the bends in a JSON file, and in a placement, which has coarser ones beyond that."""
 NEGLIGIBLE = 0.02
 """Slices that would move by less than this many pixels are not resampled."""
 BEND_STEP = 1 / 16
@@ -103,7 +108,10 @@ class Transforms:
 
     def packed(self) -> str:
         """Return the transforms as compressed text, for a placement; it is empty if nothing moves."""
-        bends = (np.rint(self.bends / BEND_STEP) * BEND_STEP).astype("<f4")
+        bends = self.bends
+        while bends.size > MAX_PLACED and max(bends.shape[2:]) > 2:
+            bends = _on_grid(bends, *(n // 2 + 1 for n in bends.shape[2:]))
+        bends = (np.rint(bends / BEND_STEP) * BEND_STEP).astype("<f4")
         in_order = [*self.order] == [*range(len(bends))]
         if in_order and not bends.any() and np.allclose(self.matrices, np.eye(3)):
             return ""
@@ -135,24 +143,66 @@ class Transforms:
 
     def moves(self, z: int) -> bool:
         """Return whether a slice changes at all."""
-        return self.order[z] != z or float(np.abs(self.displacement(z)).max()) > NEGLIGIBLE
+        largest = max(np.abs(self.displacement(z)).max(), np.abs(self.bends[z]).max())
+        return self.order[z] != z or float(largest) > NEGLIGIBLE
+
+    @property
+    def moved(self) -> list[int]:
+        """The slices that change."""
+        return list(filter(self.moves, range(len(self.order))))
+
+    def largest_move(self, z: int) -> float:
+        """Return by how many pixels a slice moves at most."""
+        return float(np.hypot(*self.displacement(z, max(9, *self.bends.shape[2:]))).max())
 
     @property
     def identity(self) -> str:
         """SHA-256 of the transforms."""
-        parts = (self.matrices, self.bends, np.array(self.order))
-        return hashlib.sha256(b"".join(np.ascontiguousarray(part).tobytes() for part in parts)).hexdigest()
+        return _checksum(self.matrices, self.bends, np.array(self.order))
 
     def write(self, path: Path, **metadata: Any) -> None:
-        """Write the transforms and additional metadata as JSON."""
+        """Write the transforms and additional metadata as JSON, without rounding."""
+        is_large = self.bends.size > MAX_LISTED and self.bends.any()
+        if is_large:
+            with replaced(meshes_of(path)) as folder:
+                chunk = (32, *self.bends.shape[1:])
+                array = create_array(folder, self.bends.shape, np.float32, chunk=chunk, keep_chunks=True)
+                for box in array.boxes():
+                    array[box] = self.bends[box]
+            metadata["meshes"] = {"path": meshes_of(path).name, "sha256": _checksum(self.bends)}
         slices = []
         for z, source in enumerate(self.order):
-            entry: dict[str, Any] = {"slice": source, "matrix": self.matrices[z, :2].round(9).tolist()}
+            entry: dict[str, Any] = {"slice": source, "matrix": self.matrices[z, :2].tolist()}
             if self.bends[z].any():
-                entry["bend"] = self.bends[z, ::-1].round(3).astype(float).tolist()
+                entry["bend"] = "meshes" if is_large else self.bends[z, ::-1].tolist()
             slices.append(entry)
         size = {"height": self.size[0], "width": self.size[1]}
         write_json(path, numbered("transforms", {"program": PROGRAM, **metadata, **size, "slices": slices}))
+
+
+def meshes_of(path: Path) -> Path:
+    """Return the Zarr array (z, 2, rows, columns) for the large bends (y, x) of a file of transforms."""
+    return path.with_suffix(".meshes.zarr")
+
+
+def _checksum(*arrays: NDArray[Any]) -> str:
+    checksum = hashlib.sha256()
+    for array in arrays:
+        checksum.update(np.ascontiguousarray(array).data)
+    return checksum.hexdigest()
+
+
+def _read_meshes(path: Path, record: Any, depth: int) -> NDArray[np.float32]:
+    """Return the bends that a file of transforms names."""
+    with suppress(StoreError, TypeError, KeyError, ValueError):
+        array = Array(path.with_name(record["path"]))
+        if len(array.shape) == 4 and array.shape[:2] == (depth, 2):
+            bends = np.empty(array.shape, np.float32)
+            for box in array.boxes():
+                bends[box] = array[box]
+            if _checksum(bends) == record["sha256"]:
+                return bends
+    raise DataError(f"{path}: its meshes are missing or were changed; put their .meshes.zarr beside it")
 
 
 @lru_cache(4)
@@ -215,6 +265,7 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
             f"{path}: the transforms are for {plural(len(entries), 'slice')} of {stated[0]} x {stated[1]} "
             f"pixels, but the stack has {depth} of {size[0]} x {size[1]}"
         )
+    meshes = _read_meshes(path, content["meshes"], depth) if "meshes" in content else None
     matrices = []
     bends = []
     order = []
@@ -223,7 +274,11 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
             matrix = matrix_of(size, entry.get("shift", (0, 0)), float(entry.get("turn", 0)))
             if "matrix" in entry:
                 matrix = np.vstack([np.array(entry["matrix"], np.float64).reshape(2, 3), [0, 0, 1]])
-            bend = np.array(entry.get("bend", np.zeros((2, 2, 2))), np.float32)[::-1]
+            listed = entry.get("bend", np.zeros((2, 2, 2)))
+            if meshes is not None and entry.get("bend") == "meshes":
+                bend = meshes[z]
+            else:
+                bend = np.array(listed, np.float32, ndmin=1)[::-1]
             source = int(entry.get("slice", z))
             valid = np.isfinite(matrix).all() and np.isfinite(bend).all() and 0 <= source < depth
             if not valid or bend.ndim != 3 or min(bend.shape) < 2 or abs(np.linalg.det(matrix)) < 1e-6:
@@ -239,5 +294,12 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
 def on_common_grid(bends: list[Map]) -> NDArray[np.float32]:
     """Resample bends to the finest of their grids."""
     rows, columns = (max(bend.shape[axis] for bend in bends) for axis in (1, 2))
-    finest = np.stack(np.meshgrid(np.arange(rows), np.arange(columns), indexing="ij")).astype(np.float32)
-    return np.stack([bend_at(bend, (rows, columns), finest) for bend in bends])
+    return _on_grid(bends, rows, columns)
+
+
+def _on_grid(bends: list[Map] | Map, rows: int, columns: int) -> NDArray[np.float32]:
+    nodes = np.indices((rows, columns), np.float32)
+    resampled = np.empty((len(bends), 2, rows, columns), np.float32)
+    for z, bend in enumerate(bends):
+        resampled[z] = bend_at(bend, (rows, columns), nodes)
+    return resampled

@@ -138,6 +138,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "alignment.weights": (PAIRS, "flow.safetensors"),
     "alignment.least_correlation": (PAIRS, 0.1),
     "alignment.transforms": (GAPS, "moves.json"),
+    "alignment.drift": ({**GAPS, "alignment": {"method": "shift"}}, "remove"),
     "alignment.equal_brightness": (PAIRS, True),
 }
 ALSO = {

@@ -10,12 +10,13 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
+import cv2
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import cells_in, intersect, relative_to
 from emdiffuse.imaging.fill import RUN, fill
-from emdiffuse.imaging.warping import TAPS, Image, Map, binned, resample, warp
+from emdiffuse.imaging.warping import TAPS, Map, resample, warp
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import EDGE_MARGIN
 from emdiffuse.readers.corrected import SourceView
@@ -26,6 +27,8 @@ from emdiffuse.stores.transforms import Transforms
 
 TILE = 2048
 """Maximum side of a tile that is interpolated at once, in pixels."""
+NEIGHBOURS = np.ones((3, 3), np.uint8)
+LOWEST = np.finfo(np.float32).min
 
 
 class Aligned(SourceView):
@@ -64,18 +67,6 @@ class Aligned(SourceView):
                 plane[:] = self._source.read(z, z + 1, y, x)[0]
         return out
 
-    def preview(self, z: int, rows: NDArray[np.int64], columns: NDArray[np.int64], binning: int) -> Image:
-        """Return some rows and columns of a binned slice, for measurements that smooth it anyway.
-
-        The stored slice is binned first and then interpolated linearly, which is much faster than `read`.
-        """
-        origins = self.transforms.origins(z, *((lines + 0.5) * binning - 0.5 for lines in (rows, columns)))
-        positions = np.asarray((origins + 0.5) / binning - 0.5, np.float32)
-        values, corner = self._stored_around(z, positions, binning)
-        image = warp(binned(values, binning), positions - corner, cubic=False)
-        image[self._unknown(origins)] = 0
-        return image
-
     def _tile(self, z: int, rows: slice, columns: slice) -> NDArray[Any]:
         """Resample one tile of a moved slice."""
         origins = self.transforms.origins(z, rows, columns)
@@ -99,21 +90,21 @@ class Aligned(SourceView):
         last = np.array(self.transforms.size, np.float32)[:, None, None] - 1
         return np.asarray(((origins < -EDGE_MARGIN) | (origins > last + EDGE_MARGIN)).any(0))
 
-    def _stored_around(self, z: int, positions: Map, binning: int = 1) -> tuple[NDArray[Any], Map]:
-        """Read the part of a slice that positions (2, y, x) in binned pixels need; also return its corner."""
-        size = np.array(self.transforms.size) // binning
+    def _stored_around(self, z: int, positions: Map) -> tuple[NDArray[Any], Map]:
+        """Read the part of a slice that positions (2, y, x) need; also return its corner."""
+        size = np.array(self.transforms.size)
         stored = self.transforms.order[z]
-        reach = TAPS + RUN  # of the interpolation, and of the search for padding
+        reach = TAPS + RUN + 2  # of the interpolation, and of the search for padding
         low = np.clip(np.floor(positions.min((1, 2))) - reach, 0, size - 1).astype(int)
         high = np.clip(np.ceil(positions.max((1, 2))) + reach + 1, low + 1, size).astype(int)
-        values = self._source.read(stored, stored + 1, *map(slice, low * binning, high * binning))[0]
+        values = self._source.read(stored, stored + 1, *map(slice, low, high))[0]
         return values, low[:, None, None].astype(np.float32)
 
 
 def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
     """Sample an image at positions (2, ...) by Lanczos interpolation, in its type; whole shifts are exact.
 
-    Masked pixels and padding of zeros do not mix with the tissue. A pixel that touches them joins them.
+    Masked pixels and padding of any value do not mix with the tissue. A pixel that touches them joins them.
     """
     masked = np.isnan(values)
     padding = _padding(values)
@@ -123,15 +114,21 @@ def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
     touches_unknown = _touches(unknown, positions)
     known_weight = np.where(touches_unknown, np.float32(1), 1 - resample(unknown, positions))
     image = resample(np.where(unknown, 0, values), positions) / known_weight
-    image[touches_unknown] = 0
+    nearby = cv2.dilate(np.where(padding, values, LOWEST).astype(np.float32), NEIGHBOURS)
+    image[touches_unknown] = resample(nearby, positions, cv2.INTER_NEAREST)[touches_unknown]
     if masked.any():
         image[_touches(masked, positions)] = np.nan
     return cast_to(image, values.dtype)
 
 
 def _padding(values: NDArray[Any]) -> NDArray[np.bool_]:
-    zeros = np.asarray(values == 0)
-    return zeros & fill(values) if zeros.any() else zeros
+    """Return the runs of zeros, and those of other values that are three pixels wide, unlike a ramp."""
+    runs = fill(values)
+    if not runs.any():
+        return runs
+    image = np.nan_to_num(values.astype(np.float32))
+    is_flat = runs & (cv2.morphologyEx(image, cv2.MORPH_GRADIENT, NEIGHBOURS) == 0)
+    return np.asarray((runs & (values == 0)) | (cv2.dilate(is_flat.view(np.uint8), NEIGHBOURS) > 0))
 
 
 def _touches(mask: NDArray[np.bool_], positions: Map) -> NDArray[np.bool_]:

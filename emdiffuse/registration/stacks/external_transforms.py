@@ -1,5 +1,9 @@
-"""Read transforms from our own files, from TrakEM2 projects and from SOFIMA coordinate maps.
+"""Read transforms from our own files, and from those of IMOD, Fiji, TrakEM2 and SOFIMA.
 
+* IMOD has a line ``A11 A12 A21 A22 DX DY`` for each slice, as `newstack -xform` applies it. It maps the slice
+  to the aligned stack about the centre of the image, and y points up.
+* Fiji's Register Virtual Stack Slices writes an XML file for each slice. Its transforms apply in their order,
+  and map the slice to the aligned stack, with the origin at the first pixel.
 * A TrakEM2 project must have one patch per layer and only affine transforms. Its matrices map the slice to
   the aligned stack, with the origin at the upper left corner of a pixel.
 * A SOFIMA map is an ``.npy`` array (2, z, rows, columns) of displacements (x, y) in pixels on a regular grid.
@@ -9,37 +13,120 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 
+from emdiffuse.imaging.warping import Matrix, about_centre
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.wording import natural_key, plural
 from emdiffuse.stores.transforms import Transforms, from_entries, on_common_grid
 
 MAX_BYTES = 2**28
 """Size limit for the file of another program."""
+FORMATS = "a file of emdiffuse (.json), IMOD (.xf, .xg), TrakEM2 (.xml) or SOFIMA (.npy), or Fiji's folder"
+_FIJI = re.compile(r"<i?ict_transform\s([^<>]*)>")
+_ATTRIBUTE = re.compile(r'\b(class|data)="([^"]*)"')
 _LAYER = re.compile(r"<t2_layer\b(.*?)</t2_layer>", re.S)
 _PATCH = re.compile(r"<t2_patch\b([^>]*)>", re.S)
 _MATRIX = re.compile(r'transform="matrix\(([^)"]*)\)"')
 
 
-def read_transforms(path: Path, shape: tuple[int, int, int]) -> Transforms:
-    """Read transforms of emdiffuse, TrakEM2 (``.xml``) or SOFIMA (``.npy``) for a stack of a shape."""
+def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = True) -> Transforms:
+    """Read the transforms for a stack of a shape, which is `upright` if its first row is the top one."""
+    if path.is_dir():
+        return _fiji(path, shape)
     if not path.is_file():
         raise DataError(f"{path}: there is no such file of transforms")
-    if path.suffix.lower() not in (".xml", ".npy"):
-        try:
-            content = json.loads(path.read_text(encoding="utf-8"))
-        except (ValueError, RecursionError):
-            raise DataError(f"{path}: not readable as JSON; write the transforms again") from None
-        return from_entries(path, content, shape)
+    suffix = path.suffix.lower()
+    if suffix in (".xf", ".xg", ".prexg"):
+        transforms = _imod(path, shape)
+        return transforms.flipped() if upright else transforms
+    if suffix == ".xml":
+        return _trakem2(path, shape)
+    if suffix == ".npy":
+        return _sofima(_small(path), shape)
+    try:
+        content = json.loads(path.read_text(encoding="utf-8"))
+    except (ValueError, RecursionError):
+        raise DataError(f"{path}: not readable as JSON; give {FORMATS}") from None
+    return from_entries(path, content, shape)
+
+
+def _small(path: Path) -> Path:
     if path.stat().st_size > MAX_BYTES:
         raise DataError(f"{path}: too large for a file of transforms")
-    return _trakem2(path, shape) if path.suffix.lower() == ".xml" else _sofima(path, shape)
+    return path
+
+
+def _text(path: Path) -> str:
+    return _small(path).read_text(encoding="utf-8-sig", errors="replace")
+
+
+def _numbers(text: str) -> list[float]:
+    """Return the numbers of a text; none if it has anything else."""
+    try:
+        numbers = [float(word) for word in text.replace(",", " ").split()]
+    except ValueError:
+        return []
+    return numbers if all(abs(number) < 1e9 for number in numbers) else []
+
+
+def _inverted(path: Path, forward: list[Matrix], shape: tuple[int, int, int]) -> Transforms:
+    """Return the transforms for matrices that map each slice to the aligned stack."""
+    if len(forward) != shape[0]:
+        raise DataError(
+            f"{path}: has {plural(len(forward), 'transform')}; give one for each of the {shape[0]} slices"
+        )
+    for z, matrix in enumerate(forward):
+        if not 1e-6 < abs(np.linalg.det(matrix)) < 1e6:
+            raise DataError(f"{path}: the transform of slice {z} cannot be inverted; correct it")
+    return replace(Transforms.still(shape[0], shape[1:]), matrices=np.linalg.inv(forward).astype(np.float64))
+
+
+def _imod(path: Path, shape: tuple[int, int, int]) -> Transforms:
+    forward = []
+    for z, line in enumerate(filter(str.strip, _text(path).splitlines())):
+        numbers = _numbers(line)
+        if len(numbers) != 6:
+            raise DataError(f"{path}: slice {z} needs six numbers; apply IMOD's warping files with newstack")
+        forward.append(about_centre(shape[1:], np.reshape(numbers[:4], (2, 2)), numbers[4:]))
+    return _inverted(path, forward, shape)
+
+
+def _fiji(folder: Path, shape: tuple[int, int, int]) -> Transforms:
+    forward = []
+    for file in sorted(folder.glob("[!.]*.xml"), key=lambda file: natural_key(file.name)):
+        entries = [dict(_ATTRIBUTE.findall(entry)) for entry in _FIJI.findall(_text(file))]
+        matrix = np.eye(3)
+        for entry in entries or [{}]:
+            matrix = _fiji_matrix(file, entry) @ matrix
+        forward.append(matrix)
+    return _inverted(folder, forward, shape)
+
+
+def _fiji_matrix(file: Path, entry: dict[str, str]) -> Matrix:
+    match entry.get("class", "").split(".")[-1], _numbers(entry.get("data", "")):
+        case "TranslationModel2D", [x, y]:
+            a, b, c, d = 1.0, 0.0, 0.0, 1.0
+        case "RigidModel2D", [angle, x, y]:
+            a, b, c, d = np.cos(angle), np.sin(angle), -np.sin(angle), np.cos(angle)
+        case "SimilarityModel2D", [a, b, x, y]:
+            c, d = -b, a
+        case "AffineModel2D", [a, b, c, d, x, y]:
+            pass
+        case _:
+            raise DataError(
+                f"{file}: this is no valid affine transform; use the images that Fiji has aligned"
+            )
+    return np.array([[a, c, x], [b, d, y], [0, 0, 1]])
 
 
 def _trakem2(path: Path, shape: tuple[int, int, int]) -> Transforms:
-    text = path.read_text(encoding="utf-8", errors="replace")
+    text = _text(path)
+    if "ict_transform" in text and "<t2_layer" not in text:
+        raise DataError(f"{path}: this is Fiji's transform of one slice; give the folder of all of them")
     if "ict_transform" in text:
         raise DataError(f"{path}: has nonlinear transforms; export the aligned images from TrakEM2 instead")
     layers = [_PATCH.findall(layer) for layer in _LAYER.findall(text)]

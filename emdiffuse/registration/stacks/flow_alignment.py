@@ -33,7 +33,7 @@ from emdiffuse.imaging.resampling import block_means
 from emdiffuse.imaging.warping import Image, Map, binning_for, composed, identity, smoothed, warp
 from emdiffuse.registration.pairs.homography import shift_of
 from emdiffuse.registration.provenance import link_of_weights
-from emdiffuse.registration.stacks.alignment_check import NotAligned, check_alignment, measure, report_of
+from emdiffuse.registration.stacks.alignment_check import NotAligned, check_alignment, check_volume
 from emdiffuse.registration.stacks.register_volume import write_shards
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
@@ -95,7 +95,7 @@ def align_slices(volume: Path, alignment: Alignment, out: Path, quality: Path, f
 def help_to_align(volume: Path, alignment: Alignment, out: Path, share: Share) -> None:
     """Warp a volume ahead of `align_slices`, as one of several workers, unless it is aligned."""
     opened = open_volume(volume)
-    if not report_of(opened, measure(opened), alignment.tolerance)["aligned"]:
+    if not check_volume(opened, alignment.tolerance)["aligned"]:
         key = digest(this_build(), _provenance(opened, alignment).hash)
         with partial_store(out, "warping", key, share) as store:
             _warp_volume(opened, alignment, store.path / volume.name, store.journal)

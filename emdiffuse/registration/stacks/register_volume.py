@@ -9,7 +9,6 @@ interruption (`runtime.journal`). The transforms end up beside the quality file,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,15 +21,13 @@ from emdiffuse.acquisition.repair import fill_untrusted
 from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.acquisition.streaming import measure_slices
 from emdiffuse.config import Alignment
-from emdiffuse.readers import open_source
-from emdiffuse.readers.corrected import SourceView
 from emdiffuse.registration.align_stack import aligned
-from emdiffuse.registration.provenance import registration_link
+from emdiffuse.registration.provenance import link_of_transforms, registration_link
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.alignment_check import (
-    MeasuredAlignment,
+    CachedVolume,
+    check_volume,
     link_registered,
-    measure,
     report_of,
 )
 from emdiffuse.registration.stacks.estimation import TOO_SMALL, StackAlignment
@@ -47,11 +44,8 @@ from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.placement import Step
-from emdiffuse.stores.provenance import digest, made_by, raw_file
+from emdiffuse.stores.provenance import digest, made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_image
-
-CACHE_BYTES = 2**29
-"""Memory for decoded chunks, each of which holds a part of many slices."""
 
 
 def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> None:
@@ -59,7 +53,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     alignment = job.alignment()
     stack = Aligned(job.source, alignment.transforms)
     result = job.finished(alignment) if job.path.exists() else job.volume
-    report = report_of(result, job.check(result), job.tolerance)
+    report = report_of(result, alignment.quality or check_volume(result, job.tolerance))
     sentence = job.keep_transforms(alignment)
     is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
     if not is_said_already:
@@ -106,21 +100,6 @@ def write_shards(
     journal.map("shards", write, len(shards), label, "shard", threads=thread_count(4), is_intact=is_intact)
 
 
-class _Cached(SourceView):
-    """An acquired volume as a source that is read slice by slice."""
-
-    def __init__(self, volume: Volume) -> None:
-        self.wrap(open_source(str(volume.path)))
-        self.odd_slices = "keep"  # acquisition has screened them
-        self.missing = volume.facts.missing
-        self.bar = self.shape[1] - volume.valid[0].stop
-        self.evenly_spaced = not volume.facts.positions
-        self._cached = Array(volume.array.path, CACHE_BYTES)
-
-    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
-        return self._cached[slice(z0, z1), y, x]
-
-
 class AlignmentJob:
     """The resumable alignment of an acquired volume; the array at `path` exists only if slices move.
 
@@ -137,7 +116,7 @@ class AlignmentJob:
         quality: Path | None = None,
     ) -> None:
         self.volume = open_volume(volume)
-        self.source = _Cached(self.volume)
+        self.source = CachedVolume(self.volume)
         self.method = "elastic" if alignment.method == "warp" else alignment.method
         self.tolerance = alignment.tolerance
         self.work_folder = work_folder
@@ -145,7 +124,13 @@ class AlignmentJob:
         self._cache = work_folder / "found.npz"
         self.transforms_file = None if alignment.transforms is None else Path(alignment.transforms)
         settings = {"method": self.method, "tolerance": alignment.tolerance}
-        inputs = [self.volume.made, *([raw_file(self.transforms_file)] if self.transforms_file else [])]
+        self.drift = alignment.drift
+        if self.drift != "keep":
+            settings["drift"] = self.drift
+        inputs = [
+            self.volume.made,
+            *([link_of_transforms(self.transforms_file)] if self.transforms_file else []),
+        ]
         name = self.volume.facts.dataset or volume.name.split(".")[0]
         self.provenance = made_by("register", name, settings, *inputs)
         # earlier versions kept the intensity ranges of the unaligned slices
@@ -174,7 +159,9 @@ class AlignmentJob:
         z, _, x = self.volume.voxel_size
         # a file of transforms that is refused leaves nothing behind
         journal = NO_JOURNAL if self.transforms_file else self._journal(share)
-        return aligned(self.source, z / x, self.method, self.tolerance, self.transforms_file, journal)[1]
+        return aligned(
+            self.source, z / x, self.method, self.tolerance, self.transforms_file, journal, drift=self.drift
+        )[1]
 
     def alignment(self) -> StackAlignment:
         """Return the saved alignment; if there is none, estimate and save it."""
@@ -184,7 +171,7 @@ class AlignmentJob:
         join_work_folder(self.work_folder)
         self._cache.unlink(missing_ok=True)  # it must never describe an array of other settings
         discard(self.path)
-        if any(map(alignment.transforms.moves, range(self.source.shape[0]))):
+        if alignment.transforms.moved:
             source = self.volume.array
             create_image_array(self.path, source.shape, source.dtype, {"hash": self.provenance.hash})
         alignment.save(self._cache, self.provenance.hash)
@@ -226,11 +213,6 @@ class AlignmentJob:
         write_shards(array, stack.voxels.read, journal, inputs_of)
         return measure_slices(array, self.volume.valid, "measure aligned slices", journal, thread_count(4))
 
-    def check(self, result: Volume) -> MeasuredAlignment:
-        """Measure how well the slices of the result are aligned."""
-        cached = replace(result, array=Array(result.array.path, CACHE_BYTES))
-        return measure(cached, journal=self._journal(None))
-
     def finished(self, alignment: StackAlignment) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""
         slices = self.write()
@@ -240,9 +222,8 @@ class AlignmentJob:
         name = str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
         fill_untrusted(Array(self.path), missing, self._journal(None))
-        depth = range(len(alignment.transforms.order))
-        largest = max(float(np.hypot(*alignment.transforms.displacement(z)).max()) for z in depth)
-        moved = {"largest": largest, "slices": sum(map(alignment.transforms.moves, depth))}
+        zs = alignment.transforms.moved
+        moved = {"largest": max(map(alignment.transforms.largest_move, zs)), "slices": len(zs)}
         step = Step(shape=self.source.shape, alignment=alignment.transforms.packed())
         placement = self.volume.facts.placement_after(step)
         facts = self.volume.facts.but(

@@ -13,9 +13,10 @@ from pathlib import Path
 from emdiffuse.config import layout
 from emdiffuse.registration.stacks.external_transforms import read_transforms
 from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.runtime.files.moving import discard
 from emdiffuse.stores.placement import Placement
 from emdiffuse.stores.provenance import Link, file_or_copy, read_link, read_record
-from emdiffuse.stores.transforms import Transforms, unpacked
+from emdiffuse.stores.transforms import MAX_PLACED, Transforms, meshes_of, unpacked
 
 
 @dataclass(frozen=True)
@@ -53,13 +54,16 @@ class SavedTransforms:
             placement = read_record(self._kept_metadata).get("placement")
             if placement and read_link(self._kept_metadata).hash == store.hash:
                 step = Placement.model_validate(placement).steps[-1]
-                return unpacked(step.alignment, step.shape)
+                transforms = unpacked(step.alignment, step.shape)
+                if 4 * transforms.bends.size <= MAX_PLACED:  # larger meshes may have been coarsened
+                    return transforms
         return None
 
     def discard(self) -> None:
         """Remove the transforms, so that they are estimated again."""
         self._kept_metadata.unlink(missing_ok=True)
         self.path.unlink(missing_ok=True)
+        discard(meshes_of(self.path))
 
     @property
     def _dataset(self) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.figures import draw_panel
+from emdiffuse.imaging.figures import draw_panel, save_figure
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.imaging.warping import normalised
 from emdiffuse.readers.base import Source
@@ -78,7 +78,7 @@ def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> N
     mirrored = np.sign(np.linalg.det(linear))
     angles = np.degrees(np.arctan2(linear[:, 1, 0], mirrored * linear[:, 0, 0]))
     stretched = np.abs(np.linalg.svd(linear, compute_uv=False) - 1).max(1) * side
-    bends = np.sqrt((transforms.bends.astype(np.float64) ** 2).sum(1).mean((1, 2)))
+    bends = [np.sqrt((bend**2).sum(0).mean()) for bend in transforms.bends]
     left, right = figure.subplots(1, 2)
     for values, name, color in zip(shifts.T, "yx", ("#0072b2", "#d55e00"), strict=True):
         left.plot(values, ".-", color=color, linewidth=0.8, label=name)
@@ -93,3 +93,28 @@ def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> N
         panel.legend(fontsize="small", ncols=3)
         for z in worst:
             panel.axvline(z, color="0.6", linewidth=0.8, linestyle=":", zorder=0)
+
+
+def draw_quality(report: dict[str, Any], path: Path) -> None:
+    """Plot the shift, offset and correlation of each slice of a quality file, with the limits."""
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(9, 7), dpi=110, layout="constrained")
+    shifts, offsets, matches = panels = figure.subplots(3, 1, sharex=True)
+    limits = report["limits"]
+    zs = [pair["slice"] for pair in report["pairs"]]
+    for panel, key, color in ((shifts, "y", "#0072b2"), (shifts, "x", "#d55e00"), (matches, "ncc", "0.25")):
+        panel.plot(zs, [pair[key] for pair in report["pairs"]], ".-", color=color, linewidth=0.8, label=key)
+    offsets.plot(np.max(report["regions"]["offsets"], (1, 2)), ".-", color="0.25", linewidth=0.8)
+    shifts.axhspan(-limits["drift"], limits["drift"], color="0.93", zorder=0, label="tolerated")
+    offsets.axhspan(0, limits["jitter"], color="0.93", zorder=0)
+    shifts.set(ylabel="shift to the next slice (px)")
+    offsets.set(ylabel="largest displacement\nfrom the neighbours (px)")
+    matches.set(ylabel="NCC with the next slice", xlabel="slice")
+    shifts.legend(ncols=3, fontsize="small")
+    for panel in panels:
+        panel.grid(color="0.9", linewidth=0.6)
+        panel.spines[["top", "right"]].set_visible(False)
+    verdict = "aligned" if report["aligned"] else "NOT aligned"
+    figure.suptitle(f"{report['dataset']}: {verdict if report['conclusive'] else 'not judged'}")
+    save_figure(figure, path)

@@ -1,381 +1,175 @@
-"""Separate the displacement of slices from the motion of tissue.
+"""Tell the motion of the microscope from that of tissue, in a window of slices.
 
-Each mode of motion (`motion_modes`) is solved separately, in pixels. A displacement has two parts:
+Motion on which the whole field agrees is the microscope's. Tissue moves each patch in its own way, so the
+scatter of the patches limits how much of a common step it can explain. See `causes` for the division.
 
-* *Jitter* moves single slices. Tissue is continuous: an oblique process keeps its direction over several
-  slices, whereas a displaced slice deviates as a whole from the lines through its neighbours. For
-  displacements d, each lag k measures::
-
-      offsets[k - 1, z] = d(z) - (d(z - k) + d(z + k)) / 2  +  curvature of the tissue
-
-  These measurements do not constrain slow trends. A prior keeps d small, with a width estimated from the
-  measurements, so slopes and slow turns are kept as tissue. Only in a very short stack can jitter explain a
-  part of the slope.
-* *Lasting motion* moves all later slices too, so an error in it would never end. It is therefore only what
-  tissue and jitter cannot do: a step that is unlike all those around it, or a steady drift that is too fast.
-
-Both are found in windows of two stretches, which begin at fixed slice numbers. The displacement of a slice
-thus depends, bit for bit, only on the measurements within two stretches of it and on the lasting motion
-before it. All fits use Cauchy weights, so single measurements and slices may be arbitrarily wrong.
+Windows begin at fixed slice numbers and fade into each other. One passes on only a position in whole pixels
+to the next, so replacing or appending a slice leaves distant ones exactly as they were.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.linalg import solveh_banded
-from scipy.ndimage import median_filter, percentile_filter
-from scipy.special import chdtri
 
-MAX_LAG = 3
-"""Number of neighbours on each side that a slice is compared with."""
-STRETCH = 32
-"""Number of slices that are measured together, and by which the windows of a fit advance."""
-SHIFTS = slice(0, 2)
-ROTATION = 2
-RIGID = slice(0, 3)
-"""Positions among the modes."""
-SIGNIFICANCE = 5.5
-"""Standard deviations by which lasting motion must stand out."""
-MIN_JUMP_DEPTH = 6
-"""Number of slices that are needed to tell a jump from displaced slices."""
-SLOPE_WINDOW, SPREAD_WINDOW = 13, 49
-"""Numbers of steps that give the usual step near a slice, and the spread around it."""
-LONGEST_RUN = 3
-"""Number of slices in a row that count as jitter if the stack returns after them."""
-MARGIN = 3.0
-"""Standard errors of a step by which a drift must exceed the limit of tissue. Patches disagree about the
-motion of tissue, but not about that of a slice."""
-ITERATIONS = 10
-CAUCHY = 9.0
-"""Squared standardised residual at which a measurement has half weight."""
-MIN_SCATTER = 0.1
-"""Minimum width of the prior, in measurement errors; a narrower one would pin a lone displaced slice."""
-OUTLIER = 5.0
-"""Multiple of the usual offset beyond which a slice is displaced on its own, and not by a general jitter.
-A short stack with such a slice keeps the alignment that earlier versions gave it."""
-UNMEASURED = 1e3
-"""Standard error in pixels with which a step that was not measured still holds a path together."""
-MEDIAN_DEVIATION, UPPER_QUARTILE = 0.6745, 1.1503
-"""Median and upper quartile of the absolute values of a standard normal distribution."""
-OFFSET, STEP = (-0.5, 1.0, -0.5), (-1.0, 1.0)
-"""Coefficients of the slices that a measurement combines."""
-LAGS = np.arange(1, MAX_LAG + 1)[:, None, None]
-Values = NDArray[np.float64]
+from emdiffuse.registration.stacks.causes import Cause, explain
+from emdiffuse.registration.stacks.measuring import STRETCH
+from emdiffuse.registration.stacks.patches import Values
+
+PRICES = {"jitter": 2.0, "drift": 3.0, "turn": 6.0, "walk": 10.0, "displaced": 9.0, "jump": 11.0}
+"""Log-likelihood that a cause must gain. Those that last cost most, because their errors never end."""
+QUIET_WALK = 0.25
+"""Steps of a random walk that is left alone, in pixels. Aligned medulla has up to 0.2, a real run 0.44."""
+SETTLING_TIMES = (4, 12, 36)
+"""Numbers of slices within which a field settles after a disturbance."""
+PERSISTENCE = 25.0
+"""Distance along z over which tissue keeps its direction, in pixels."""
+ERRATIC, STEADY = (0.5, 1.5), 8.0
+"""Range of the variance of erratic tissue, and the least of steady tissue, in squared standard errors."""
+COHERENT = 0.3
+"""Largest share of the variance among patches that the whole field can have in common.
+
+The constants of tissue were chosen on three volumes of medulla, still and displaced, at factors of 1 to 10.
+"""
+WIDE_JITTER = 12.0
+"""Jitter in pixels above which windows differ so much in their mean that fading would shear the tissue."""
+ORIGIN_STEP = 8
+"""Precision in pixels of the position at which a wandering stack begins."""
 
 
-@dataclass(frozen=True)
-class TissueLimits:
-    """How far a whole field of tissue can move between two slices, in pixels.
-
-    `slope` is the largest steady step, and `bend` the typical offset from the line between neighbours. A jump
-    below `tolerance` is never removed. If steps vary by more than `scatter`, as for sections that lie at any
-    angle, the slices have no common position to return to, and every step lasts.
-    """
-
-    slope: float
-    bend: float
-    tolerance: float = 1.0
-    scatter: float = np.inf
-
-
-@dataclass(frozen=True)
-class Motion:
-    """Measurements (MAX_LAG, z, modes) in pixels, whose errors are infinite where nothing was measured.
-
-    `offsets` are defined above, and `steps` are the motion from slice z to z + k.
-    """
-
-    offsets: Values
-    offset_errors: Values
-    steps: Values
-    step_errors: Values
-
-    @classmethod
-    def of_path(cls, path: Values, errors: Values) -> Motion:
-        """Return the measurements of a path (z, modes), given the standard errors (z, 1) of its points."""
-        offset_errors = np.full((MAX_LAG, *path.shape), np.inf)
-        step_errors = offset_errors.copy()
-        for k in range(1, MAX_LAG + 1):
-            step_errors[k - 1, :-k] = np.maximum(errors[:-k], errors[k:])
-            offset_errors[k - 1, k:] = np.maximum(step_errors[k - 1, :-k], step_errors[k - 1, k:])
-        return cls(_offsets_of(path), offset_errors, _steps_of(path), step_errors)
-
-    def plus(self, path: Values) -> Motion:
-        """Return the motion of slices that are further displaced by a path (z, modes)."""
-        offsets = self.offsets + _offsets_of(path)
-        steps = self.steps + _steps_of(path)
-        return Motion(offsets, self.offset_errors, steps, self.step_errors)
-
-    def within(self, window: slice) -> Motion:
-        """Return the measurements that involve only the slices of a window."""
-        offset_errors = self.offset_errors[:, window].copy()
-        step_errors = self.step_errors[:, window].copy()
-        for k in range(1, MAX_LAG + 1):
-            offset_errors[k - 1, :k] = np.inf
-            offset_errors[k - 1, -k:] = np.inf
-            step_errors[k - 1, -k:] = np.inf
-        return Motion(self.offsets[:, window], offset_errors, self.steps[:, window], step_errors)
-
-    def bridged(self) -> Motion:
-        """Return the motion with offsets beside missing slices, which lie on a line between their neighbours.
-
-        Without them, little would hold the slices on the two sides of a gap together.
-        """
-        steps = self.steps[0].copy()
-        errors = self.step_errors[0].copy()
-        for k in range(2, MAX_LAG + 1):
-            for z in np.flatnonzero(np.isfinite(self.step_errors[k - 1, :, 0])):
-                gap = slice(z, z + k)
-                if np.isinf(errors[gap, 0]).all():
-                    steps[gap] = self.steps[k - 1, z] / k
-                    errors[gap] = self.step_errors[k - 1, z] / k
-        offsets = self.offsets.copy()
-        offset_errors = self.offset_errors.copy()
-        is_unknown = np.isinf(offset_errors[0, 1:])
-        np.copyto(offsets[0, 1:], (steps[:-1] - steps[1:]) / 2, where=is_unknown)
-        np.copyto(offset_errors[0, 1:], np.hypot(errors[:-1], errors[1:]) / 2, where=is_unknown)
-        return Motion(offsets, offset_errors, self.steps, self.step_errors)
-
-    def of_modes(self, modes: slice) -> Motion:
-        """Return the measurements of some modes."""
-        return Motion(*(values[..., modes] for values in vars(self).values()))
-
-
-@dataclass(frozen=True)
-class Trajectory:
-    """The displacements of slices (z, modes) in pixels: `jumps` from one slice on, and `jitter` of one."""
-
-    jumps: Values
-    jitter: Values
-
-    @property
-    def displacements(self) -> Values:
-        """The total displacement of each slice."""
-        return self.jumps.cumsum(0) + self.jitter
-
-
-def solve_trajectory(motion: Motion, tissue: TissueLimits, rigid: slice = RIGID) -> Trajectory:
-    """Return the displacements of the slices; only motion in the `rigid` modes can last."""
-    _, depth, count = motion.steps.shape
-    jumps = np.zeros((depth, count))
-    for start in range(0, depth, STRETCH):
-        first = max(start - STRETCH // 2, 0)
-        window = slice(first, start + STRETCH + STRETCH // 2)
-        found = _lasting_steps(motion.within(window).of_modes(rigid), tissue)
-        jumps[start : start + STRETCH, rigid] = found[start - first :][:STRETCH]
-
-    jitter = np.zeros((depth, count))
-    for window, weights in _overlapping_windows(depth):
-        remaining = motion.within(window).plus(-jumps[window].cumsum(0))
-        fitted = _jitter(remaining.bridged(), tissue, are_shifts=rigid == SHIFTS)
-        fitted[:, rigid] += _chance_trend(remaining.of_modes(rigid), tissue)
-        jitter[window] += weights[:, None] * fitted
-    return Trajectory(jumps, jitter)
-
-
-def _overlapping_windows(depth: int) -> list[tuple[slice, Values]]:
-    """Return windows of two stretches, and weights (z,) that fade from one window to the next."""
-    rising = np.sin(np.pi / 2 * (np.arange(STRETCH) + 0.5) / STRETCH) ** 2
-    starts = range(0, max(depth - STRETCH, 1), STRETCH)
+def fading_windows(length: int, step: int = STRETCH) -> list[tuple[slice, Values]]:
+    """Return windows of two steps, and weights that fade from one window to the next."""
+    rising = np.sin(np.pi / 2 * (np.arange(step) + 0.5) / step) ** 2
+    starts = range(0, max(length - step, 1), step)
     windows = []
     for start in starts:
-        weights = np.ones(2 * STRETCH)
+        weights = np.ones(2 * step)
         if start != starts[0]:
-            weights[:STRETCH] = rising
+            weights[:step] = rising
         if start != starts[-1]:
-            weights[STRETCH:] = 1 - rising
-        windows.append((slice(start, start + 2 * STRETCH), weights[: depth - start]))
+            weights[step:] = 1 - rising
+        windows.append((slice(start, min(start + 2 * step, length)), weights[: length - start]))
     return windows
 
 
-def _lasting_steps(motion: Motion, tissue: TissueLimits) -> Values:
-    """Return the lasting motion (z, modes) from the previous slice to each slice of a window."""
-    path = _integrate(motion)
-    lasting = np.zeros_like(path)
-    lags, firsts = np.nonzero(np.isfinite(motion.step_errors[..., 0]))
-    zs = np.union1d(firsts, firsts + lags + 1)  # without the slices that match no other
-    if len(zs) < 3:
-        return lasting
-    gaps = np.diff(zs)
-    steps = np.diff(path[zs], axis=0)
-    direct = (gaps.clip(max=MAX_LAG) - 1, zs[:-1])
-    # Distant slices have little in common, so a step is in doubt if only they suggest it.
-    errors = np.maximum(motion.step_errors[direct], np.abs(steps) - np.abs(motion.steps[direct]))
-    errors[~np.isfinite(errors)] = tissue.slope  # such a step is known only from the coarse alignment
-    lasting[zs[1:]] = _lasting_part(steps, gaps[:, None], errors, tissue)
-    return lasting
+class Path(NamedTuple):
+    """The `total` displacements (slices, series) of a window, and the `resting` positions between its jumps.
 
-
-def _lasting_part(steps: Values, gaps: NDArray[np.int64], errors: Values, tissue: TissueLimits) -> Values:
-    """Return the part of each step (z, modes) that lasts; they lead to slices that are `gaps` further on."""
-    slopes = steps / gaps
-    excess = steps - gaps * median_filter(slopes, (SLOPE_WINDOW, 1), mode="mirror")
-    spread = percentile_filter(np.abs(excess), 75, (SPREAD_WINDOW, 1), mode="mirror") / UPPER_QUARTILE
-    usual_spread = np.median(spread, 0)
-
-    drift = np.median(slopes, 0)
-    uncertainty = MARGIN * np.median(errors, 0) + SIGNIFICANCE * usual_spread / np.sqrt(len(steps))
-    lasting = np.where(np.abs(drift) > tissue.slope + uncertainty, drift * gaps, 0)
-    if len(steps) + 1 >= MIN_JUMP_DEPTH:
-        if len(steps) < STRETCH:  # so few steps may be small by chance, but hardly along both axes
-            spread[:, SHIFTS] = spread[:, SHIFTS].max(1, keepdims=True)
-        limits = np.maximum(SIGNIFICANCE * np.maximum(errors, spread), tissue.tolerance)
-        others = [slice(mode, mode + 1) for mode in range(SHIFTS.stop, steps.shape[1])]
-        for modes in (SHIFTS, *others):
-            lasting[:, modes] += _jumps(excess[:, modes], limits[:, modes])
-    return np.where(usual_spread > tissue.scatter, steps, lasting)
-
-
-def _jumps(steps: Values, limits: Values) -> Values:
-    """Return the steps (z, axes) that exceed their limits, and from which the path does not soon return.
-
-    If a jump is certain along one axis, half the limit is enough along the other.
+    A field that `wanders` has no position to return to.
     """
-    jumps = np.zeros_like(steps)
-    path = np.insert(steps.cumsum(0), 0, 0, axis=0)
-    # A median filter keeps the edges of a path, but not its short excursions.
-    levels = median_filter(path, (2 * LONGEST_RUN + 1, 1), mode="mirror")
-    abrupt = np.flatnonzero((np.abs(steps) > limits).any(1))
-    # Abrupt steps that are close together count as one, so that those of displaced slices cancel.
-    groups = np.split(abrupt, np.flatnonzero(np.diff(abrupt) > LONGEST_RUN) + 1)
-    for group in filter(len, groups):
-        first = group[0]
-        stop = group[-1] + 1
-        size = steps[first:stop].sum(0)
-        certainty = np.abs(size) / limits[group].min(0)
-        lasts = (levels[stop] - levels[first]) * size > size**2 / 2
-        if (lasts & (certainty > 1)).any():
-            # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
-            jumps[group[np.argmax(steps[group] @ size)]] = np.rint(size) * (certainty > 0.5)
-    return jumps
+
+    total: Values
+    resting: Values
+    wanders: bool = False
+
+    def after(self, previous: Path | None, anchor: int) -> Path:
+        """Return the path that continues that of the previous window at the slice `anchor` of this one."""
+        if previous is None and self.wanders:
+            offset = np.rint(self.total[0] / ORIGIN_STEP) * ORIGIN_STEP - self.total[0]
+        elif previous is None:
+            offset = np.zeros_like(self.total[0])
+        elif self.wanders:
+            offset = np.rint(previous.total[STRETCH + anchor]) - self.total[anchor]
+        elif previous.wanders:
+            offset = np.rint(previous.total[STRETCH + anchor] - self.total[anchor])
+        else:
+            offset = previous.resting[STRETCH + anchor] - self.resting[anchor]
+        return Path(self.total + offset, self.resting + offset, self.wanders)
 
 
-def _integrate(motion: Motion) -> Values:
-    """Return the path (z, modes) that best fits the measured steps."""
-    weights = 1 / motion.step_errors**2
-    for _ in range(ITERATIONS):
-        weights[0] += 1 / UNMEASURED**2
-        equations = _Equations(motion.steps.shape[1:])
-        equations.add(motion.steps, weights, STEP)
-        equations.diagonal[0] += 1  # the path starts at 0
-        path = equations.solve()
-        weights = _cauchy_weights(_steps_of(path) - motion.steps, motion.step_errors)
-    return path
+class Chain:
+    """The `pairs` of linked slices in a window, given the `ranks` of its slices and their `spacing`."""
 
+    def __init__(self, pairs: Sequence[tuple[int, int]], ranks: NDArray[np.int64], spacing: float) -> None:
+        self.earlier, self.later = np.reshape(pairs, (-1, 2)).astype(int).T
+        self.ranks = ranks - ranks.min()
+        self.spacing = max(spacing, 1.0)
+        self.gaps = self.steps_of(self.ranks[:, None] * 1.0)
+        zs = np.arange(self.ranks.max() + 1)
+        since = self.ranks[:, None] - zs
+        onwards = 1.0 * (since > 0)
+        paths = {
+            "jitter": 1.0 * (since == 0),
+            "drift": since[:, :1] * 1.0,
+            "turn": np.abs(since) * ((zs > 1) & (zs < zs[-1] - 1)) * 1.0,
+            "walk": onwards,
+            "displaced": np.hstack([1.0 * ((since >= 0) & (since < run)) for run in (1, 2, 3)]),
+            "jump": onwards,
+        }
+        self.causes = {}
+        for name, each in paths.items():
+            is_event = name in ("turn", "displaced", "jump")
+            self.causes[name] = Cause(name, each, self.steps_of(each), PRICES[name], is_event)
+        self.causes["turn"] = replace(self.causes["turn"], limits=(0, 2 * self.spacing**2))
+        distances = np.abs(zs[:, None] - zs) * self.spacing / PERSISTENCE
+        directions = np.linalg.cholesky((1 + distances) * np.exp(-distances))  # a Matérn process
+        self._courses = self.steps_of(onwards) @ directions / np.abs(self.gaps)
 
-def _jitter(motion: Motion, tissue: TissueLimits, are_shifts: bool) -> Values:
-    """Return the displacements (z, modes) of the slices of a window that has no lasting motion."""
-    offset_errors = np.hypot(motion.offset_errors, tissue.bend * LAGS)
-    offsets, errors = motion.offsets[0].T, offset_errors[0].T
-    scatter = np.array([*map(_scatter, offsets[:, None], errors[:, None])])
-    if are_shifts and not _has_outlier(offsets, errors):
-        # Oblique tissue bends in one direction, whereas jitter has none.
-        scatter[:] = _scatter(offsets, errors)
-        # With no outlier to bridge, the larger lags mostly repeat the errors of the first.
-        offset_errors = np.hypot(motion.offset_errors, tissue.bend) * LAGS
-    farthest = np.abs(motion.offsets).max((0, 1), where=np.isfinite(offset_errors), initial=0)
-    # The prior narrows gradually, so that a lone outlier in an aligned stack can move.
-    widths = [*np.geomspace(np.maximum(farthest, scatter), scatter, ITERATIONS), *[scatter] * ITERATIONS]
+    def candidates(self, caution: float, *names: str) -> list[Cause]:
+        """Return some causes at a multiple of their price, and the drift and the turns of tissue."""
+        chosen = [replace(self.causes[name], price=caution * PRICES[name]) for name in names]
+        return [self.causes["drift"], self.causes["turn"], *chosen]
 
-    offset_weights = 1 / offset_errors**2
-    jitter = np.zeros(motion.offsets.shape[1:])
-    for width in widths:
-        equations = _Equations(jitter.shape)
-        equations.add(motion.offsets, offset_weights, OFFSET)
-        equations.diagonal[:] += _cauchy_weights(jitter, width)
-        jitter = equations.solve()
-        offset_weights = _cauchy_weights(_offsets_of(jitter) - motion.offsets, offset_errors)
-    return jitter
+    def steps_of(self, path: Values) -> Values:
+        """Return the step of each link along a path (slices, ...)."""
+        return path[self.later] - path[self.earlier]
 
+    def tissue(self, errors: Values, coherence: float, erratic: float = ERRATIC[1]) -> list[Cause]:
+        """Return the causes that are tissue, given the standard errors (links,) for independent patches.
 
-def _chance_trend(motion: Motion, tissue: TissueLimits) -> Values:
-    """Return the linear trend (z, modes) that the jitter of a window has by chance.
+        Up to `coherence` patches may move as one, and `erratic` limits the variance from slice to slice.
+        """
+        none = np.zeros(0)
+        limits = (STEADY, max(STEADY, COHERENT * coherence))
+        steady = Cause("tissue", none, errors[:, None] * self._courses, limits=limits)
+        return [Cause("tissue", none, np.diag(errors), limits=(ERRATIC[0], erratic)), steady]
 
-    Offsets cannot show it. The slope of the path is therefore divided between jitter and tissue by the
-    ratio of their variances, which leaves nearly all of it to the tissue unless there are only a few slices.
-    """
-    path = _integrate(motion)
-    depth = len(path)
-    # Patches disagree where an outline moves through the tissue, and its slope must not count as jitter.
-    has_doubtful_steps = (motion.step_errors[0, :-1] > tissue.slope / 2).any()
-    if depth < 3 or has_doubtful_steps:
-        return np.zeros_like(path)
-    zs = np.arange(depth) - (depth - 1) / 2
-    without_outliers = median_filter(path, (3, 1), mode="nearest")
-    slopes, centres = np.polyfit(zs, without_outliers, 1)
-    trend = np.outer(zs, slopes)
-    # With the rounded constant of earlier versions, short stacks keep the alignment that those gave them.
-    scatter = np.median(np.abs(path - centres - trend), axis=0) / round(MEDIAN_DEVIATION, 2)
-    chance_variance = 12 * scatter**2 / depth**3
-    tissue_variance = (tissue.slope / 3) ** 2  # the limit lies at three standard deviations
-    return np.asarray(trend * chance_variance / (chance_variance + tissue_variance))
+    def fleeting(self, steps: Values, tissue: list[Cause], candidates: list[Cause]) -> Values:
+        """Return the displacements (slices, series) of a deformation, which ends with the window."""
+        shares = explain(steps, tissue, candidates)
+        removed = [share for name, share in shares.items() if name not in ("drift", "turn")]
+        return sum(removed, np.zeros((len(self.ranks), steps.shape[1])))
 
+    def lasting(self, steps: Values, tissue: list[Cause], tolerance: float, removes_drift: bool) -> Path:
+        """Return the path of a shift or a rotation. A drift is kept, unless it is too fast for tissue."""
+        shares = self._shares(steps, tissue)
+        has_drift = "drift" in shares
+        still = np.zeros((len(self.ranks), steps.shape[1]))
+        jitter, displaced, jumps = (shares.get(name, still) for name in ("jitter", "displaced", "jump"))
+        wandering = shares.get("walk", still) + shares.get("settling", still)
+        remaining = steps - self.steps_of(jitter + displaced + jumps + wandering)
+        drift = remaining.sum(0) / max(self.gaps.sum(), 1)
+        if removes_drift or (has_drift and np.linalg.norm(drift) > tolerance * self.spacing):
+            wandering = wandering + np.outer(self.ranks, drift)
+        wanders = bool(np.abs(wandering - wandering.mean(0)).max() > tolerance or jitter.std() > WIDE_JITTER)
+        # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
+        resting = np.rint(jumps) * (np.linalg.norm(jumps, axis=1).max() > tolerance)
+        total = jitter + displaced + jumps + wandering
+        return Path(total, resting, wanders)
 
-def _cauchy_weights(residuals: Values, errors: Values) -> Values:
-    return 1 / (errors**2 + residuals**2 / CAUCHY)
-
-
-def _has_outlier(offsets: Values, errors: Values) -> bool:
-    """Return whether one of the offsets (modes, z) is far larger than the others."""
-    distances = np.linalg.norm(offsets, axis=0)[np.isfinite(errors).all(0)]
-    return len(distances) > 0 and bool(distances.max() > OUTLIER * np.median(distances))
-
-
-def _scatter(offsets: Values, errors: Values) -> float:
-    """Estimate the standard deviation of the displacements, beyond what tissue explains.
-
-    The `offsets` and their `errors` (modes, z) are those of modes that have it in common.
-    """
-    known = np.isfinite(errors).all(0)
-    if not known.any():
-        return 1e-3
-    error_variance = np.median(np.mean(errors[:, known] ** 2, axis=0))
-    median_chi_squared = chdtri(len(offsets), 0.5)
-    variance = np.median(np.sum(offsets[:, known] ** 2, axis=0)) / median_chi_squared - error_variance
-    return float(np.sqrt(max(variance / np.square(OFFSET).sum(), MIN_SCATTER**2 * error_variance)))
-
-
-def _steps_of(path: Values) -> Values:
-    """Return the motion (MAX_LAG, z, modes) from each slice z to z + k."""
-    steps = np.zeros((MAX_LAG, *path.shape))
-    for k in range(1, MAX_LAG + 1):
-        steps[k - 1, :-k] = path[k:] - path[:-k]
-    return steps
-
-
-def _offsets_of(path: Values) -> Values:
-    """Return each slice's offset (MAX_LAG, z, modes) from the lines between its neighbours."""
-    offsets = np.zeros((MAX_LAG, *path.shape))
-    for k in range(1, MAX_LAG + 1):
-        offsets[k - 1, k:-k] = path[k:-k] - (path[: -2 * k] + path[2 * k :]) / 2
-    return offsets
-
-
-class _Equations:
-    """The banded normal equations of a weighted least-squares fit of a path of a `shape` (z, modes)."""
-
-    def __init__(self, shape: tuple[int, ...]) -> None:
-        self.bands = np.zeros((2 * MAX_LAG + 1, *shape))
-        self.diagonal = self.bands[-1]
-        self.right_side = np.zeros(shape)
-
-    def add(self, values: Values, weights: Values, stencil: tuple[float, ...]) -> None:
-        """Add offsets, which combine the slices z - k, z and z + k, or steps, which combine z and z + k."""
-        for k in range(1, MAX_LAG + 1):
-            count = max(len(self.diagonal) - k * (len(stencil) - 1), 0)
-            first = k if stencil == OFFSET else 0
-            weight = weights[k - 1, first : first + count]
-            weighted = weight * values[k - 1, first : first + count]
-            for i, coefficient in enumerate(stencil):
-                self.right_side[k * i : k * i + count] += coefficient * weighted
-                for j in range(i, len(stencil)):
-                    self.bands[-1 - k * (j - i), k * j : k * j + count] += coefficient * stencil[j] * weight
-
-    def solve(self) -> Values:
-        """Return the path. The modes are independent, and follow each other in one system."""
-        bands = self.bands.swapaxes(1, 2).reshape(len(self.bands), -1)
-        solution: Values = solveh_banded(bands, self.right_side.T.ravel())
-        return solution.reshape(self.right_side.T.shape).T
+    def _shares(self, steps: Values, tissue: list[Cause]) -> dict[str, Values]:
+        """Explain steps. Smooth motion may be the microscope's only where abrupt motion has given it away."""
+        candidates = list(self.causes.values())
+        shares = explain(steps, tissue, candidates)
+        walk = shares.pop("walk", None)
+        erratic, steady = tissue
+        quiet = np.maximum(QUIET_WALK * np.sqrt(self.spacing), 2 * erratic.steps.diagonal())
+        walks = walk is not None and self.steps_of(walk).std() > np.median(quiet)
+        if walks:
+            candidates.remove(self.causes["turn"])
+            tissue = [erratic, replace(steady, limits=(STEADY / 2, STEADY / 2))]
+        elif "jump" not in shares:
+            return shares
+        else:
+            candidates.remove(self.causes["walk"])
+        if "jump" in shares:
+            sizes = np.linalg.norm(self.steps_of(shares["jump"]), axis=1)
+            since = (self.ranks[:, None] - self.ranks[self.later[sizes > 0]]).clip(0)
+            paths = np.hstack([sizes[sizes > 0] * np.expm1(-since / time) for time in SETTLING_TIMES])
+            price = 0 if walks else PRICES["jump"]
+            candidates.append(Cause("settling", paths, self.steps_of(paths), price, limits=(1e-3, 1)))
+        return explain(steps, tissue, candidates)

@@ -7,8 +7,8 @@ from awkward import KINDS, SPACING, awkward, sections
 
 from emdiffuse.project.creation.survey import survey
 from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.stacks.alignment_check import check_stack
 from emdiffuse.registration.stacks.estimation import estimate
-from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.stores.transforms import Transforms, matrix_of
 
@@ -27,11 +27,14 @@ def displaced(values):
 def test_check_and_spacing_are_those_of_the_tissue(kind):
     aligned = ArraySource(awkward(kind, canvas=WIDE).values)
     verdict = check_stack(aligned, SPACING)
-    assert verdict.conclusive and not verdict.needs_alignment
+    assert verdict["conclusive"] and verdict["aligned"]
     assert spacing_of(aligned) == pytest.approx(spacing_of(ArraySource(awkward("ordinary").values)), abs=1)
     moved = ArraySource(awkward(kind, displaced(sections()), canvas=WIDE).values)
     moved.odd_slices = "keep"
-    assert "slice 6 by 5" in check_stack(moved, SPACING).sentence
+    quality = check_stack(moved, SPACING)
+    assert quality["reason"].startswith("slice 6 by ")
+    (offset,) = ((entry["y"], entry["x"]) for entry in quality["slices"] if entry["slice"] == 6)
+    np.testing.assert_allclose(offset, (4, -4), atol=0.7)
 
 
 @pytest.mark.slow

@@ -63,7 +63,7 @@ def keep_metadata(first):
 
 def require_as_before(first):
     volume = run()
-    np.testing.assert_allclose(volume.array[:, :, :], open_volume(first / STORE).array[:, :, :], atol=1)
+    np.testing.assert_allclose(volume.array[:, :, :], open_volume(first / STORE).array[:, :, :], atol=0)
     assert volume.made == read_link(first / STORE)
 
 

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.registration.stacks import patch_motion, poses
+from emdiffuse.registration.stacks import measuring
 from emdiffuse.registration.stacks.estimation import estimate
 from emdiffuse.runtime import journal
 
@@ -19,11 +19,9 @@ def test_transforms_do_not_depend_on_tasks_and_are_measured_once(specimen, tmp_p
     source.missing = (31,)
     expected = estimate(source, 1.0, "rigid").transforms
     assert np.ptp(expected.matrices[:, 0, 2]) > 10
-    monkeypatch.setattr(journal, "MAX_SLICES", 32)
     shared = estimate(source, 1.0, "rigid", journal=journal.Journal(tmp_path, (2, 2))).transforms
     assert shared.identity == expected.identity
-    for module in (patch_motion, poses):
-        monkeypatch.delattr(module, "read_ahead")
+    monkeypatch.delattr(measuring, "_Stretch")
     assert (
         estimate(source, 1.0, "rigid", journal=journal.Journal(tmp_path)).transforms.identity
         == shared.identity

@@ -16,8 +16,8 @@ from emdiffuse.registration.align_stack import StackOptions, align_stack, aligne
 from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.register import move_slices, register
 from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.stacks.alignment_check import check_stack
 from emdiffuse.registration.stacks.flow_alignment import corrections
-from emdiffuse.registration.stacks.quick_check import check_stack
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.transforms import Transforms, matrix_of
 from emdiffuse.stores.volume import open_volume
@@ -65,7 +65,7 @@ def test_align_detects_reports_and_corrects_transforms(tmp_path, jumping):
     values, truth = jumping
     path = saved(tmp_path / "stack.tif", values)
     source = open_source(str(path))
-    assert check_stack(source, 2).needs_alignment
+    assert not check_stack(source, 2)["aligned"]
     align_stack(str(path), tmp_path / "out.tif", StackOptions(spacing=2))
     result = tifffile.imread(tmp_path / "out.tif")
     transforms = json.loads((tmp_path / "out.transforms.json").read_text())
@@ -85,7 +85,7 @@ def test_align_detects_reports_and_corrects_transforms(tmp_path, jumping):
 @pytest.mark.slow
 def test_aligned_stack_stays_bit_identical(tmp_path, specimen):
     path = saved(tmp_path / "stack.tif", specimen[:12:2])
-    assert not check_stack(open_source(str(path)), 2).needs_alignment
+    assert check_stack(open_source(str(path)), 2)["aligned"]
     align_stack(str(path), tmp_path / "out.tif", StackOptions(spacing=2))
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "out.tif"), specimen[:12:2])
 
@@ -154,23 +154,24 @@ def test_any_region_of_a_bent_slice_equals_the_whole(specimen, monkeypatch, dtyp
         np.testing.assert_array_equal(stack.read(0, 1, y, x), whole[:, y, x], strict=True)
 
 
+@pytest.mark.parametrize("ground", [0, 9000, 65535])
 @pytest.mark.parametrize("dtype", [np.uint16, np.float32])
-def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype):
+def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype, ground):
     tissue = specimen[:2, :64, :64].astype(dtype) + 30000
-    source = ArraySource(np.pad(tissue, ((0, 0), (0, 0), (0, 5))))
+    source = ArraySource(np.pad(tissue, ((0, 0), (0, 0), (0, 5)), constant_values=ground))
     still = Transforms.still(2, (64, 69))
     matrices = np.stack([matrix_of((64, 69), (0.4, 0.3), degrees) for degrees in (0, 1)])
     stack = Aligned(source, replace(still, matrices=matrices))
     whole = stack.read(0, 2)
-    assert np.all((whole == 0) | (abs(whole - tissue.mean()) < 200))
-    assert whole[:, :, :60].all() and not whole[:, :, 66:].any()
+    assert np.all((whole == ground) | (abs(whole - tissue.mean()) < 200))
+    assert np.all(whole[:, :, :60] != ground) and np.all(whole[:, :, 66:] == ground)
     assert np.array_equal(stack.read(0, 2, slice(30, 32), slice(60, 64)), whole[:, 30:32, 60:64])
 
 
 def test_jitter_of_a_pixel_is_corrected_if_needed(specimen):
     moves = 0.7 * (-1) ** np.arange(12)
     values = np.stack([shift(specimen[3 * z], (0, move), mode="nearest") for z, move in enumerate(moves)])
-    assert not check_stack(ArraySource(values), 3).needs_alignment  # tissue may bend as much at this spacing
+    assert check_stack(ArraySource(values), 3)["aligned"]  # tissue may bend as much at this spacing
     _, alignment = aligned(ArraySource(values), 3, "if-needed")
     remaining = alignment.transforms.matrices[:, 0, 2] - moves
     assert np.abs(np.diff(remaining, 2)).max() < 0.5

@@ -10,10 +10,10 @@ import tifffile
 from helpers import raw_file, write_volume
 
 from emdiffuse.config import Alignment
-from emdiffuse.registration.stacks.alignment_check import MeasuredAlignment, check_alignment, judge, measure
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.stacks.alignment_check import check_alignment, check_stack
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.stores.volume import open_volume
 
 MARGIN = 8
 
@@ -32,16 +32,18 @@ def shifted(values, shifts):
 
 
 def looked_at(values, distance, tolerance=1.0):
-    """Measure and judge an array as a volume with 10 nm pixels."""
-    measured = measure(Volume("memory", values, (10.0 * distance, 10.0, 10.0), VolumeFacts()))
-    return measured, judge(measured, (10.0 * distance, 10.0, 10.0), tolerance)
+    return check_stack(ArraySource(values.astype(np.float32)), distance, tolerance)
+
+
+def by_slice(entries):
+    return {entry["slice"]: np.array([entry["y"], entry["x"]]) for entry in entries}
 
 
 @pytest.mark.parametrize("distance", [1, 6])
 @pytest.mark.parametrize("name", ["real_tissue", "specimen"])
 def test_real_tissue_counts_as_aligned(request, name, distance):
     values = request.getfixturevalue(name)[::distance][:12]
-    _, report = looked_at(values, distance)
+    report = looked_at(values, distance)
     assert report["aligned"], report["conclusion"]
     assert report["jitter"]["largest"] < (0.4 if distance == 1 else 2.0)
 
@@ -51,9 +53,9 @@ def test_resin_is_not_judged_but_the_tissue_after_it_is(specimen, displaced):
     z, _, x = np.indices(specimen[:10].shape)
     values = np.where(x < 70 * (z - 3), specimen[:10], 190) + np.random.default_rng(0).normal(0, 4, x.shape)
     values[8] = np.roll(values[8], displaced, 0)
-    report = looked_at(values, 1)[1]
+    report = looked_at(values, 1)
     assert report["aligned"] == (not displaced) and all(z > 6 for z in report["exceeding"])
-    resin = looked_at(values[:4], 1)[1]
+    resin = looked_at(values[:4], 1)
     assert resin["aligned"] and not resin["conclusive"]
 
 
@@ -61,11 +63,11 @@ def test_resin_is_not_judged_but_the_tissue_after_it_is(specimen, displaced):
 def test_displaced_slice_is_found_and_measured(specimen, size):
     shifts = np.zeros((12, 2), int)
     shifts[5] = size
-    measured, report = looked_at(shifted(specimen[:12], shifts), 1)
+    report = looked_at(shifted(specimen[:12], shifts), 1)
     assert not report["aligned"]
-    np.testing.assert_allclose(measured.jitter[5], size, atol=0.4)
+    np.testing.assert_allclose(by_slice(report["slices"])[5], size, atol=0.4)
     # its neighbours appear off by half, in the opposite direction
-    np.testing.assert_allclose(measured.jitter[4], np.array(size) / -2, atol=0.4)
+    np.testing.assert_allclose(by_slice(report["slices"])[4], np.array(size) / -2, atol=0.4)
     assert report["exceeding"] == [4, 5, 6]
     assert "slice 5 by" in report["reason"].split(",")[0]
 
@@ -75,7 +77,7 @@ def test_jitter_is_found_at_60_nm_spacing(request, name):
     values = request.getfixturevalue(name)[::6][:11]
     shifts = np.zeros((len(values), 2), int)
     shifts[[2, 5, 8]] = (4, 2), (-3, 4), (0, -5)
-    _, report = looked_at(shifted(values, shifts), 6)
+    report = looked_at(shifted(values, shifts), 6)
     assert not report["aligned"]
     assert {2, 5, 8} & set(report["exceeding"])
 
@@ -83,85 +85,78 @@ def test_jitter_is_found_at_60_nm_spacing(request, name):
 def test_step_and_a_steady_drift_are_found(specimen):
     step = np.zeros((12, 2), int)
     step[6:] = (3, 0)
-    measured, report = looked_at(shifted(specimen[:12], step), 1)
+    report = looked_at(shifted(specimen[:12], step), 1)
     assert report["exceeding"] == [5, 6]
-    assert measured.shifts[5][0] - report["drift"]["y"] == pytest.approx(3, abs=0.6)
-    plain, _ = looked_at(specimen[:5], 1)
+    assert by_slice(report["pairs"])[5][0] - report["drift"]["y"] == pytest.approx(3, abs=0.6)
+    plain = looked_at(specimen[:5], 1)
     steady = [(3 * z - 6, 0) for z in range(5)]
-    measured, report = looked_at(shifted(specimen[:5], steady), 1)
+    report = looked_at(shifted(specimen[:5], steady), 1)
     assert not report["aligned"]
     assert "a steady drift of" in report["reason"]
     for z in range(4):
-        np.testing.assert_allclose(measured.shifts[z] - plain.shifts[z], (3, 0), atol=0.4)
+        np.testing.assert_allclose(
+            by_slice(report["pairs"])[z] - by_slice(plain["pairs"])[z], (3, 0), atol=0.4
+        )
 
 
 def test_jump_beyond_the_search_range_does_not_count_as_aligned(specimen):
     values = specimen[:12].copy()
     values[5] = np.roll(values[5], 40, axis=1)
-    _, report = looked_at(values, 1)
+    report = looked_at(values, 1)
     assert not report["aligned"]
-    assert report["ncc"]["smallest"] < 0.5 < report["ncc"]["median"]
+    assert report["jitter"]["largest"] == pytest.approx(40, abs=1)
 
 
-def test_alignment_tolerance_scales_with_slice_spacing():
+def test_alignment_tolerance_scales_with_slice_spacing(specimen):
     """The tolerance grows with the root of the distance for jitter, with the distance for steady drift."""
-    measured = MeasuredAlignment(
-        (200, 200),
-        {z: np.array([0.0, 3.0]) for z in range(3)},
-        dict.fromkeys(range(3), 0.5),
-        {1: np.array([1.5, 0.0])},
-        [],
-    )
-    report = judge(measured, (10.0, 10.0, 10.0), 1.0)
-    assert report["limits"] == {"drift": 1.0, "jitter": 1.0}
-    assert report["exceeding"] == [1]
-    assert "slice 1 by 1.5 pixels" in report["reason"]
+    values = np.stack([np.roll(specimen[0], (2 * (z == 4), 3 * z), (0, 1)) for z in range(9)])
+    report = looked_at(values, 1, 1.2)
+    assert report["limits"] == {"drift": 1.2, "jitter": 1.2}
+    assert report["exceeding"] == [4]
+    assert "slice 4 by 2.0 pixels" in report["reason"]
     assert "a steady drift of 3.0 pixels" in report["reason"]
-    report = judge(measured, (40.0, 10.0, 10.0), 1.0)
-    assert report["limits"] == {"drift": 4.0, "jitter": 2.0}
+    report = looked_at(values, 4, 1.2)
+    assert report["limits"] == {"drift": 4.8, "jitter": 2.4}
     assert report["aligned"]
-    assert judge(measured, (10.0, 10.0, 10.0), 3.5)["aligned"]
+    assert looked_at(values, 1, 3.5)["aligned"]
 
 
 @pytest.mark.parametrize(("z", "size"), [(1, 4), (16, 12), (47, 3), (99, 30), (50, 0)])
 def test_single_jump_in_a_long_volume_is_found(specimen, z, size):
     forwards_and_back = np.concatenate([specimen[:50], specimen[50:0:-1]])[:, :96]
     values = np.concatenate([forwards_and_back[:z, :, :96], forwards_and_back[z:, :, size : size + 96]])
-    measured, report = looked_at(values, 1)
-    suspects = {*report["exceeding"], *measured.unrelated}
+    report = looked_at(values, 1)
+    suspects = {*report["exceeding"], *report["unrelated"]}
     assert bool(suspects) == bool(size)
     assert suspects <= {z - 1, z}
-    assert len(measured.shifts) < 25
 
 
 def test_blank_slices_are_skipped_and_reported(specimen):
     values = specimen[:8, :120, :120].copy()
     values[4] = 0
-    measured, report = looked_at(values, 1)
+    report = looked_at(values, 1)
     assert report["aligned"]
     assert report["blank"] == [4]
-    assert sorted(measured.shifts) == [0, 1, 2, 5, 6]
-    assert sorted(measured.jitter) == [1, 2, 6]
-    values[::2] = 0
-    with pytest.raises(DataError, match=r"memory: .*neighbouring"):
-        looked_at(values, 1)
+    assert sorted(by_slice(report["pairs"])) == [0, 1, 2, 3, 5, 6]  # the blank one is bridged
+    assert sorted(by_slice(report["slices"])) == [1, 2, 3, 6]
+    values[1:] = 0
+    assert not looked_at(values, 1)["conclusive"]
 
 
 @pytest.mark.parametrize(("shape", "distance"), [((2, 40, 50), 1), ((3, 5, 7), 1), ((11, 180, 184), 6)])
 def test_small_fields_are_not_judged(specimen, shape, distance):
     values = specimen[::distance][tuple(slice(n) for n in shape)].copy()
     values[1] = np.roll(values[1], shape[1] // 2, axis=0)
-    measured, report = looked_at(values, distance)
-    assert len(measured.shifts) == shape[0] - 1
+    report = looked_at(values, distance)
     assert report["aligned"]
     assert not report["conclusive"]
     assert "too few to judge" in report["conclusion"]
 
 
 def test_two_slices_are_judged_by_their_drift(specimen):
-    measured, report = looked_at(specimen[:2], 1)
-    assert (measured.jitter, report["aligned"], report["conclusive"]) == ({}, True, True)
-    _, report = looked_at(shifted(specimen[:2], [(0, 0), (5, 0)]), 1)
+    report = looked_at(specimen[:2], 1)
+    assert (by_slice(report["slices"]), report["aligned"], report["conclusive"]) == ({}, True, True)
+    report = looked_at(shifted(specimen[:2], [(0, 0), (5, 0)]), 1)
     assert not report["aligned"]
 
 
@@ -173,7 +168,7 @@ def acquired(tmp_path, specimen):
 
 @pytest.fixture
 def no_figure(monkeypatch):
-    monkeypatch.setattr("emdiffuse.registration.stacks.alignment_check._draw", lambda *_: None)
+    monkeypatch.setattr("emdiffuse.registration.stacks.alignment_check.draw_quality", lambda *_: None)
 
 
 def paths(folder):

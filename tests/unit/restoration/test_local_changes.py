@@ -27,7 +27,7 @@ from emdiffuse.config import Alignment, Restoration
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.registration.register import register
-from emdiffuse.registration.stacks import stack_motion
+from emdiffuse.registration.stacks import measuring
 from emdiffuse.restoration.corrections.trust import SliceTrust
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.written import describe_kept
@@ -570,9 +570,7 @@ def test_alignment_repeats_only_the_stretches_and_shards_that_changed(tmp_path):
         reading = Reading(odd_slices="keep")
         acquire(tmp_path / "stack", (10, 10, 10), stores[0], "a", reading=reading, workers=1)
         with (
-            mock.patch.object(
-                stack_motion, "_measure_stretch", wraps=stack_motion._measure_stretch
-            ) as measure,
+            mock.patch.object(measuring, "measure_stretch", wraps=measuring.measure_stretch) as measure,
             mock.patch.object(Array, "checksum", autospec=True, side_effect=Array.checksum) as write,
         ):
             reports = [tmp_path / name / file for file in ("a.quality.json", "a.png")]

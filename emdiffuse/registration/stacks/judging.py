@@ -1,0 +1,157 @@
+"""Judge a stack by the measurements of its alignment.
+
+* A stack is aligned as it lies if no region would move by more than the limit, relative to its neighbours.
+  After an alignment, the residuals take the place of these moves, and say where it failed.
+* Tissue bends more between slices that are farther apart, so the limit is the tolerance times the square root
+  of the slice spacing in pixels. Oblique tissue may drift by the tolerance times the spacing.
+* Two slices are *unrelated* if both show tissue, but do not match. Sections were lost or misplaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Any
+
+import numpy as np
+
+from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.core.boxes import Box
+from emdiffuse.registration.stacks.measuring import Measurements
+from emdiffuse.registration.stacks.solving import Settings, Solution, smallest_field
+from emdiffuse.runtime.wording import first_few
+
+Quality = dict[str, Any]
+"""The content of a quality file, with distances in pixels."""
+NOTABLE_DRIFT = 10.0
+"""Distance in pixels from which the drift through a whole stack is mentioned."""
+
+
+def judge(
+    links: Measurements, solution: Solution, settings: Settings, field: Box, is_applied: bool
+) -> Quality:
+    """Return the quality of the slices in a `field` (y, x), as they lie or after the solution is applied."""
+    spacing = max(settings.spacing, 1.0)
+    # Between unequal gaps, oblique tissue is not midway between its neighbours.
+    bending = spacing**0.5 + (0 if links.source.evenly_spaced else spacing / 2)
+    limits = {"drift": settings.tolerance * spacing, "jitter": settings.tolerance * bending}
+    pairs = []
+    for link in links:
+        if link.matches:
+            y, x = (solution.steps[link.z] if is_applied else link.matches.shift) / (link.z - link.earlier)
+            pairs.append(
+                {"slice": link.earlier, "y": float(y), "x": float(x), "ncc": link.matches.similarity}
+            )
+    steps = np.array([(pair["y"], pair["x"]) for pair in pairs] or [(0.0, 0.0)])
+    correlations = [pair["ncc"] for pair in pairs] or [0.0]
+    drift = np.median(steps, axis=0)
+    offsets = solution.survey.residuals if is_applied else solution.survey.offsets
+    sizes = offsets.max((1, 2))
+    is_large = bool(np.sqrt(np.prod(links.size)) >= smallest_field(spacing))
+    quality: Quality = {
+        "conclusive": is_large and bool(pairs),
+        "tolerance": settings.tolerance,
+        "limits": limits,
+        "field": [[int(side.start), int(side.stop)] for side in field],
+        "drift": {"y": float(drift[0]), "x": float(drift[1]), "pixels": float(np.hypot(*drift))},
+        "jitter": _summary(sizes.tolist()),
+        "shift": _summary(np.hypot(*steps.T).tolist()),
+        "ncc": {"median": float(np.median(correlations)), "smallest": min(correlations)},
+        "exceeding": np.flatnonzero(sizes > limits["jitter"]).tolist(),
+        "blank": [link.z for link in links if link.is_blank],
+        "unrelated": _unrelated(links) if is_large else [],
+        "pairs": pairs,
+        "slices": _slices(pairs),
+        "regions": {
+            "moves": solution.survey.moves.round(1).tolist(),
+            "offsets": offsets.round(2).tolist(),
+            "matches": solution.survey.matches.round(2).tolist(),
+        },
+    }
+    reason = _describe_excess(quality)
+    if not is_large:
+        needed = smallest_field(spacing)
+        verdict = (
+            f"assumed to be aligned: {links.size[0]} x {links.size[1]} pixels are too few to judge; "
+            f"{needed:.0f} x {needed:.0f} are needed at this slice spacing"
+        )
+    elif not pairs:
+        verdict = "assumed to be aligned: they have too little structure in common to judge"
+    elif reason:
+        verdict = f"not aligned: {reason}"
+    else:
+        verdict = f"aligned: no region is more than {limits['jitter']:.1f} pixels off its neighbours"
+    is_aligned = not (quality["conclusive"] and reason)
+    return {"aligned": is_aligned, "conclusion": f"The slices are {verdict}.", "reason": reason, **quality}
+
+
+def _slices(pairs: list[dict[str, float]]) -> list[dict[str, float]]:
+    """Return the offset of each whole slice from the line between its neighbours."""
+    return [
+        {"slice": after["slice"], "y": (before["y"] - after["y"]) / 2, "x": (before["x"] - after["x"]) / 2}
+        for before, after in pairwise(pairs)
+        if after["slice"] == before["slice"] + 1
+    ]
+
+
+def _unrelated(links: Measurements) -> list[int]:
+    """Return the slices that show other tissue than the next one."""
+    neighbours = pairwise(links)
+    return [
+        first.z for first, then in neighbours if first.has_tissue and then.has_tissue and not then.matches
+    ]
+
+
+def _describe_excess(quality: Quality) -> str:
+    """Name the worst slices, with the place in each, and a drift that exceeds its limit."""
+    limits = quality["limits"]
+    offsets = np.array(quality["regions"]["offsets"])
+    starts, stops = np.transpose(quality["field"])
+    slices = []
+    for z in sorted(quality["exceeding"], key=lambda z: -offsets[z].max()):
+        slices.append(f"slice {z} by {offsets[z].max():.1f} pixels")
+        if offsets[z].min() < limits["jitter"]:
+            region = np.unravel_index(offsets[z].argmax(), offsets[z].shape)
+            y, x = starts + (stops - starts) * np.add(region, 0.5) / offsets[z].shape
+            slices[-1] += f" near x = {x:.0f} and y = {y:.0f}"
+    reasons = []
+    if slices:
+        reasons.append(
+            f"{first_few(slices, 5)}, relative to the neighbouring slices (limit {limits['jitter']:.2f})"
+        )
+    drift = quality["drift"]["pixels"]
+    if drift > limits["drift"]:
+        reasons.append(f"a steady drift of {drift:.1f} pixels per slice (limit {limits['drift']:.2f})")
+    return "; ".join(reasons)
+
+
+def describe_drift(quality: Quality, pixel_size: float | None) -> str:
+    """Return a sentence on the drift that remains, if it is notable; the pixel size is in nanometers."""
+    pairs = quality["pairs"]
+    total = np.hypot(sum(pair["y"] for pair in pairs), sum(pair["x"] for pair in pairs))
+    if total < NOTABLE_DRIFT:
+        return ""
+    distance, unit = (total * pixel_size, "nm") if pixel_size else (total, "pixels")
+    return (
+        f"The content drifts by {distance:.0f} {unit} ({distance / len(pairs):.2f} per slice), as oblique "
+        "tissue would too; if the microscope has drifted, use `emdiffuse align --drift remove`, or "
+        "`alignment.drift` in a project."
+    )
+
+
+def describe_unrelated(zs: Sequence[int]) -> str:
+    """Return the warning for slices that show other tissue than the next one."""
+    return (
+        f"the tissue does not continue after {in_words(zs)} (counted from 0), so whatever is restored there "
+        "is invented; check whether sections were lost or are in a wrong order"
+    )
+
+
+def _summary(sizes: list[float]) -> dict[str, float]:
+    """Return the median, 95th percentile and maximum of sizes in pixels; zeros if empty."""
+    values = np.array(sizes or [0.0])
+    return {
+        "median": float(np.median(values)),
+        "percentile_95": float(np.percentile(values, 95)),
+        "largest": float(values.max()),
+    }

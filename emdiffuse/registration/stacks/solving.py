@@ -1,0 +1,383 @@
+"""Solve for an affine transform and a smooth mesh for each slice.
+
+A position p of the aligned stack lies in the stored slice at::
+
+    mirror  rotation  exp(strain)  (p + mesh(p) + shift)
+
+Each part is found from the steps that the previous ones leave; see `trajectory`. The mesh is divided into
+blocks, and these into bands of wavelengths. A band moves only if it zigzags from slice to slice, which tissue
+does not, so broad warps are removed while an oblique process keeps its slope.
+"""
+
+from __future__ import annotations
+
+import base64
+import zlib
+from dataclasses import dataclass
+from functools import partial
+from itertools import product
+from typing import Any, NamedTuple
+
+import numpy as np
+import scipy.fft
+from numpy.typing import NDArray
+from scipy.ndimage import gaussian_filter, maximum_filter1d, uniform_filter
+
+from emdiffuse.imaging.warping import about_centre, smoothed
+from emdiffuse.registration.stacks.measuring import STRETCH, Measurements
+from emdiffuse.registration.stacks.patches import CHANCE, Matches, Values
+from emdiffuse.registration.stacks.trajectory import Chain, Path, fading_windows
+from emdiffuse.runtime.journal import Journal
+from emdiffuse.stores.transforms import BEND_STEP, Transforms
+
+NODE_SPACING = 96
+"""Largest distance between the nodes of a mesh. Of warps of 3 pixels, it leaves 0.5, and 128 leave 0.7."""
+BLOCK = 8
+"""Number of nodes by which the blocks of a mesh advance."""
+WAVELENGTHS = (20, 10, 6.5, 4.5, 3)
+"""Borders between the bands of a mesh, in nodes."""
+STRAIN_CAUTION, MESH_CAUTION = 2, 3
+"""Factors on the prices of deformations. With a factor of 1, a mesh bent aligned medulla by 3 pixels."""
+NODE_SIGMA, NODE_ERROR = 0.6, 0.4
+"""Width in patches of the mean that a node takes, and its standard error relative to that of one patch."""
+NODE_VARIANCE = 7.0
+"""Most variance of erratic tissue at a node, in squared standard errors. Without it, warps hide in tissue."""
+MIN_ERROR = 0.02
+"""Smallest standard error of a step, in pixels."""
+CERTAINTY = 6.0
+"""Standard errors by which a slice must move in a field that is too small to judge."""
+TISSUE_SCATTER = 0.3
+"""Scatter of the patches of aligned medulla, in pixels per pixel of spacing."""
+PRECISION = 1 / 8
+"""Precision in pixels of a long stack, by which a changed slice leaves most transforms as they are."""
+LARGE_ANGLE = np.deg2rad(2)
+"""Rotation that even the method `shift` undoes."""
+REGION, MAX_REGIONS = 5, 8
+"""Smallest side in nodes of the regions that are reported, and their largest number along a side."""
+SHIFT, ANGLE, STRAIN = slice(0, 2), slice(2, 3), slice(3, 7)
+"""Positions among the parameters of a slice, which are all in pixels at its edge."""
+
+
+@dataclass(frozen=True)
+class Settings:
+    """What an alignment may do; see `align_stack.aligned`."""
+
+    spacing: float
+    method: str = "elastic"
+    tolerance: float = 1.0
+    drift: str = "keep"
+
+
+class Survey(NamedTuple):
+    """What the measurements say about each region (z, rows, columns) of the slices, in pixels.
+
+    * moves: how far the transforms move it.
+    * offsets: how far they move it relative to the middle between its neighbours.
+    * residuals: how far it lies from that middle afterwards, beyond what tissue explains.
+    * matches: its correlation with the earlier slice.
+    """
+
+    moves: Values
+    offsets: Values
+    residuals: Values
+    matches: Values
+
+
+class Solution(NamedTuple):
+    """The transforms of a stack, its survey, and the steps (z, 2) that remain from the previous slices."""
+
+    transforms: Transforms
+    survey: Survey
+    steps: Values
+
+
+def smallest_field(spacing: float) -> float:
+    """Return the minimum field side at which alignment can be judged, for a slice spacing in pixels."""
+    return 24 * max(spacing, 1.0) + 40
+
+
+def solve(links: Measurements, settings: Settings, journal: Journal) -> Solution:
+    """Solve each window of a stack, and fade them into each other."""
+    frame = _Frame(*journal.once("frame", partial(_frame, links)))
+    windows = fading_windows(links.depth)
+
+    def affine_paths() -> list[Path]:
+        paths: list[Path] = []
+        previous: tuple[Path | None, Path | None] = (None, None)
+        for zs, _ in windows:
+            path, previous = _Window(links, frame, zs, settings).affine(*previous)
+            paths.append(path)
+        return paths
+
+    paths = journal.once("affine", affine_paths)
+
+    def solved(n: int) -> tuple[Any, ...]:
+        return journal.once(
+            f"window-{n}", lambda: _Window(links, frame, windows[n][0], settings).finished(Path(*paths[n]))
+        )
+
+    if journal.folder:  # workers share the windows, whose records are then read one at a time
+        journal.map("solved", lambda ns: [bool(solved(n)) for n in ns], len(windows), "solving", "window")
+    nodes = _nodes(links.size)
+    parameters = np.zeros((links.depth, STRAIN.stop))
+    bends = np.zeros((links.depth, 2, *nodes.shape[:2]), np.float32)
+    survey = np.zeros((links.depth, len(Survey._fields), *map(len, _regions(nodes.shape[:2]))))
+    steps = np.zeros((links.depth, 2))
+    for n, (zs, weights) in enumerate(windows):
+        text, *others = solved(n)
+        mesh = np.frombuffer(zlib.decompress(base64.b64decode(text)), np.float16).reshape(bends[zs].shape)
+        for total, part in zip((bends, parameters, survey, steps), (mesh, *others), strict=True):
+            total[zs] += (weights * part.T).T
+    if len(windows) > 1:
+        parameters = np.rint(parameters / PRECISION) * PRECISION + 0.0
+    return Solution(_transforms(links.size, frame, parameters, bends), Survey(*survey.swapaxes(0, 1)), steps)
+
+
+class _Frame(NamedTuple):
+    """For each slice, its place in the right order, whether it is mirrored, and the angle of its link."""
+
+    ranks: NDArray[np.int64]
+    mirrored: NDArray[np.bool_]
+    turns: Values
+
+
+def _frame(links: Measurements) -> _Frame:
+    """Follow the links through a stack; a slice without one lies like most of its predecessors."""
+    ranks = np.arange(links.depth)
+    mirrored = np.zeros(links.depth, np.bool_)
+    angles, turns = np.zeros((2, links.depth))
+    for z in range(1, links.depth):
+        link = links[z]
+        recent = slice(max(z - 7, 0), z)
+        mirrored[z] = mirrored[recent].mean() > 0.5
+        angles[z] = np.median(angles[recent])
+        if link.matches:
+            mirrored[z] = mirrored[link.earlier] ^ (np.linalg.det(link.matches.linear) < 0)
+            linear = _mirror(mirrored[z]) @ link.matches.linear @ _mirror(mirrored[link.earlier])
+            (yy, yx), (xy, xx) = linear * np.square(links.size)  # the longer side tells the angle better
+            turn = np.arctan2(yx - xy, yy + xx)
+            # A slice that lies upside down must not add a whole turn to all later ones.
+            turns[z] = turn - 2 * np.pi * np.rint((angles[link.earlier] + turn - angles[z]) / (2 * np.pi))
+            angles[z] = angles[link.earlier] + turns[z]
+        if link.is_swapped and ranks[z - 1] == z - 1:
+            ranks[[z - 1, z]] = z, z - 1
+    if mirrored[:STRETCH].mean() > 0.5:
+        return _Frame(ranks, ~mirrored, -turns)
+    return _Frame(ranks, mirrored, turns)
+
+
+class _Window:
+    """The links among some slices of a stack."""
+
+    def __init__(self, links: Measurements, frame: _Frame, zs: slice, settings: Settings) -> None:
+        self.size = links.size
+        self.settings = settings
+        self.ranks, self.mirrored, self.turns = (each[zs] for each in frame)
+        self.matches: list[Matches] = []
+        pairs = []
+        for z in range(zs.start, zs.stop):
+            link = links[z]
+            if link.matches and link.earlier >= zs.start:
+                self.matches.append(link.matches)
+                pairs.append((link.earlier - zs.start, z - zs.start))
+        self.pairs = pairs
+        spreads = [matches.spread for matches in self.matches]
+        self.errors = np.hypot([each.scatter / np.sqrt(each.count) for each in spreads], MIN_ERROR)
+        self.chain = Chain(pairs, self.ranks, settings.spacing)
+
+    def affine(self, turning: Path | None, shifting: Path | None) -> tuple[Path, tuple[Path, Path]]:
+        """Return the path of all parameters, and those of the angle and the shift for the next window."""
+        chain = self.chain
+        settings = self.settings
+        parameters = np.zeros((len(self.ranks), STRAIN.stop))
+        anchor = min(chain.later, key=lambda z: abs(z - STRETCH // 2), default=0) % STRETCH
+        half = np.divide(self.size, 2)
+        spreads = [matches.spread for matches in self.matches]
+        errors = self.errors
+        levers = np.reshape([each.levers for each in spreads], (-1, 2))
+        tissue = partial(chain.tissue, coherence=max((each.count for each in spreads), default=1))
+
+        steps = half.max() * self.turns[chain.later, None]
+        turn_errors = errors * half.max() / np.hypot(*levers.T)
+        turning = chain.lasting(steps, tissue(turn_errors), settings.tolerance, False).after(turning, anchor)
+        parameters[:, ANGLE] = turning.total
+        if settings.method == "shift":
+            parameters[np.abs(parameters) < LARGE_ANGLE * half.max()] = 0
+        resting = np.zeros_like(parameters)
+        resting[:, ANGLE] = turning.resting * (parameters[:, ANGLE] != 0)
+
+        if settings.method in ("affine", "elastic"):
+            linears = _linears(self.size, self.mirrored, parameters)
+            between = np.reshape([matches.linear for matches in self.matches], (-1, 2, 2))
+            change = np.linalg.solve(linears[chain.later], between @ linears[chain.earlier]) - np.eye(2)
+            strains = (change - change @ change / 2) * half  # the logarithm
+            candidates = chain.candidates(STRAIN_CAUTION, "jitter", "displaced", "jump")
+            for n, (row, column) in enumerate(np.ndindex(2, 2), STRAIN.start):
+                causes = tissue(errors * half[column] / levers[:, column])
+                parameters[:, [n]] = chain.fleeting(strains[:, row, [column]], causes, candidates)
+
+        inverses = np.linalg.inv(_linears(self.size, self.mirrored, parameters))
+        steps = np.zeros((len(self.pairs), 2))
+        for step, (earlier, later), matches in zip(steps, self.pairs, self.matches, strict=True):
+            centre = matches.spread.centre
+            step[:] = inverses[later] @ matches.affine(centre) - inverses[earlier] @ centre
+        path = chain.lasting(steps, tissue(errors), settings.tolerance, settings.drift == "remove")
+        shifting = path.after(shifting, anchor)
+        parameters[:, SHIFT] = shifting.total
+        resting[:, SHIFT] = shifting.resting
+        return Path(parameters, resting, turning.wanders or shifting.wanders), (turning, shifting)
+
+    def finished(self, path: Path) -> tuple[str, Values, Values, Values]:
+        """Return the packed meshes, and the parameters, survey and remaining step of each slice."""
+        nodes = _nodes(self.size)
+        origins = self._origins(path.total, nodes)
+        steps, correlations = self._steps(path.total, nodes, origins)
+        mesh = np.zeros_like(origins)
+        is_matched = correlations > CHANCE
+        has_tissue = is_matched.any(0)
+        has_parts = np.sqrt(np.prod(self.size) * has_tissue.mean()) >= 2 * smallest_field(
+            self.settings.spacing
+        )
+        if self.settings.method == "elastic" and has_parts and self.pairs:
+            # Away from the tissue, a step is only the extrapolation of an affine map.
+            nearby = gaussian_filter(1.0 * is_matched[self.chain.later], 0.7, axes=(1, 2))[..., None]
+            common = self._mean_steps(steps, correlations)[:, None, None]
+            mesh = self._mesh(common + (steps - common) * (3 * nearby - 0.3).clip(0, 1))
+
+        # Slices stay at rest unless some part of one nearby would move by more than the tolerance.
+        moves = origins + mesh - self._origins(path.resting, nodes)
+        largest = np.maximum(_lengths(moves), _lengths(self._zigzag(self.chain.steps_of(moves)))).max((1, 2))
+        doubt = CERTAINTY * float(np.median(self.errors)) if self.pairs else 0.0
+        limit = self.settings.tolerance
+        if np.prod(self.size) < smallest_field(self.settings.spacing) ** 2:
+            limit = max(limit, doubt)
+        rests = maximum_filter1d(largest, STRETCH + 1) <= limit
+        rests &= not path.wanders
+        parameters = np.where(rests[:, None], path.resting, path.total)
+        steps += self.chain.steps_of(moves * rests[:, None, None, None] - mesh)
+        mesh[rests] = 0
+
+        moves = self._origins(parameters, nodes) + mesh - nodes
+        offsets = self._zigzag(self.chain.steps_of(moves)) * has_tissue[..., None]
+        residuals = (self._residuals(steps, is_matched) - doubt / 2).clip(0)
+        survey = [_pooled(np.maximum, each) for each in (_lengths(moves), _lengths(offsets), residuals)]
+        survey.append(_pooled(np.add, correlations) / _pooled(np.add, 1.0 * (correlations != 0)).clip(1))
+        remaining = np.zeros((len(self.ranks), 2))
+        remaining[self.chain.later] = self._mean_steps(steps, correlations)
+        packed = zlib.compress(np.moveaxis(mesh, -1, 1).astype(np.float16).tobytes(), 1)
+        return base64.b64encode(packed).decode(), parameters, np.stack(survey, 1), remaining
+
+    def _residuals(self, steps: Values, is_matched: NDArray[np.bool_]) -> Values:
+        """Return how far the region around each node zigzags, beyond what its tissue would."""
+        offsets = self._zigzag(np.where(is_matched[self.chain.later, ..., None], steps, np.nan))
+        means = uniform_filter(np.nan_to_num(offsets), REGION, axes=(1, 2))
+        return _lengths(means) - TISSUE_SCATTER / 2 * self.chain.spacing
+
+    def _mean_steps(self, steps: Values, correlations: Values) -> Values:
+        weights = correlations[self.chain.later, ..., None] ** 2 + 1e-9
+        return np.asarray((weights * steps).sum((1, 2)) / weights.sum((1, 2)))
+
+    def _origins(self, parameters: Values, nodes: Values) -> Values:
+        """Return where the nodes lie in each stored slice, without a mesh."""
+        linears = _linears(self.size, self.mirrored, parameters)
+        return (nodes + parameters[:, None, None, SHIFT]) @ linears.swapaxes(1, 2)[:, None]
+
+    def _steps(self, parameters: Values, nodes: Values, origins: Values) -> tuple[Values, Values]:
+        """Return the steps (links, rows, columns, 2) that remain at the nodes, and each slice's match."""
+        inverses = np.linalg.inv(_linears(self.size, self.mirrored, parameters))
+        steps = np.zeros((len(self.pairs), *nodes.shape))
+        correlations = np.zeros(origins.shape[:3])
+        for step, (earlier, later), matches in zip(steps, self.pairs, self.matches, strict=True):
+            found = matches.affine(origins[earlier]) + matches.warps(origins[earlier], NODE_SIGMA)
+            step[:] = (found - origins[later]) @ inverses[later].T
+            correlations[later] = matches.grid.sample(
+                smoothed(matches.correlations, NODE_SIGMA), origins[earlier]
+            )
+        return steps, correlations
+
+    def _mesh(self, steps: Values) -> Values:
+        """Return the displacements (slices, rows, columns, 2) of the nodes."""
+        chain = self.chain
+        # Warps scatter the patches too, and must not count as tissue.
+        scatters = np.array([matches.spread.scatter for matches in self.matches])
+        errors = np.hypot(NODE_ERROR * scatters.clip(max=TISSUE_SCATTER * chain.spacing), MIN_ERROR)
+        steepest = float(chain.spacing / np.median(errors)) ** 2
+        tissue = chain.tissue(errors, BLOCK**2 * steepest, NODE_VARIANCE * self.matches[0].grid.overlap)
+        mesh = np.zeros((len(self.ranks), *steps.shape[1:]))
+        candidates = chain.candidates(MESH_CAUTION, "jitter", "displaced")
+        blocks = product(*(fading_windows(n, BLOCK) for n in steps.shape[1:3]))
+        for (rows, along_y), (columns, along_x) in blocks:
+            waves = scipy.fft.dctn(steps[:, rows, columns], axes=(1, 2), norm="ortho")
+            y, x = (np.arange(n) / (2 * n) for n in waves.shape[1:3])
+            bands = np.digitize(np.hypot(y[:, None], x), np.divide(1, WAVELENGTHS))
+            solved = np.zeros((len(mesh), *waves.shape[1:]))
+            for band in np.unique(bands):
+                series = waves[:, bands == band].reshape(len(steps), -1)
+                solved[:, bands == band] = chain.fleeting(series, tissue, candidates).reshape(
+                    len(mesh), -1, 2
+                )
+            block = scipy.fft.idctn(solved, axes=(1, 2), norm="ortho")
+            mesh[:, rows, columns] += np.outer(along_y, along_x)[..., None] * block
+        mesh[_lengths(mesh).max((1, 2)) < self.settings.tolerance / 2] = 0
+        return mesh
+
+    def _zigzag(self, steps: Values) -> Values:
+        """Return each slice's offset from the line between its neighbours, given the steps of the links."""
+        chain = self.chain
+        slopes = (steps.T / chain.gaps[:, 0]).T
+        offsets = np.zeros((len(self.ranks), *steps.shape[1:]))
+        inner, arriving, leaving = np.intersect1d(chain.later, chain.earlier, return_indices=True)
+        offsets[inner] = (slopes[arriving] - slopes[leaving]) / 2
+        return offsets
+
+
+def _nodes(size: tuple[int, int]) -> Values:
+    """Return the positions (rows, columns, 2) of the nodes of a mesh, which include the corners."""
+    lines = [np.linspace(1 - n, n - 1, -(-n // NODE_SPACING) + 1) / 2 for n in size]
+    return np.stack(np.meshgrid(*lines, indexing="ij"), -1)
+
+
+def _regions(nodes: tuple[int, ...]) -> list[NDArray[np.int64]]:
+    """Return the first node of each region, along y and along x."""
+    counts = np.clip(np.array(nodes) // REGION, 1, MAX_REGIONS)
+    return [np.arange(count) * n // count for n, count in zip(nodes, counts, strict=True)]
+
+
+def _pooled(combine: np.ufunc, values: Values) -> Values:
+    rows, columns = _regions(values.shape[1:])
+    return combine.reduceat(combine.reduceat(values, rows, 1), columns, 2)
+
+
+def _lengths(motions: Values) -> Values:
+    return np.hypot(motions[..., 0], motions[..., 1])
+
+
+def _mirror(is_mirrored: bool) -> Values:
+    return np.diag([1.0, -1.0 if is_mirrored else 1.0])
+
+
+def _linears(size: tuple[int, int], mirrored: NDArray[np.bool_], parameters: Values) -> Values:
+    """Return the linear maps (slices, 2, 2) of positions (y, x)."""
+    angles = parameters[:, ANGLE] / (max(size) / 2)
+    linears = np.hstack([np.cos(angles), np.sin(angles), -np.sin(angles), np.cos(angles)]).reshape(-1, 2, 2)
+    linears[mirrored, 1] *= -1
+    strains = parameters[:, STRAIN].reshape(-1, 2, 2) / np.divide(size, 2)
+    return np.asarray(linears @ (np.eye(2) + strains + strains @ strains / 2))
+
+
+def _transforms(
+    size: tuple[int, int], frame: _Frame, parameters: Values, bends: NDArray[np.float32]
+) -> Transforms:
+    """Return the transforms for the parameters and meshes of the stored slices."""
+    matrices = np.empty((len(parameters), 3, 3))
+    for z, linear in enumerate(_linears(size, frame.mirrored, parameters)):
+        matrices[z] = about_centre(size, linear[::-1, ::-1], (linear @ parameters[z, SHIFT])[::-1])
+        bends[z] = np.rint(bends[z] / BEND_STEP) * BEND_STEP + 0.0
+    # Slices that are aligned as they lie were most likely recorded in order.
+    moves = parameters.any(1)
+    order = np.where(moves | moves[frame.ranks], frame.ranks, np.arange(len(moves)))
+    swapped = np.flatnonzero(order != np.arange(len(order)))
+    bends[swapped] = bends[order[swapped]]
+    if not bends.any():
+        bends = bends[..., :2, :2].copy()
+    return Transforms(size, matrices[order], bends, tuple(order.tolist()))

@@ -1,0 +1,68 @@
+"""Links between slices are right, however the slices are read."""
+
+import cv2
+import numpy as np
+import pytest
+import tifffile
+from scipy.ndimage import gaussian_filter, shift
+
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.stacks import measuring
+from emdiffuse.registration.stacks.patches import RADIUS, SIDE, correlate
+from emdiffuse.registration.stacks.poses import nearby_pose, searched_pose
+from emdiffuse.runtime.journal import NO_JOURNAL
+
+
+def texture(*size):
+    return gaussian_filter(np.random.default_rng(0).standard_normal(size, np.float32), 3)
+
+
+def links_of(*images):
+    return list(measuring.Measurements(ArraySource(np.stack(images)), NO_JOURNAL))
+
+
+def test_correlations_are_those_of_opencv():
+    areas = np.random.default_rng(0).standard_normal((3, SIDE + 2 * RADIUS, SIDE + 2 * RADIUS), np.float32)
+    patches = areas[:, 2 : 2 + SIDE, 5 : 5 + SIDE].copy()
+    expected = [cv2.matchTemplate(*pair, cv2.TM_CCORR_NORMED) for pair in zip(areas, patches, strict=True)]
+    np.testing.assert_allclose(correlate(patches, areas), expected, atol=1e-4)
+
+
+@pytest.mark.parametrize("scale", [1e-5, 1.0, 1e20])
+@pytest.mark.parametrize("move", [(0.6, -5), (13, 40)])
+def test_shift_is_found_at_any_distance_and_brightness(scale, move):
+    image = texture(150, 211) * np.float32(scale)
+    np.testing.assert_allclose(links_of(image, shift(image, move))[1].matches.shift, move, atol=0.1)
+
+
+def test_slice_that_is_read_in_regions_matches_like_a_whole_one(monkeypatch):
+    image = texture(301, 722)
+    pair = image, np.roll(image, (7, -90), (0, 1))
+    whole = links_of(*pair)[1].matches
+    monkeypatch.setattr(measuring, "OVERVIEW", 10_000)
+    monkeypatch.setattr(measuring, "REGION", 64)
+    in_regions = links_of(*pair)[1].matches
+    assert in_regions.grid == whole.grid
+    np.testing.assert_allclose(in_regions.shift, (7, -90), atol=0.05)
+    assert np.median(np.abs(in_regions.correlations - whole.correlations)) < 0.01
+
+
+def test_blank_and_ruined_slices_are_bridged():
+    image = texture(128, 128)
+    noise = np.random.default_rng(1).standard_normal(image.shape, np.float32)
+    _, blank, ruined, last = links_of(image, 0 * image, noise, image)
+    assert blank.is_blank and ruined.matches is None and not ruined.has_tissue
+    assert last.earlier == 0
+
+
+def test_slice_is_mirrored_only_if_that_matches_clearly_better():
+    image = texture(96, 96)
+    assert searched_pose(image, image[:, ::-1].copy()).mirrored
+    symmetrical = image + 0.95 * image[:, ::-1]
+    assert searched_pose(symmetrical, symmetrical[:, ::-1].copy()) is None
+
+
+def test_swirling_tissue_is_not_taken_for_a_rotated_section(real_data):
+    volume = tifffile.imread(real_data / "medulla_training1_250.tif", key=range(159, 167))
+    sections = volume[:, 63:213, 75:225].reshape(2, 4, 75, 2, 75, 2).mean((1, 3, 5), np.float32)
+    assert nearby_pose(*sections).angle == 0

@@ -1,0 +1,67 @@
+"""Wide sections are aligned everywhere, and their biology keeps its shape."""
+
+import re
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from scipy.ndimage import gaussian_filter
+
+from benchmarks.registration.wide_stacks import ROWS, Row, errors, ours, recorded
+from emdiffuse.imaging.warping import identity, warp
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.stacks.alignment_check import check_stack
+from emdiffuse.registration.stacks.estimation import estimate
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("name", "limit"), [("still-2048", 0), ("compressed-8192", 0.5), ("warped-4096", 0.7)]
+)
+def test_rows_of_the_benchmark(specimen, name, limit):
+    row = replace(ROWS[name], shape=(6, *ROWS[name].shape[1:]))
+    slices, truth = recorded([specimen], row, seed=0)
+    assert errors(ours(slices, row.spacing), truth)[0] <= limit
+
+
+def test_displaced_outer_tile_is_named_until_it_is_aligned(specimen):
+    slices, _ = recorded([specimen], Row((7, 256, 3072), spacing=2), seed=0)
+    slices[3, :, :600] = np.roll(slices[3, :, :600], 5, axis=0)
+    source = ArraySource(slices)
+    for quality in (check_stack(source, 2), estimate(source, 2, "shift").quality):
+        assert not quality["aligned"]
+        assert quality["reason"].startswith("slice 3 by ") and "near x = " in quality["reason"]
+    quality = estimate(source, 2).quality
+    assert quality["aligned"]
+    moves = np.array(quality["regions"]["moves"])[3, 0]
+    assert moves[0] > 4 and moves[-1] < 0.5
+
+
+@pytest.mark.parametrize("jitter", [0, 3])
+def test_sphere_stays_round_and_an_oblique_process_keeps_its_slope(jitter):
+    rng = np.random.default_rng(0)
+    ground, inner = gaussian_filter(rng.standard_normal((2, 384, 768), np.float32), (0, 2, 2))
+    y, x = positions = identity(ground.shape)
+    shifts = rng.integers(-jitter, jitter + 1, (24, 2))
+    slices = []
+    for z, shift in enumerate(shifts):
+        radius = float(np.sqrt(130**2 - (6 * z - 40) ** 2))
+        sphere = warp(inner, 192 + (positions - 192) * (130 / radius))
+        image = np.where(np.hypot(y - 192, x - 192) < radius, sphere, ground)
+        image = np.where(np.hypot(y - 192, x - 520 - 4 * z) < 90, np.roll(inner, 4 * z, 1), image)
+        slices.append(np.roll(image, shift, (0, 1)) + 0.05 * rng.standard_normal(image.shape, np.float32))
+    left = ours(np.stack(slices), 6) - shifts[..., None, None]
+    assert np.abs(left - left.mean(0)).max() <= (1 if jitter else 0)
+
+
+def test_steady_drift_is_stated_in_nanometers_or_removed(specimen):
+    source = ArraySource(np.stack([specimen[0, z : z + 128] for z in range(21)]))
+    source.voxel_size = (16, 8, 8)
+    kept = estimate(source, 2)
+    assert not kept.transforms.moved
+    assert int(re.search(r"drifts by (\d+) nm", kept.sentence)[1]) == pytest.approx(160, rel=0.03)
+    assert "--drift remove" in kept.sentence
+    removed = estimate(source, 2, drift="remove")
+    np.testing.assert_allclose(np.diff(removed.transforms.matrices[:, 1, 2]), -1, atol=0.05)
+    assert "drift" not in removed.sentence and "none was bent" in removed.sentence
