@@ -40,6 +40,7 @@ from emdiffuse.runtime.mentions import filtered, with_user_paths
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import duration, logger
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.footprints import require_same_tissue
 from emdiffuse.stores.volume import ORIGIN, open_volume
 from emdiffuse.writers import VolumeFormat, format_of, outcome, require_fitting, warn_of_lost_metadata, write
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
@@ -214,6 +215,7 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str, overwr
         _forget_unit(plan.restored)
     stamp_store(plan.restored, input_stamp, methods)
     warn_of_lost_metadata(path, picture, kind)
+    require_same_tissue(path, plan.restored, overwrite)
     swap_in(plan.restored, path, overwrite)
 
 

@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
+from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.folder import entered
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
@@ -31,6 +32,7 @@ class Remaking:
         self._converted: dict[Path, str] = {}
         self._qualities: dict[Path, Path] = {}
         self._inputs: dict[Path, list[Path]] = {}
+        self._files: dict[Path, list[str | None]] = {}
         for name, dataset in config.datasets.items():
             acquired = layout.acquired(results, name)
             if dataset.derived:
@@ -38,11 +40,13 @@ class Remaking:
             else:
                 self._converted[acquired] = name
             self._qualities[layout.registered(results, name)] = layout.alignment_quality(results, name)
+            self._files[layout.registered(results, name)] = [config.alignment(name).transforms]
             for store in (name, f"{name}/input", f"{name}/truth"):
                 self._inputs[layout.registered(results, store)] = [acquired]
         for name, model in config.models.items():
             volumes = [layout.registered(results, dataset) for dataset in model.datasets]
             self._inputs[layout.patches(results, name)] = volumes
+            self._files[layout.patches(results, name)] = list(map(config.tissue_mask, model.datasets))
         for item in config.restorations:
             source = layout.registered(results, config.input_store(item))
             self._inputs[layout.restored(results, item.dataset, item.label)] = [source]
@@ -61,6 +65,9 @@ class Remaking:
         if store in self._converted:
             raw = self._raw(self._converted[store])
             return raw.loss or raw.difference()
+        for file in filter(None, self._files.get(store, ())):
+            if not parse_source(file).exists:
+                return f"{file} is gone"
         for earlier in self._inputs.get(store, ()):
             if self.obstacle(earlier) and not _is_complete(earlier):
                 return self.obstacle(earlier)

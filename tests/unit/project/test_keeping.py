@@ -33,15 +33,18 @@ from restoring import cut, flip
 
 from emdiffuse.cli import stages
 from emdiffuse.config import Config, layout
+from emdiffuse.evaluation.report.excerpts import keep_metadata
 from emdiffuse.project.completion import complete
-from emdiffuse.project.running import losses
+from emdiffuse.project.running import losses, raw_inputs
 from emdiffuse.project.running.cleaning import TRASH, Cleaning
 from emdiffuse.project.running.forcing import discard_forced
 from emdiffuse.project.running.jobs import Job
+from emdiffuse.project.running.remaking import Remaking, obstacle_to_repair
 from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.transforms import Transforms
 
@@ -125,6 +128,7 @@ def test_loss_is_noticed_without_the_converted_store(deleted):
     purge(3)
     assert "03.tif is gone" in raw().refusal
     raw().put_back()
+    assert ACQUIRED.exists() == (deleted == "metadata")
     assert raw().can_continue() == (ACQUIRED / "zarr.json").exists() == (deleted == "metadata")
 
 
@@ -155,6 +159,36 @@ def test_moved_folder_is_no_loss_unless_a_file_stayed_behind(most_bytes, monkeyp
     assert raw(source="moved").loss == "its raw file stack/03.tif is gone"
     Path("moved").rename("stack")
     assert raw().loss == "its raw file stack/03.tif is gone"
+
+
+def test_moved_files_are_read_only_once(monkeypatch):
+    Path("stack").rename("moved")
+    assert raw(source="moved").loss is None
+    for module in (losses, raw_inputs):
+        monkeypatch.delattr(module, "sha256_of")
+    assert raw(source="moved").loss is None
+
+
+def test_slice_that_is_being_written_does_not_make_a_replaced_one_lost():
+    CHANGES["replaced by a smaller file"]()
+    file_of(9).touch()
+    assert raw(missing_chunks="fill").loss is None
+
+
+def test_data_that_were_never_converted_are_not_lost():
+    shutil.rmtree(layout.RESULTS)
+    assert raw().difference() is None and obstacle_to_repair(ACQUIRED) is None
+    assert raw(source="typo").loss is None and raw(source="typo").difference() == "its raw data are missing"
+
+
+def test_outdated_copy_of_the_metadata_is_passed_over():
+    keep_metadata(configured(), layout.RESULTS)
+    save(9)
+    run()
+    shutil.rmtree(ACQUIRED)
+    shutil.rmtree(REGISTERED)
+    purge(9)
+    assert raw().loss == "its raw file stack/09.tif is gone"
 
 
 def test_narrower_pattern_is_no_loss():
@@ -188,8 +222,11 @@ def test_store_without_some_of_its_chunks_is_lost(missing_chunks):
     content = chunk.read_bytes()
     chunk.unlink()
     assert raw(**keys).loss == "its raw file raw.zarr is incomplete"
+    chunk.write_bytes(content)
+    array.attrs["note"] = "larger, with the same slices"
+    assert raw(**keys).loss is None
     array.append(array[2:])
-    chunk.touch()
+    chunk.write_bytes(b"")
     assert raw(**keys).loss
     chunk.write_bytes(content)
     assert raw(**keys).loss is None
@@ -200,7 +237,8 @@ def test_single_file_with_fewer_slices_is_lost(monkeypatch):
     tifffile.imwrite("a.tif", values)
     convert(source="a.tif")
     Path("a.tif").rename("b.tif")
-    monkeypatch.setattr(losses, "MAX_HASHED_BYTES", 0)
+    for module in (losses, raw_inputs):
+        monkeypatch.setattr(module, "MAX_HASHED_BYTES", 0)
     assert raw(source="b.tif").loss is None
     tifffile.imwrite("a.tif", values // 16, compression="zlib")
     assert raw(source="a.tif").loss is None
@@ -284,10 +322,64 @@ def test_stores_of_other_settings_other_datasets_and_unfinished_models_are_kept(
     assert kept(complete(Config.model_validate(values))) == expected
 
 
+@pytest.mark.parametrize("pending", ["check", "evaluation"])
+def test_stores_are_kept_for_a_pending_check_or_evaluation(pending):
+    values = settings()
+    if pending == "check":
+        values["check"] = True
+    else:
+        values["datasets"]["b"] = {"source": "b.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}}
+        values["restorations"][0]["truth"] = "b"
+    assert kept(complete(Config.model_validate(values)))[REGISTERED] == "a/m is not finished"
+
+
+def test_registered_store_is_kept_if_the_converted_one_lacks_a_later_slab():
+    purge(3)
+    metadata = ACQUIRED / "0/zarr.json"
+    metadata.write_text(json.dumps(json.loads(metadata.read_bytes()) | {"shape": [200, 32, 32]}))
+    assert "03.tif is gone" in kept()[REGISTERED]
+
+
+def test_clean_forgets_only_the_workers_of_deleted_stores():
+    ours, other = (REGISTERED.with_name(f"{name}-aligned-1-of-2.done") for name in "ab")
+    ours.touch()
+    other.touch()
+    clean()
+    assert other.exists() and not ours.exists()
+
+
+def test_stores_record_the_pixels_of_their_measured_slices():
+    pixels = Footprint.of_folder(ACQUIRED).pixels
+    assert len(set(pixels)) == len(SLICES) and Footprint.of_folder(RESTORED).pixels == pixels
+
+
 def test_store_that_was_aligned_during_its_conversion_is_kept():
     grid = {"shape": [6, 32, 32]}
     record(ACQUIRED, placement={"raw": grid, "steps": [grid | {"alignment": "packed"}]})
     assert "transforms of its alignment" in kept()[ACQUIRED]
+
+
+def test_each_store_needs_all_that_it_is_made_from():
+    values = settings(tissue_mask="mask.tif", **moved_by(1))
+    values["datasets"]["thin"] = {"keep_every": {"dataset": "a", "factor": 2}}
+    values["models"]["own"] = {"task": "vemdiffuse-a", "datasets": ["a"], "factor": 2}
+    stores = (REGISTERED, layout.acquired(layout.RESULTS, "thin"), layout.patches(layout.RESULTS, "own"))
+
+    def obstacles():
+        return list(map(Remaking(Config.model_validate(values), Path()).obstacle, stores))
+
+    assert obstacles() == [None, None, "mask.tif is gone"]
+    Path("moves.json").rename("mask.tif")
+    purge(3)
+    shutil.rmtree(ACQUIRED)
+    assert obstacles() == ["moves.json is gone", "its raw file stack/03.tif is gone", None]
+
+
+def test_copy_of_a_url_is_kept_once_that_cannot_be_read(monkeypatch):
+    shutil.rmtree("stack")
+    remote = raw(source="https://example.invalid/a.zarr")
+    monkeypatch.setattr(remote, "seems_convertible", lambda: False)
+    assert remote.loss is None and remote.difference() == "its raw data cannot be read"
 
 
 def test_files_that_vanish_while_clean_asks_stop_it():

@@ -66,6 +66,11 @@ def test_voxels_must_come_from_the_same_places(after, movement):
     assert Footprint(None, "abcdef").movement(after) is None
 
 
+def test_export_without_a_record_lies_on_its_raw_data():
+    assert Footprint().movement(Footprint(placed(3.0)))
+    assert Footprint(placed(3.0)).movement(Footprint())
+
+
 def test_each_slice_is_identified_by_its_file_or_its_place_in_a_stack():
     def files(checksums):
         sources = [{"sha256": checksum} for checksum in checksums]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import zarr
-from direct_project import save
+from direct_project import file_of, save
 from helpers import snapshot
 from typer.testing import CliRunner
 
@@ -50,4 +50,17 @@ def test_lost_chunks_are_not_taken_for_empty_ones(tmp_path, monkeypatch, specime
     assert CliRunner().invoke(app, words).exit_code == 0
     Path("raw.zarr/c/1/0/0").unlink()
     with pytest.raises(OutputError, match="some of the 4 files"):
+        CliRunner().invoke(app, words, catch_exceptions=False)
+
+
+@pytest.mark.slow
+def test_labels_stop_enhance_after_slices_were_exchanged(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    save(*range(5))
+    words = ["enhance", "stack", "a.ome.zarr", "--model", "linear", "--voxel-size", "20,10,10"]
+    assert CliRunner().invoke(app, words).exit_code == 0
+    Path("a.ome.zarr/points.csv").touch()
+    for old, new in ((1, 9), (2, 1), (9, 2)):
+        file_of(old).rename(file_of(new))
+    with pytest.raises(OutputError, match="slice 1 of the input would become slice 2"):
         CliRunner().invoke(app, words, catch_exceptions=False)
