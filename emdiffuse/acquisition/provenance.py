@@ -81,8 +81,8 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
     What a conversion finds in the files, such as corrections or their voxel size, is taken from `recorded`.
     """
     given = dataset.voxel_size.nanometers if dataset.voxel_size is not None else ()
-    found = recorded.settings.get("voxel_size") or given
-    size: list[Any] = [side or of_files for side, of_files in zip(given, found, strict=False)]
+    found: Any = recorded.settings.get("voxel_size") or given
+    size = [side or of_files for side, of_files in zip(given, found, strict=False)]
     if pairs := dataset.pairs:
         scale = 1 if pairs.scans else pairs.scale
         settings = pairs_settings(
