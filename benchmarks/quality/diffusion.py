@@ -184,7 +184,9 @@ def detail(image: Image) -> Image:
 def registration(image: Image, registered: Image) -> Image:
     """Return the affine map from a registered copy of an image back to the image."""
     fixed, moving = detail(registered), detail(image)
-    (x, y), _ = cv2.phaseCorrelate(fixed, moving)
+    margin = len(fixed) // 4
+    matches = cv2.matchTemplate(moving, fixed[margin:-margin, margin:-margin], cv2.TM_CCOEFF_NORMED)
+    y, x = np.subtract(np.unravel_index(matches.argmax(), matches.shape), margin)
     rows, columns = SCANNED_TWICE
     shift = np.array([[1, 0, x], [0, 1, y]], np.float32)
     return cv2.findTransformECC(fixed[: rows.stop, : columns.stop], moving, shift, cv2.MOTION_AFFINE)[1]

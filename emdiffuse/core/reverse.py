@@ -30,6 +30,7 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.mean import TINY, binomial
+from emdiffuse.core.networks.periodic import periodic_part
 from emdiffuse.core.process import Draws, Sampler, White, evaluated, step_count
 
 FIRST_TIME, LAST_TIME = 1 / 2, 1 / 32
@@ -84,6 +85,7 @@ class ReverseProcess(NativeProcess):
         `deviation` is the standard deviation of the error of the `mean`. All images are (N, 1, H, W).
         """
         noise = scan - mean
+        noise = noise - periodic_part(noise)  # or an interference that the mean removed would partly return
         first_removed = _local_rms(noise)
         error = _local_rms(deviation)
         sigma = torch.hypot(first_removed, error)

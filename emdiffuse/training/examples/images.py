@@ -72,7 +72,9 @@ class Scans:
 
         The mean learns light noise from `draw`, whereas the later steps of a reverse process learn it here.
         """
-        clean = self.magnified() if self.chance(0.7) else self.clean
+        # Enlarged tissue has no fine grain: a mean that saw 70 % of it lost 0.2 dB on grainy cells.
+        magnified_share = 0.25 if for_mean else 0.7
+        clean = self.magnified() if self.chance(magnified_share) else self.clean
         lightest = 0.7 if for_mean else 0.2
         level = self.random.uniform(lightest, 2) * max(clean.std(), LEAST_CONTRAST)
         return self.in_network_units(self.fast_scan(clean, level))
