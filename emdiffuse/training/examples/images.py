@@ -72,7 +72,7 @@ class Scans:
 
         The mean learns light noise from `draw`, whereas the later steps of a reverse process learn it here.
         """
-        # Enlarged tissue has no fine grain: a mean that saw 70 % of it lost 0.2 dB on grainy cells.
+        # Enlarged tissue has no fine grain, which the mean must keep.
         magnified_share = 0.25 if for_mean else 0.7
         clean = self.magnified() if self.chance(magnified_share) else self.clean
         lightest = 0.7 if for_mean else 0.2
