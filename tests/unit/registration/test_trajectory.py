@@ -66,6 +66,18 @@ def test_jump_is_removed_wherever_it_lies(z):
     assert np.ptp(solved(path + wandering_tissue(100, rng)) - path, axis=0).max() < 2.5
 
 
+def test_jump_across_many_missing_slices_is_removed():
+    path = np.outer(np.arange(60) >= 30, (40.0, 0))
+    missing = range(24, 30)
+    assert np.ptp(np.delete(solved(path, missing=missing) - path, missing, 0), axis=0).max() < 1.5
+
+
+def test_jitter_of_a_short_stack_leaves_no_false_jump():
+    for seed in range(40):
+        jitter = np.random.default_rng(seed).normal(0, 2.5, (9, 2))
+        assert rms(solved(jitter) - jitter) < 1
+
+
 @pytest.mark.parametrize("onwards", [-1, 1])
 def test_field_that_wanders_jumps_and_creeps_is_followed(onwards):
     path = np.random.default_rng(0).normal(0, 0.5, (130, 2)).cumsum(0)
@@ -73,12 +85,12 @@ def test_field_that_wanders_jumps_and_creeps_is_followed(onwards):
     assert rms(solved(path, error=0.02, spacing=1) - path) < 1
 
 
-@pytest.mark.parametrize(("depth", "slope"), [(12, -2.5), (200, 0.3)])
+@pytest.mark.parametrize(("depth", "slope"), [(12, -2.5), (500, -2.5), (500, 0.3)])
 def test_oblique_tissue_keeps_its_slope(depth, slope):
     z = np.arange(depth)
     jitter = np.random.default_rng(0).normal(0, 2, (depth, 2))
     moves = solved(np.outer(z, (slope, 0)) + jitter)
-    assert abs(np.polyfit(z, moves[:, 0], 1)[0]) < 0.1 * abs(slope)
+    assert abs(np.polyfit(z, moves[:, 0], 1)[0]) < 0.02 * abs(slope) + 0.01
 
 
 @pytest.mark.parametrize(("slope", "on_request"), [(6, False), (0.4, True)])
