@@ -97,7 +97,8 @@ def recorded(volumes: Sequence[Slices], row: Row, seed: int) -> tuple[Slices, Tr
     rows, columns = (int(n + 2 * margin) // PIECE + 1 for n in truth.size)
     pieces = []
     for _ in range(rows * columns):
-        volume = np.flip(volumes[rng.integers(len(volumes))], np.flatnonzero(rng.integers(2, size=3)))
+        volume = volumes[int(rng.integers(len(volumes)))]
+        volume = np.flip(volume, tuple(np.flatnonzero(rng.integers(2, size=3))))
         z, y, x = rng.integers(np.subtract(volume.shape, (0, PIECE, PIECE)))
         planes = np.pad(np.arange(len(volume)), (0, depth * row.spacing), "reflect")[z:]
         pieces.append((volume[:, y : y + PIECE, x : x + PIECE], planes))
@@ -142,7 +143,7 @@ def plain_mesh(slices: Slices, spacing: int) -> Fields:
                 )
         path = mesh + binning * median_filter(steps, (1, 1, neighbours, neighbours)).cumsum(0)
         mesh[:] = path - gaussian_filter1d(path, 10, axis=0)
-    points = (identity(size)[POINTS] + 0.5) / CELL - 0.5
+    points = np.asarray((identity(size)[POINTS] + 0.5) / CELL - 0.5, np.float32)
     return np.array([[warp(part, points, cubic=False) for part in field] for field in mesh], np.float64)
 
 

@@ -105,13 +105,13 @@ class PatchGrid:
 class Spread(NamedTuple):
     """The `centre` of the matching patches, and their RMS distances (y, x) from it, the `levers`.
 
-    They `scatter` around the affine map by so many pixels, and are worth a `count` of independent ones.
+    They `scatter` around the affine map by so many pixels, and are worth so many `independent` ones.
     """
 
     centre: Values
     levers: Values
     scatter: float
-    count: float
+    independent: float
 
 
 @dataclass(frozen=True)
@@ -141,7 +141,7 @@ class Matches:
         positions = self.grid.centres.reshape(-1, 2)
         centre = weights @ positions
         levers = np.sqrt(weights @ (positions - centre) ** 2 + 1)
-        scatter = np.sqrt(weights @ _squares(self.residuals).ravel() / 2)
+        scatter = float(np.sqrt(weights @ _squares(self.residuals).ravel() / 2))
         independent = 1 / np.sum(weights**2) / self.grid.overlap
         doubt = 1 + (SIGNIFICANCE / max(self.significance, 1)) ** 4  # many patches of a weak match are false
         return Spread(centre, levers, scatter, max(independent - FITTED, independent / 4) / doubt)
@@ -155,14 +155,15 @@ class Matches:
     def agreement(self) -> float:
         """The share of the matching patches that agree with the affine map."""
         squares = _squares(self.residuals[self.correlations > CHANCE])
-        agreeing = np.sum(squares < (AGREEMENT * self.grid.binning) ** 2)
+        agreeing = int(np.sum(squares < (AGREEMENT * self.grid.binning) ** 2))
         return float(max(agreeing - FITTED, 0) / max(len(squares) - FITTED, 1))
 
     @cached_property
     def significance(self) -> float:
         """By how many standard deviations the agreement exceeds that of chance."""
         chance = np.pi * AGREEMENT**2 / (2 * RADIUS - 1) ** 2
-        independent = max(np.count_nonzero(self.correlations > CHANCE) - FITTED, 0) / self.grid.overlap
+        matching = int(np.count_nonzero(self.correlations > CHANCE))
+        independent = max(matching - FITTED, 0) / self.grid.overlap
         return float((self.agreement - chance) * np.sqrt(independent / (chance * (1 - chance))))
 
     @property

@@ -123,7 +123,7 @@ class AlignmentJob:
         self.path = work_folder / "0"
         self._cache = work_folder / "found.npz"
         self.transforms_file = None if alignment.transforms is None else Path(alignment.transforms)
-        settings = {"method": self.method, "tolerance": alignment.tolerance}
+        settings: dict[str, str | float] = {"method": self.method, "tolerance": alignment.tolerance}
         self.drift = alignment.drift
         if self.drift != "keep":
             settings["drift"] = self.drift

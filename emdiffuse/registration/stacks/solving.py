@@ -172,7 +172,9 @@ class _Window:
     def __init__(self, links: Measurements, frame: _Frame, zs: slice, settings: Settings) -> None:
         self.size = links.size
         self.settings = settings
-        self.ranks, self.mirrored, self.turns = (each[zs] for each in frame)
+        self.ranks = frame.ranks[zs]
+        self.mirrored = frame.mirrored[zs]
+        self.turns = frame.turns[zs]
         self.matches: list[Matches] = []
         pairs = []
         for z in range(zs.start, zs.stop):
@@ -182,7 +184,7 @@ class _Window:
                 pairs.append((link.earlier - zs.start, z - zs.start))
         self.pairs = pairs
         spreads = [matches.spread for matches in self.matches]
-        self.errors = np.hypot([each.scatter / np.sqrt(each.count) for each in spreads], MIN_ERROR)
+        self.errors = np.hypot([each.scatter / np.sqrt(each.independent) for each in spreads], MIN_ERROR)
         self.chain = Chain(pairs, self.ranks, settings.spacing)
 
     def affine(self, turning: Path | None, shifting: Path | None) -> tuple[Path, tuple[Path, Path]]:
@@ -195,7 +197,7 @@ class _Window:
         spreads = [matches.spread for matches in self.matches]
         errors = self.errors
         levers = np.reshape([each.levers for each in spreads], (-1, 2))
-        tissue = partial(chain.tissue, coherence=max((each.count for each in spreads), default=1))
+        tissue = partial(chain.tissue, coherence=max((each.independent for each in spreads), default=1))
 
         steps = half.max() * self.turns[chain.later, None]
         turn_errors = errors * half.max() / np.hypot(*levers.T)
@@ -234,7 +236,7 @@ class _Window:
         steps, correlations = self._steps(path.total, nodes, origins)
         mesh = np.zeros_like(origins)
         is_matched = correlations > CHANCE
-        has_tissue = is_matched.any(0)
+        has_tissue = np.asarray(is_matched.any(0))
         has_parts = np.sqrt(np.prod(self.size) * has_tissue.mean()) >= 2 * smallest_field(
             self.settings.spacing
         )
@@ -374,7 +376,7 @@ def _transforms(
         matrices[z] = about_centre(size, linear[::-1, ::-1], (linear @ parameters[z, SHIFT])[::-1])
         bends[z] = np.rint(bends[z] / BEND_STEP) * BEND_STEP + 0.0
     # Slices that are aligned as they lie were most likely recorded in order.
-    moves = parameters.any(1)
+    moves = np.asarray(parameters.any(1))
     order = np.where(moves | moves[frame.ranks], frame.ranks, np.arange(len(moves)))
     swapped = np.flatnonzero(order != np.arange(len(order)))
     bends[swapped] = bends[order[swapped]]
