@@ -109,16 +109,20 @@ class NativeBlock(nn.Module):
         nn.init.zeros_(self.conv2.weight)
 
     def forward(self, x: Tensor, embedding: Tensor) -> Tensor:
-        """Map x (N, C, H, W) to (N, C', H, W); if C' differs, trailing zero channels may be left out."""
+        """Map x (N, C, H, W) to (N, C', H, W); trailing channels that are zero may be left out."""
         h = _convolve(self.conv1, silu(self.norm1(x)))
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
         h = self.conv2(silu(self.norm2(h, (scale, shift))))
-        return add(h, _convolve(self.skip, x))
+        if isinstance(self.skip, nn.Conv2d):
+            x = _convolve(self.skip, x)
+        elif x.shape[1] < h.shape[1]:
+            x = F.pad(x, (0, 0, 0, 0, 0, h.shape[1] - x.shape[1]))
+        return add(h, x)
 
 
-def _convolve(layer: nn.Module, x: Tensor) -> Tensor:
-    """Apply a layer, and take the trailing input channels that a convolution lacks for zero."""
-    if isinstance(layer, nn.Conv2d) and x.shape[1] < layer.in_channels:
+def _convolve(layer: nn.Conv2d, x: Tensor) -> Tensor:
+    """Apply a convolution, and take the trailing input channels that are missing for zero."""
+    if x.shape[1] < layer.in_channels:
         return F.conv2d(x, layer.weight[:, : x.shape[1]], layer.bias, padding=layer.padding)
     out: Tensor = layer(x)
     return out

@@ -189,3 +189,19 @@ def test_exported_network_equals_the_eager_one(network):
     with torch.no_grad():
         graph = torch.export.export(network, (x, gamma, *rest)).module()
         torch.testing.assert_close(graph(2 * x, gamma / 2, *rest), network(2 * x, gamma / 2, *rest))
+
+
+@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize(("conditions", "channels"), [(1, 8), (1, 16), (3, 32), (4, 8), (4, 88)])
+def test_shortcuts_of_inference_give_the_mean_that_was_trained(conditions, channels, count):
+    """At some of these widths, the last block has as many inputs as outputs."""
+    torch.manual_seed(0)
+    network = NativeNetwork(conditions, channels, (1,), 1).eval()
+    for parameter in network.parameters():
+        torch.nn.init.normal_(parameter, std=0.1)
+    positions = torch.tensor([0.25, 0.5, torch.nan] if conditions == 4 else [0.5])
+    batch = Batch.of_gaps(torch.randn(count, conditions, 48, 56), positions, 4)
+    inputs = (torch.randn(batch.shape), torch.zeros(count), *batch)
+    with torch.no_grad():
+        inferred = network(*inputs)
+    torch.testing.assert_close(inferred, network(*inputs))
