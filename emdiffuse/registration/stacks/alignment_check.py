@@ -57,6 +57,7 @@ class CachedVolume(SourceView):
     """An acquired volume as a source that is read slice by slice."""
 
     def __init__(self, volume: Volume) -> None:
+        volume.array.require_whole()  # the reader would advise filling a lost shard instead of repairing it
         self.wrap(open_source(str(volume.path)))
         self.odd_slices = "keep"  # acquisition has screened them
         self.missing = volume.facts.missing
