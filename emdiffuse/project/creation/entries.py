@@ -56,7 +56,7 @@ def as_training_data(data: RawData, proposal: Proposal) -> RawData:
     if data.kind == "pairs" or not (is_trained_on or data in proposal.thinned):
         return data
     if data in proposal.restored:
-        data = replace(data, float32=has_few_counts(data.open()))
+        data = replace(data, float32=has_few_counts(data.open_source()))
     if data.kind != "volume" or data.instrument:
         return data
     if all(model.noisy for model in models) and not data.opening.needs_volume:

@@ -168,7 +168,9 @@ def with_recipe(proposal: Proposal, device: Device) -> Proposal:
     if volumetric and proposal.restored:
         thicknesses = [data.slice_thickness for data in proposal.restored]
         thin, thick = min(thicknesses), max(thicknesses)
-        volume, *isotropic = (data.open().voxels for data in (proposal.restored[0], *proposal.training[:1]))
+        volume, *isotropic = (
+            data.open_source().voxels for data in (proposal.restored[0], *proposal.training[:1])
+        )
         keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
         keys = {"thickness": thick if thin == thick else [thin, thick], **keys}
     settings = {key: value for key, value in keys.items() if value}

@@ -99,7 +99,7 @@ class RawData:
     opening: Opening = PLAINLY
     further_keys: dict[str, Any] = field(default_factory=dict, hash=False)
 
-    def open(self) -> Source:
+    def open_source(self) -> Source:
         """Open the source."""
         return self.opening.open(self.typed_path)
 

@@ -55,7 +55,7 @@ def test_paragraph_states_no_size_that_is_unknown_and_no_weights_that_were_not_u
         ({"uncertainty": True}, ["posterior mean", "expected error"]),
         ({"samples": 4}, ["posterior mean", "spread of 4 diffusion samples"]),
         ({"texture": 1}, ["single diffusion sample"]),
-        ({"sharpen": 0.3, "ensemble": 8}, ["posterior mean", "8 flips", "sharpened"]),
+        ({"sharpen": 0.3, "ensemble": 8}, ["posterior mean", "8 flips", "Grain was added"]),
     ],
 )
 def test_paragraph_describes_only_what_the_network_computed(model, options, phrases):

@@ -139,9 +139,7 @@ def test_bar_is_filled_with_mirrored_tissue_in_any_region():
 
 def test_annotations_are_searched_once_per_slice(specimen, monkeypatch):
     searched = []
-    monkeypatch.setattr(
-        "emdiffuse.imaging.annotations.find_annotations", lambda image, _: searched.append(image)
-    )
+    monkeypatch.setattr("emdiffuse.imaging.annotations.find_annotations", searched.append)
     restored = emdiffuse.restore(specimen[:7:6, :64, :64], "vemdiffuse", factor=6)
     for z in range(1, 6):
         restored[z]

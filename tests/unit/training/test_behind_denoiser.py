@@ -19,6 +19,7 @@ from emdiffuse.core.process import Draws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.microscope import coarse_grain
+from emdiffuse.models.networks.build import build_network
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.augmentation import behind_denoiser
@@ -106,8 +107,7 @@ def test_simulated_gaps_have_the_factor_that_they_state(monkeypatch):
 
 def test_new_inputs_at_first_change_nothing_and_then_learn():
     start = RestorationModel.load(model_folder("vemdiffuse@4"))
-    sizes = {name: value for name, value in start.description.network if name != "architecture"}
-    network = NativeNetwork(**sizes | {"sees_removed": True})
+    network = build_network(start.description.network.but(sees_removed=True))
     network.load_state_dict(start.network.state_dict(), strict=False)
     batch = Batch.of_gaps(0.1 * Draws(0, 1).normal(8, 16, 16), torch.tensor([0.25, 0.5]), 4)
     mean = NativeProcess(0.2).mean
