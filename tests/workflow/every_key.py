@@ -87,7 +87,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "positions": (GAPS, [0, 30, 50, 90, 120]),
     "auto_correct": (GAPS, False),
     "odd_slices": (GAPS, "keep"),
-    "damage_mask": (GAPS, "other.tif"),
+    "damage_mask": (GAPS, "damage.tif"),
     "tissue_mask": (GAPS, "other.tif"),
     "particles": (SCANS, "restore"),
     "frames": ({**SCANS, "source": "frames.tif", "images": True}, True),
@@ -351,6 +351,7 @@ def write_raw(folder: Path, specimen: NDArray[np.uint8]) -> None:
         "kept": specimen[:13:3, 100:132, 100:132],
         "thin": thin,
         "other": thin[:, ::-1],
+        "damage": np.pad(np.ones((1, 6, 6), np.uint8), [(2, 2), (13, 13), (13, 13)]),
         "frames": np.random.default_rng(0).normal(specimen[[0] * 5, :64, :64], 5).astype(np.float32),
         "float": thin.astype(np.float32),
     }

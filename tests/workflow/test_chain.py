@@ -149,7 +149,7 @@ def test_config_error_gives_one_line(project):
 
 def test_bad_data_give_one_error_and_leave_nothing(project):
     raw = project.editable("test.tif")
-    raw.write_bytes(raw.read_bytes()[:5000])
+    raw.write_bytes(b"no image" + raw.read_bytes())  # a shorter file would count as lost
     done = project.run(check=False)
     text = done.stdout + done.stderr
     assert done.returncode != 0 and "test.tif" in text and 'File "' not in text

@@ -33,7 +33,7 @@ def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
 
 def test_failures_show_their_cause_and_the_log(project):
     raw = project.editable("test.tif")
-    raw.write_bytes(raw.read_bytes()[:1000])
+    raw.write_bytes(b"no image" + raw.read_bytes())  # a shorter file would count as lost
     done = demo(project)
     assert done.returncode == 1 and "Acquire: failed for test" in done.stdout
     assert "Report" not in done.stdout

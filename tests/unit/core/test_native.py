@@ -5,7 +5,7 @@ import torch
 
 from benchmarks.support.plain_native import PlainNative
 from benchmarks.support.plain_unet import random_weights
-from emdiffuse.core.batch import linear_interpolation
+from emdiffuse.core.batch import Batch, linear_interpolation
 from emdiffuse.models.networks.build import NativeNetwork, grow, load_network
 
 
