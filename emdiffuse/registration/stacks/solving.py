@@ -45,7 +45,7 @@ NODE_VARIANCE = 7.0
 MIN_ERROR = 0.02
 """Smallest standard error of a step, in pixels."""
 CERTAINTY = 6.0
-"""Standard errors by which a slice must move in a field that is too small to judge."""
+"""Standard errors by which a slice must be off to count as displaced, or to move in a small field."""
 TISSUE_SCATTER = 0.3
 """Scatter of the patches of aligned medulla, in pixels per pixel of spacing."""
 PRECISION = 1 / 8
@@ -260,7 +260,8 @@ class _Window:
         mesh[rests] = 0
 
         moves = self._origins(parameters, nodes) + mesh - nodes
-        offsets = self._zigzag(self.chain.steps_of(moves)) * has_tissue[..., None]
+        offsets = _regional_means(self._zigzag(self.chain.steps_of(moves)), has_tissue)
+        offsets[_lengths(offsets) < doubt] = 0  # only a certain offset may refuse a stack
         residuals = (self._residuals(steps, is_matched) - doubt / 2).clip(0)
         survey = [_pooled(np.maximum, each) for each in (_lengths(moves), _lengths(offsets), residuals)]
         survey.append(_pooled(np.add, correlations) / _pooled(np.add, 1.0 * (correlations != 0)).clip(1))
@@ -343,6 +344,17 @@ def _regions(nodes: tuple[int, ...]) -> list[NDArray[np.int64]]:
     """Return the first node of each region, along y and along x."""
     counts = np.clip(np.array(nodes) // REGION, 1, MAX_REGIONS)
     return [np.arange(count) * n // count for n, count in zip(nodes, counts, strict=True)]
+
+
+def _regional_means(motions: Values, has_tissue: NDArray[np.bool_]) -> Values:
+    """Average motions (slices, rows, columns, 2) over the tissue around each node; 0 outside the tissue.
+
+    A corner node alone exaggerates: in aligned medulla, it zigzags by up to 4 pixels.
+    """
+    weights = has_tissue[None, ..., None].astype(np.float64)
+    sums = uniform_filter(motions * weights, REGION, axes=(1, 2))
+    shares = uniform_filter(weights, REGION, axes=(1, 2))
+    return np.asarray(weights * sums / shares.clip(1e-6))
 
 
 def _pooled(combine: np.ufunc, values: Values) -> Values:

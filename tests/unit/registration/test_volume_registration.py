@@ -153,6 +153,13 @@ def test_small_fields_are_not_judged(specimen, shape, distance):
     assert "too few to judge" in report["conclusion"]
 
 
+@pytest.mark.parametrize(("distance", "count"), [(4, 12), (6, 4), (6, 12)])
+def test_uneven_real_tissue_is_not_refused_for_its_corners(real_data, distance, count):
+    values = tifffile.imread(real_data / "medulla_training2_250.tif")[121::distance][:count]
+    report = looked_at(values, distance)
+    assert report["aligned"] and report["conclusive"], report["conclusion"]
+
+
 def test_two_slices_are_judged_by_their_drift(specimen):
     report = looked_at(specimen[:2], 1)
     assert (by_slice(report["slices"]), report["aligned"], report["conclusive"]) == ({}, True, True)
