@@ -60,7 +60,7 @@ class ModelRef:
     def as_typed(self) -> str:
         """The text for which `model_ref` gives this model, from any working directory."""
         if not self.is_shipped:
-            return str(self.folder.resolve())
+            return os.path.realpath(self.folder)
         return f"{self.name}@{self.version}" if self.pinned else self.name
 
     def __str__(self) -> str:
@@ -127,7 +127,7 @@ def model_ref(name: PathLike) -> ModelRef:
 def model_in(folder: Path) -> ModelRef:
     """Return the model in a folder."""
     shipped = _by_name(SHIPPED_FOLDER).get(folder.name)
-    if shipped and shipped.folder.resolve() == folder.resolve():
+    if shipped and os.path.realpath(shipped.folder) == os.path.realpath(folder):
         return shipped
     return ModelRef(name_of(folder), folder)
 
