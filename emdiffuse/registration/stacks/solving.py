@@ -45,7 +45,7 @@ NODE_VARIANCE = 7.0
 MIN_ERROR = 0.02
 """Smallest standard error of a step, in pixels."""
 CERTAINTY = 6.0
-"""Standard errors by which a slice must be off to count as displaced, or to move in a small field."""
+"""Standard errors by which a slice must move in a field that is too small to judge."""
 TISSUE_SCATTER = 0.3
 """Scatter of the patches of aligned medulla, in pixels per pixel of spacing."""
 PRECISION = 1 / 8
@@ -72,7 +72,7 @@ class Survey(NamedTuple):
     """What the measurements say about each region (z, rows, columns) of the slices, in pixels.
 
     * moves: how far the transforms move it.
-    * offsets: how far they move it relative to the middle between its neighbours.
+    * offsets: how far they move it relative to the middle between its neighbours, less a standard error.
     * residuals: how far it lies from that middle afterwards, beyond what tissue explains.
     * matches: its correlation with the earlier slice.
     """
@@ -249,7 +249,8 @@ class _Window:
         # Slices stay at rest unless some part of one nearby would move by more than the tolerance.
         moves = origins + mesh - self._origins(path.resting, nodes)
         largest = np.maximum(_lengths(moves), _lengths(self._zigzag(self.chain.steps_of(moves)))).max((1, 2))
-        doubt = CERTAINTY * float(np.median(self.errors)) if self.pairs else 0.0
+        error = float(np.median(self.errors)) if self.pairs else 0.0
+        doubt = CERTAINTY * error
         limit = self.settings.tolerance
         if np.prod(self.size) < smallest_field(self.settings.spacing) ** 2:
             limit = max(limit, doubt)
@@ -261,9 +262,9 @@ class _Window:
 
         moves = self._origins(parameters, nodes) + mesh - nodes
         offsets = _regional_means(self._zigzag(self.chain.steps_of(moves)), has_tissue)
-        offsets[_lengths(offsets) < doubt] = 0  # only a certain offset may refuse a stack
+        offsets = (_lengths(offsets) - error).clip(0)
         residuals = (self._residuals(steps, is_matched) - doubt / 2).clip(0)
-        survey = [_pooled(np.maximum, each) for each in (_lengths(moves), _lengths(offsets), residuals)]
+        survey = [_pooled(np.maximum, each) for each in (_lengths(moves), offsets, residuals)]
         survey.append(_pooled(np.add, correlations) / _pooled(np.add, 1.0 * (correlations != 0)).clip(1))
         remaining = np.zeros((len(self.ranks), 2))
         remaining[self.chain.later] = self._mean_steps(steps, correlations)
