@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from fractions import Fraction
 from functools import lru_cache
 from math import ceil, inf
@@ -434,6 +434,7 @@ def open_array_of(plan: Plan, path: Path) -> Array:
 def write_plan(plan: Plan, path: Path) -> None:
     """Write a plan with its checksum."""
     content = plan.as_json()
+    content["denoising"] = asdict(plan.denoising)  # even its default, or `read_plan` would infer it
     write_json(path, {**content, "checksum": digest(content)})
     kept_copy(path).unlink(missing_ok=True)  # that of the plan before; see `begun`
 
