@@ -147,13 +147,15 @@ def test_config_error_gives_one_line(project):
     assert "Traceback" not in text
 
 
-def test_bad_data_give_one_error_and_leave_nothing(project):
+def test_bad_data_give_one_error_and_leave_the_earlier_store(project):
+    metadata = project.folder / "results/acquired/test.ome.zarr/zarr.json"
+    earlier = metadata.read_bytes()
     raw = project.editable("test.tif")
     raw.write_bytes(b"no image" + raw.read_bytes())  # a shorter file would count as lost
     done = project.run(check=False)
     text = done.stdout + done.stderr
     assert done.returncode != 0 and "test.tif" in text and 'File "' not in text
-    assert not (project.folder / "results/acquired/test.ome.zarr/zarr.json").exists()
+    assert metadata.read_bytes() == earlier
     assert not list((project.folder / "results/acquired").glob(".*partial*"))
 
 

@@ -14,7 +14,6 @@ from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.folder import entered
 from emdiffuse.project.running.raw_inputs import RawInput
-from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.stores.array import Array
@@ -111,6 +110,8 @@ def _shares_shards(store: Path, other: Path) -> bool:
 
 
 def _has_transforms(store: Path, quality: Path) -> bool:
+    from emdiffuse.registration.stacks.saved_transforms import SavedTransforms  # which loads OpenCV
+
     try:
         depth, height, width = Array(store / "0").shape
         alignment = read_link(file_or_copy(quality))

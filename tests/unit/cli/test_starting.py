@@ -34,7 +34,7 @@ HEAVY = {
 }  # fmt: skip
 USED: dict[str, set[str]] = {
     "acquire": {"cv2", "scipy"},  # it compares neighbouring slices
-    "register": {"matplotlib", "scipy"},  # it draws every dataset's alignment
+    "register": {"cv2", "matplotlib", "scipy"},  # it measures and draws every dataset's alignment
     "keep-every": set(),
     "patches": set(),
     "plan": set(),
