@@ -230,7 +230,9 @@ class _Stretch:
         for find_pose in (nearby_pose, searched_pose)[: 1 + any_angle]:
             pose = find_pose(self.overviews[first], self.overviews[second])
             posed = self._descend(first, second, pose) if pose else best
-            if posed.is_broad and posed.significance > max(best.significance + 1, SIGNIFICANCE / 2):
+            # A large shift leaves fewer patches to agree, so clearly better correlations count too.
+            margin = 0 if posed.similarity > CONTROL_GAIN * best.similarity else 1
+            if posed.is_broad and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
                 best = posed
             if best.significance > SIGNIFICANCE and self._beats_chance(first, second, best):
                 return best
