@@ -357,7 +357,7 @@ def test_only_the_slabs_around_a_change_are_written_again(project, caplog):
 
 
 def test_workers_share_the_remaining_tiles_evenly(project):
-    project.append(8)
+    project.append(12)  # which nearly fills the last slab, as workers own whole shards
     plan = project.plan()
     compute = Engine.compute
     tiles = []

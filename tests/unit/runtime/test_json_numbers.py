@@ -16,6 +16,7 @@ NOT_WRITTEN = {
     "models/networks/weights.py": "text of another format's metadata",
     "runtime/files/additions.py": "attributes of users, which are copied unchanged, NaN included",
     "runtime/journal.py": "temporary results, which must come back exactly, NaN included",
+    "registration/stacks/estimation.py": "a temporary estimate, which must come back exactly",
     "runtime/memory.py": "hashed, or remembered results, which must also come back exactly",
     "runtime/status.py": "the progress of a job, which only emdiffuse reads",
     "project/running/jobs.py": "the states of jobs: names and times",
