@@ -248,13 +248,14 @@ class _Window:
 
         # Slices stay at rest unless some part of one nearby would move by more than the tolerance.
         moves = origins + mesh - self._origins(path.resting, nodes)
-        largest = np.maximum(_lengths(moves), _lengths(self._zigzag(self.chain.steps_of(moves)))).max((1, 2))
+        distances = np.maximum(_lengths(moves), _lengths(self._zigzag(self.chain.steps_of(moves))))
         error = float(np.median(self.errors)) if self.pairs else 0.0
         doubt = CERTAINTY * error
-        limit = self.settings.tolerance
+        is_displaced = distances.max((1, 2)) > self.settings.tolerance
         if np.prod(self.size) < smallest_field(self.settings.spacing) ** 2:
-            limit = max(limit, doubt)
-        rests = maximum_filter1d(largest, STRETCH + 1) <= limit
+            # The standard error is that of the whole field, and its corners are less certain.
+            is_displaced &= distances.mean((1, 2)) > doubt
+        rests = ~maximum_filter1d(is_displaced, STRETCH + 1)
         rests &= not path.wanders
         parameters = np.where(rests[:, None], path.resting, path.total)
         steps += self.chain.steps_of(moves * rests[:, None, None, None] - mesh)
