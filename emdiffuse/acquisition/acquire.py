@@ -21,11 +21,13 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.brightness import Evened
 from emdiffuse.acquisition.checksums import checksums, require_state, state_of
+from emdiffuse.acquisition.findings import with_files
 from emdiffuse.acquisition.provenance import Conversion, thinning_link
 from emdiffuse.acquisition.ranges import ENDS, with_particles
 from emdiffuse.acquisition.repair import (
     correct_odd_slices,
     corrections_to_record,
+    doubtful_findings,
     fill_untrusted,
     recorded_corrections,
     untrusted_slices,
@@ -225,13 +227,16 @@ def _convert(
     statistics = stream(array, read, source.valid, f"acquire {name}", journal, threads, filtered.block)
     statistics.extremes(source.name)
     missing = list(source.missing)
+    findings = list(corrected.findings)
     if images:
         statistics.slices = with_particles(statistics.slices, source.particles == "restore", source.name)
         doubtful = statistics.doubtful()
         for z in sorted(doubtful[ENDS] + doubtful["blank"]):
             logger.warning("%s: this image is almost uniform", source.where(z))
     else:
-        missing = untrusted_slices(corrected, statistics.doubtful(corrected.missing))
+        doubtful = statistics.doubtful(corrected.missing)
+        missing = untrusted_slices(corrected, doubtful)
+        findings += doubtful_findings(corrected, doubtful)
         fill_untrusted(array, missing, journal)
     if rescaled := [] if images else statistics.locally_changed(missing):
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
@@ -253,6 +258,7 @@ def _convert(
         valid=(rows.start, rows.stop, columns.start, columns.stop) if source.bar else None,
         display=display_of(source),
         placement=source.placement,
+        findings=None if images else tuple(with_files(source, finding) for finding in findings),
     )
     return facts, corrections_to_record(corrected, statistics.doubtful(source.missing), rescaled)
 

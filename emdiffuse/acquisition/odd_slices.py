@@ -92,7 +92,8 @@ class OddSlices:
     """Inverted slices, and unusable ones by kind: "blank", "partly empty", "repeated" or "magnified".
 
     `unmatched` slices resemble no neighbour for an unknown reason; they may only need alignment. `damaged`
-    slices have a fold or debris, and `blurred` ones are out of focus; see `damage`.
+    slices have a fold or debris, and `blurred` ones are out of focus; see `damage`. `thin` ones differ very
+    little from the slice before, but lie deeper.
     """
 
     inverted: Slices = ()
@@ -100,6 +101,7 @@ class OddSlices:
     unmatched: Slices = ()
     damaged: Slices = ()
     blurred: Slices = ()
+    thin: Slices = ()
 
 
 def find_odd_slices(
@@ -111,6 +113,7 @@ def find_odd_slices(
     """
     unusable: dict[str, Slices] = {}
     unmatched: Slices = ()
+    thin: Slices = ()
     heights: dict[Pair, tuple[float, ...]] = {}
     for part, group in groupby(slices, lambda z: z // PART):
         own = set(group)
@@ -121,11 +124,12 @@ def find_odd_slices(
         for kind, zs in odd.unusable.items():
             unusable[kind] = unusable.get(kind, ()) + tuple(z for z in zs if z in own)
         unmatched += tuple(z for z in odd.unmatched if z in own)
+        thin += tuple(z for z in odd.thin if z in own)
         heights |= {pair: peaks for pair, peaks in part_heights.items() if pair[1] in own}
     incomparable = {z for kind, zs in unusable.items() if kind != "repeated" for z in zs}
     comparable = {z: compared for z, compared in slices.items() if z not in incomparable}
     inverted = _inverted(comparable, heights, reread, cuts) if heights else ()
-    return OddSlices(inverted, {kind: zs for kind, zs in unusable.items() if zs}, unmatched)
+    return OddSlices(inverted, {kind: zs for kind, zs in unusable.items() if zs}, unmatched, thin=thin)
 
 
 def _judge_part(
@@ -147,6 +151,7 @@ def _judge_part(
     heights = {pair: tuple(max(peak, noise) for peak in peaks) for pair, peaks in heights.items()}
     unchanged = _unchanged({pair: differences[pair] for pair in neighbours}, contrasts)
     unusable["repeated"] = tuple(z for z in unchanged if _is_at_same_depth(z, heights))
+    thin = tuple(z for z in unchanged if z not in unusable["repeated"])
     unusable["magnified"] = _magnified(zs, heights, noise, reread, cuts)
     zs = [z for z in zs if z not in unusable["magnified"]]
     faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
@@ -155,7 +160,7 @@ def _judge_part(
     specimen = range(min(matching, default=0), max(matching, default=0))
     inner = [z for z in _unmatched(zs, heights) if z in specimen]
     unmatched = tuple(z for z in inner if z in tissue or {z - 1, z + 1} <= tissue)
-    return OddSlices(unusable=unusable, unmatched=unmatched), heights
+    return OddSlices(unusable=unusable, unmatched=unmatched, thin=thin), heights
 
 
 def _empty(

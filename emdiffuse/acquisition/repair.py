@@ -16,15 +16,16 @@ from typing import Any
 
 import numpy as np
 
+from emdiffuse.acquisition.findings import warn_of
 from emdiffuse.acquisition.ranges import ENDS
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected
-from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import record_copies
+from emdiffuse.stores.findings import Finding, findings_for
 from emdiffuse.stores.provenance import kept_copy, read_link
 
 REASONS = {
@@ -52,12 +53,17 @@ def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> l
     if unusable and source.shape[0] - unusable < 2:
         reason = _describe(source, ends | left_out) or f"{unusable} of {source.shape[0]} slices are missing"
         raise DataError(f"{source.name}: {reason}; too few other slices are left to restore them from")
-    if description := _describe(source, ends):
-        warn_once("%s: %s; kept as they are, unless `without` leaves them out", source.name, description)
-    if description := _describe(source, left_out):
-        message = "%s: %s; left out, and restored like gaps; `auto_correct: false` switches this off"
-        warn_once(message, source.name, description)
+    warn_of(source, doubtful_findings(source, doubtful))
     return untrusted
+
+
+def doubtful_findings(source: Source, doubtful: Mapping[str, Sequence[int]]) -> list[Finding]:
+    """Return the findings about the doubtful slices of a volume."""
+    findings = findings_for("blank", doubtful[ENDS])
+    for reason, zs in doubtful.items():
+        if reason != ENDS:
+            findings += findings_for(reason, zs, "left out" if source.auto_correct else "kept")
+    return findings
 
 
 def _describe(source: Source, doubtful: Mapping[str, Sequence[int]]) -> str:

@@ -14,19 +14,18 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import chain, groupby, islice, pairwise, product, starmap
 from math import ceil, prod, sqrt
-from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 
 from emdiffuse.acquisition.damage import Appearance, appearance_of, damaged_region, is_blurred
 from emdiffuse.acquisition.damage_mask import check_damage_mask, marked_share
+from emdiffuse.acquisition.findings import warn_of
 from emdiffuse.acquisition.local_repair import REACH, Repaired
 from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
 from emdiffuse.acquisition.same_tissue import Cells, change_between, measure_cells
 from emdiffuse.acquisition.slice_comparison import MAX_LAG, Comparer, Comparison, Features, features_of
 from emdiffuse.config.reading import Crop
-from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box, central_box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask
@@ -34,9 +33,9 @@ from emdiffuse.imaging.sampling import central_windows, tissue_field, tissue_reg
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
-from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
 from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.stores.findings import Finding, findings_for
 
 MARGIN, FIELD = 12, 2048
 """Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
@@ -54,12 +53,6 @@ FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
 """Within these limits, it is this multiple of the flicker of so many slices on each side."""
 EXPLAINED = 0.2
 """Fraction of a slice that a mask must mark to explain why it is blurred or unlike its neighbours."""
-DESCRIPTIONS = {
-    "blank": "blank",
-    "partly empty": "partly empty",
-    "repeated": "repeated (the same block face scanned twice)",
-    "magnified": "at another magnification",
-}
 Defects = tuple[int, bool, bool]
 """The number of a slice, whether it is damaged, and whether it is blurred."""
 Compared = tuple[float, Comparison, Defects | None]
@@ -119,22 +112,21 @@ def _decide(
 ) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
     remaining = odd if source.damage is None else _not_masked(source, source.damage, region, odd)
-    _warn_of_defects(source, remaining, aligning)
+    findings = _uncorrected(source, remaining, aligning)
     repaired = odd.damaged if source.repair else ()
     missing = tuple(sorted(set(chain(*remaining.unusable.values()))))
     usable = {z: median for z, median in medians.items() if z not in missing}
     inverted = tuple(z for z in odd.inverted if z in usable)
-    if len(usable) < 2 or not (missing or inverted):
-        return Corrections(repaired=repaired)
-    warn_once(
-        "%s: %s (counted from 0); `auto_correct: false` switches this off",
-        source.name,
-        _describe(source, remaining),
-    )
+    if len(usable) < 2:
+        missing = inverted = ()
+    findings += findings_for("inverted", inverted, "inverted back")
+    for kind, zs in remaining.unusable.items():
+        findings += findings_for(kind, zs, "left out" if missing else "kept")
+    warn_of(source, findings)
     levels: list[float] = []
     for run, neighbours in _inverted_runs(list(usable), inverted):
         levels += [_inversion_level(source, region, run, neighbours, usable)] * len(run)
-    return Corrections(missing, inverted, tuple(levels), repaired)
+    return Corrections(missing, inverted, tuple(levels), repaired, tuple(findings))
 
 
 def _not_masked(source: Source, mask: Source, region: Region, odd: OddSlices) -> OddSlices:
@@ -160,30 +152,14 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
     return z - first not in chain(*classify(around)[0].unusable.values())
 
 
-def _warn_of_defects(source: Source, odd: OddSlices, aligning: bool) -> None:
-    if odd.unmatched and not aligning:
-        warn_once(
-            "%s: the tissue does not continue in %s (counted from 0): damaged, rotated, or at another "
-            "magnification? Align the stack, or leave them out with `without: %s`",
-            source.name,
-            in_words(odd.unmatched),
-            ",".join(map(str, odd.unmatched)),
-        )
-    if odd.damaged:
-        outcome = (
-            "the region is filled in from the neighbouring slices, because of `repair`"
-            if source.repair
-            else "it will spread into the slices around it, unless `repair: true` fills it in"
-        )
-        message = "%s: there is a fold, a tear or debris in %s (counted from 0); %s"
-        warn_once(message, source.name, in_words(odd.damaged), outcome)
-    if odd.blurred:
-        warn_once(
-            "%s: the image is out of focus in %s (counted from 0); `without: %s` leaves it out",
-            source.name,
-            in_words(odd.blurred),
-            ",".join(map(str, odd.blurred)),
-        )
+def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding]:
+    """Return the findings about slices that stay in the stack."""
+    findings = findings_for("damaged", odd.damaged, "filled in" if source.repair else "kept")
+    findings += findings_for("blurred", odd.blurred)
+    findings += findings_for("thin cut", odd.thin)
+    if not aligning:
+        findings += findings_for("unmatched", odd.unmatched)
+    return findings
 
 
 def classify(
@@ -217,18 +193,6 @@ def classify(
     defects = [row[2] for row in rows if row and row[2] and row[2][0] not in explained]
     damaged, blurred = (tuple(defect[0] for defect in defects if defect[kind]) for kind in (1, 2))
     return replace(odd, damaged=damaged, blurred=blurred), medians
-
-
-def _describe(source: Source, odd: OddSlices) -> str:
-    """Name the odd slices, with their file if there is one, and what was done to them."""
-    groups = [(odd.inverted, "inverted in contrast", "inverted back")] if odd.inverted else []
-    groups += [(zs, DESCRIPTIONS[kind], "left out as a gap") for kind, zs in odd.unusable.items()]
-    clauses = []
-    for zs, defect, action in groups:
-        file = f" ({Path(source.where(zs[0])).name})" if source.separate and len(zs) == 1 else ""
-        present, past = ("is", "was") if len(zs) == 1 else ("are", "were")
-        clauses.append(f"{in_words(zs)}{file} {present} {defect} and {past} {action}")
-    return "; ".join(clauses)
 
 
 def _inverted_runs(usable: Sequence[int], inverted: Sequence[int]) -> Iterator[tuple[list[int], list[int]]]:

@@ -35,14 +35,25 @@ def slice_numbers(given: Any) -> tuple[int, ...]:
 SliceNumbers = Annotated[tuple[int, ...], BeforeValidator(slice_numbers)]
 
 
+def runs_of(numbers: Iterable[int]) -> list[tuple[int, int]]:
+    """Return the first and the last number of each run of consecutive ones."""
+    runs: list[tuple[int, int]] = []
+    for number in sorted(numbers):
+        if runs and number == runs[-1][1] + 1:
+            runs[-1] = (runs[-1][0], number)
+        else:
+            runs.append((number, number))
+    return runs
+
+
+def as_ranges(numbers: Iterable[int]) -> str:
+    """Return numbers as users write them: ``17,40-42``."""
+    return ",".join(f"{a}-{b}" if b > a else str(a) for a, b in runs_of(numbers))
+
+
 def in_words(numbers: Sequence[int], max_ranges: int = 12) -> str:
     """Return numbers as text, with ranges: ``slice 4``, ``slices 4, 7-9 and 20 more``."""
-    ranges: list[list[int]] = []
-    for number in numbers:
-        if ranges and number == ranges[-1][1] + 1:
-            ranges[-1][1] = number
-        else:
-            ranges.append([number, number])
+    ranges = runs_of(numbers)
     named = ", ".join(f"{a}-{b}" if b > a else str(a) for a, b in ranges[:max_ranges])
     remaining = sum(b - a + 1 for a, b in ranges[max_ranges:])
     return f"slice{'s' * (len(numbers) > 1)} {named}{f' and {remaining} more' if remaining else ''}"

@@ -29,6 +29,7 @@ from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.placement import Placement, Step, VoxelGrid
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ INHERITED = (
     "stored", "masked", "voxel_size", "start", "bar", "upright", "shown", "display_range", "channel",
     "channel_count", "missing", "evenly_spaced", "labels", "declared_labels", "separate", "flat", "frames",
     "interval", "odd_slices", "particles", "corrected", "auto_correct", "damage", "repair", "placement",
+    "findings",
 )  # fmt: skip
 """Attributes that a source takes from the one that it wraps."""
 
@@ -81,6 +83,7 @@ class Source(ABC):
     * channel, channel_count: name of the selected channel, and number of channels in the file.
     * evenly_spaced: False if the user lists the positions of the slices.
     * corrected: how many slices were "inverted" back or "repaired", and whether damage was "marked".
+    * findings: the defects of its slices that are known so far.
     * auto_correct, odd_slices, particles: see `Reading`.
     * damage, repair: the user's mask of damaged regions, and whether those that are detected are filled in.
     * frames, interval: whether the slices are the frames of a movie, and the seconds between two of them.
@@ -125,6 +128,7 @@ class Source(ABC):
         self.upright = True
         self.channel_count = 1
         self.corrected: dict[str, int] = {}
+        self.findings: tuple[Finding, ...] = ()
         self.auto_correct = True
         self.odd_slices = "auto"
         self.particles = "keep"

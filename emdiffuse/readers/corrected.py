@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.findings import Finding, findings_for
 from emdiffuse.stores.intensity import cast_to
 
 
@@ -24,13 +25,14 @@ class Corrections:
     """Slices to mark as `missing`, and `inverted` slices, which are read as ``level - value``.
 
     `levels` has an entry for each inverted slice. `repaired` are the slices in which local damage was
-    detected and is filled in.
+    detected and is filled in. `findings` say why, and also name the defects that are left as they are.
     """
 
     missing: tuple[int, ...] = ()
     inverted: tuple[int, ...] = ()
     levels: tuple[float, ...] = ()
     repaired: tuple[int, ...] = ()
+    findings: tuple[Finding, ...] = ()
 
     def settings(self) -> dict[str, Any]:
         """Return the corrections as provenance settings; empty if there are none."""
@@ -62,6 +64,7 @@ class Corrected(SourceView):
     def __init__(self, source: Source, corrections: Corrections) -> None:
         self.wrap(source)
         self.corrections = corrections
+        self.findings = source.findings + corrections.findings
         counts = {"inverted": len(corrections.inverted), "repaired": len(corrections.repaired)}
         counts["marked"] = int(source.damage is not None)
         self.corrected = source.corrected | {kind: count for kind, count in counts.items() if count}
@@ -93,6 +96,7 @@ def leave_out(source: Source, numbers: Sequence[int]) -> None:
         raise ConfigError(
             f"{source.name}: without {in_words(numbers)}, fewer than two slices remain; leave out fewer"
         )
+    source.findings = tuple(findings_for("excluded", missing.difference(source.missing), "left out"))
     source.missing = tuple(sorted(missing))
 
 

@@ -17,6 +17,7 @@ from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.runtime.errors import StoreError
+from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import Link, SourceFile
@@ -75,6 +76,7 @@ class VolumeFacts(Facts):
     * destriped, evened: whether stripes were removed, and the brightness of the slices equalised.
     * placement: where its voxels lie in the raw data; unknown if an earlier version converted these.
     * survey: what was measured of the raw data for the stage `decide`.
+    * findings: the defects of a stack; None for separate images, and if an earlier version converted it.
     """
 
     written_as = "volume"
@@ -99,6 +101,7 @@ class VolumeFacts(Facts):
     overlap: tuple[int, int, int, int] | None = added_field(None)
     placement: Placement | None = added_field(None)
     survey: Survey | None = added_field(None)
+    findings: tuple[Finding, ...] | None = added_field(None)
 
     @property
     def slices_aligned(self) -> bool:

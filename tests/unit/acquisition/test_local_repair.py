@@ -47,7 +47,7 @@ def error(image, truth):
 
 def test_fold_is_only_reported_without_repair(folded, tmp_path, caplog):
     np.testing.assert_array_equal(corrected(saved(tmp_path / "a.tif", folded)), folded)
-    assert "debris in slice 2 " in caplog.text and "`repair: true`" in caplog.text
+    assert "slice 2 is damaged" in caplog.text and "`repair: true`" in caplog.text
 
 
 @pytest.mark.parametrize("jitter", [0, 9])

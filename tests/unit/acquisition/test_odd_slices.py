@@ -202,7 +202,8 @@ def test_thin_cut_is_not_taken_for_a_repeated_block_face(cut, repeated):
     depths = np.cumsum([0, 3, 3, 3, 3, cut, 3, 3, 3, 3])
     stack = simulated.tissue((30, 128, 128))[depths]
     stack = stack + np.random.default_rng(0).normal(0, 2, stack.shape)
-    assert screening.classify(ArraySource(stack))[0].unusable.get("repeated", ()) == repeated
+    odd, _ = screening.classify(ArraySource(stack))
+    assert odd.unusable.get("repeated", ()) == repeated and odd.thin + repeated == (5,)
 
 
 def test_tissue_after_much_resin_is_not_repeated(intact):

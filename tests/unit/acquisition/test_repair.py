@@ -134,7 +134,7 @@ def test_slices_that_are_not_corrected_keep_their_voxels(
     np.testing.assert_array_equal(lazy, stored)
     np.testing.assert_array_equal(stored[::2], values)
     assert (stored[1] == 190).all() and "empty regions such as resin" in caplog.text
-    assert "0, 1, 7; kept as they are" in caplog.text and "left out" not in caplog.text
+    assert "are blank. They were kept" in caplog.text and "left out" not in caplog.text
 
 
 def test_separate_images_are_not_repaired_like_slices(tmp_path, caplog):

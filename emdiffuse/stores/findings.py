@@ -1,0 +1,123 @@
+"""What is wrong with some slices of a stack, what was done about it, and what the user can do instead.
+
+A converted volume keeps its findings among its facts. Warnings, the report, `progress` and the table of
+slices all take their words from here. Slices are counted from 0 within any crop, as `without` counts them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Literal
+
+from pydantic import Field
+
+from emdiffuse.config.settings import Record, added_field
+from emdiffuse.config.slice_numbers import as_ranges, in_words, runs_of
+
+Action = Literal["kept", "left out", "inverted back", "filled in"]
+Region = tuple[int, int, int, int]
+"""Top, bottom, left and right, in pixels."""
+KINDS = {
+    "excluded": "listed under `without`",
+    "missing": "missing or unusable",
+    "blank": "blank",
+    "partly empty": "partly empty",
+    "saturated": "mostly black or white",
+    "repeated": "repeated (the same block face scanned twice)",
+    "thin cut": "nearly the same as the slice before, as if the cut took off next to nothing",
+    "magnified": "at another magnification",
+    "inverted": "inverted in contrast",
+    "damaged": "damaged by a fold, a tear or debris",
+    "blurred": "out of focus",
+    "noisy": "much noisier than the rest",
+    "brighter": "much brighter than the slices nearby",
+    "darker": "much darker than the slices nearby",
+    "unmatched": "unlike the slices nearby, so the tissue does not continue",
+    "unrelated": "followed by other tissue, as if sections were lost",
+    "displaced": "not aligned with the slices nearby",
+}
+"""What each kind of finding says about its slices."""
+MAX_BRIDGED = 3
+"""Most consecutive slices for which leaving them out is proposed."""
+
+
+class Finding(Record):
+    """One defect of the slices `first` to `last`, or of a `region` of them.
+
+    `files` names the files of these two slices, if the stack has several.
+    """
+
+    kind: str = Field(pattern=f"^({'|'.join(KINDS)})$")
+    first: int = Field(ge=0)
+    last: int = Field(ge=0)
+    action: Action = "kept"
+    region: Region | None = None
+    files: tuple[str, ...] = added_field(())
+
+    @property
+    def slices(self) -> range:
+        """The numbers of its slices."""
+        return range(self.first, self.last + 1)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the defect is still in the data that are restored."""
+        return self.action == "kept"
+
+    @property
+    def statement(self) -> str:
+        """What was found where, as a clause."""
+        subject = in_words(self.slices)
+        if self.files:
+            subject += f" ({' to '.join(dict.fromkeys(self.files))})"
+        verb = "is" if self.first == self.last else "are"
+        statement = f"{subject} {verb} {KINDS[self.kind]}"
+        if self.region is None:
+            return statement
+        top, bottom, left, right = self.region
+        return f"{statement}, around x = {(left + right) // 2} and y = {(top + bottom) // 2}"
+
+    @property
+    def treatment(self) -> str:
+        """What was done about it, as a sentence."""
+        if self.action == "filled in":
+            return "The region was filled in from the adjacent slices."
+        if self.kind == "damaged":
+            return "The damage was kept, and will spread into the new slices around it."
+        subject = "It was" if self.first == self.last else "They were"
+        return f"{subject} {self.action}."
+
+    def advice(self, findings: Sequence[Finding]) -> str:
+        """Return the setting for another treatment, as a sentence; `findings` are all those of the stack."""
+        them = "it" if self.first == self.last else "them"
+        if self.kind in ("excluded", "missing"):
+            return ""
+        if self.action == "filled in":
+            return "To keep it as it was measured, use `repair: false`."
+        if not self.is_open:
+            return f"To keep {them} unchanged, use `auto_correct: false`."
+        if self.kind == "damaged":
+            return "To fill it in, use `repair: true`."
+        if self.kind == "unrelated":
+            return "Check the order of the files, or state the depth of each slice with `positions: FILE`."
+        if len(self.slices) > MAX_BRIDGED:
+            return self._advice_to_crop()
+        excluded = slices_of(finding for finding in findings if finding.kind == "excluded")
+        return f"To leave {them} out, use `without: {as_ranges(excluded.union(self.slices))}`."
+
+    def _advice_to_crop(self) -> str:
+        return "No model can replace so many slices; to restore only the others, use `crop`."
+
+    def describe(self, findings: Sequence[Finding]) -> str:
+        """Return the statement, the treatment and the advice."""
+        return f"{self.statement}. {self.treatment} {self.advice(findings)}".rstrip()
+
+
+def slices_of(findings: Iterable[Finding]) -> set[int]:
+    """Return the numbers of all slices that some findings are about."""
+    return {z for finding in findings for z in finding.slices}
+
+
+def findings_for(kind: str, slices: Iterable[int], action: Action = "kept") -> list[Finding]:
+    """Return one finding for each run of consecutive slices."""
+    return [Finding(kind=kind, first=first, last=last, action=action) for first, last in runs_of(slices)]
