@@ -59,6 +59,7 @@ from emdiffuse.stores.footprints import require_same_tissue
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json, to_build_on
+from emdiffuse.stores.record import StoredRecord
 from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.writers.from_source import display_of
@@ -238,6 +239,9 @@ def _convert(
         missing = untrusted_slices(corrected, doubtful)
         findings += doubtful_findings(corrected, doubtful)
         fill_untrusted(array, missing, journal)
+    record = StoredRecord(array, source.valid, missing, statistics.digests)
+    if source.shape[0] > 1:  # nothing reads that of a single image
+        record.write(f"acquire {name}: noise and sharpness", journal, threads)
     if rescaled := [] if images else statistics.locally_changed(missing):
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
         announce(message, source.name, in_words(rescaled))
@@ -361,10 +365,12 @@ def keep_every(
         threads = default_workers()
         block = (1, height, width) if disturbances else (1, 1, 1)
         statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
-        if share:
-            return
         missing_positions = [divmod(z, factor) for z in original.facts.missing]
         missing = sorted({z for z, rest in missing_positions if rest < len(weights) and z < kept})
+        record = StoredRecord(array, original.valid, missing, statistics.digests)
+        record.write(f"keep-every {name}: noise and sharpness", store.journal, threads)
+        if share:
+            return
         # measured on the kept slices only: the others are ground truth and must not leak
         intensity = statistics.intensity(str(volume), missing=missing, invert=original.intensity.invert)
         facts = VolumeFacts(

@@ -48,6 +48,7 @@ from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.header import Header
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.provenance import Link
+from emdiffuse.stores.record import LazyRecord, MeasuredCells
 from emdiffuse.stores.volume import Volume
 
 CACHE_BYTES = 2**28
@@ -88,6 +89,7 @@ class SourceVolume:
         self.thickness = thickness
         self.positions = positions
         self._measured: dict[int, SliceStatistics] = {}
+        self._cells = MeasuredCells()
         self._decoded: Memo[NDArray[Any]] = Memo(
             CACHE_BYTES // (prod(source.shape[1:]) * source.dtype.itemsize)
         )
@@ -172,7 +174,8 @@ class SourceVolume:
         facts, substitutes = self._findings.get((first, last), partial(self._examine, first, last))
         pixels = cast(Array, self._voxels(substitutes))
         translation = self.source.translation_at(self.voxel_size)
-        return Volume(Path(self.source.name), pixels, self.voxel_size, facts, translation)
+        record = LazyRecord(pixels, self.source.valid, facts.missing, self._cells)
+        return Volume(Path(self.source.name), pixels, self.voxel_size, facts, translation, record=record)
 
     def _examine(self, first: int, last: int) -> _Findings:
         """Measure slices `first` to `last`, and as many around them as their ranges depend on."""

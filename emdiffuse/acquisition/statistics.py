@@ -220,11 +220,15 @@ def _without_particles(specimen: NDArray[Any], low: float, high: float) -> tuple
 
 @dataclass
 class Statistics:
-    """The measured `slices` of a volume or a stack of images, and their lowest and highest finite values."""
+    """The measured `slices` of a volume or a stack of images, and their lowest and highest finite values.
+
+    Slices that are stored have `digests`.
+    """
 
     dtype: np.dtype[Any]
     slices: list[SliceStatistics] = field(default_factory=list)
     ends: tuple[float, float] = (np.inf, -np.inf)
+    digests: Sequence[str] = ()
 
     def add_image(self, image: NDArray[Any]) -> None:
         """Add an image (y, x) as the next slice."""

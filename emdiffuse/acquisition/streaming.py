@@ -91,8 +91,8 @@ def stream(
         "copy", copy, len(slabs), label, "block", threads=threads if direct else 1, is_intact=is_intact
     )
     lowest, highest = np.transpose(ends)
-    slices = measure_slices(array, valid, f"{label}: intensities", journal, threads)
-    return Statistics(array.dtype, slices, (float(lowest.min()), float(highest.max())))
+    slices, digests = measure_slices(array, valid, f"{label}: intensities", journal, threads)
+    return Statistics(array.dtype, slices, (float(lowest.min()), float(highest.max())), digests)
 
 
 def _copy_slab(
@@ -138,8 +138,8 @@ def _copy_slab(
 
 def measure_slices(
     array: Array, valid: Valid, label: str, journal: Journal, threads: int
-) -> list[SliceStatistics]:
-    """Measure every slice of an array, one row of shards at a time, and record its digest in the array."""
+) -> tuple[list[SliceStatistics], list[str]]:
+    """Return the intensities and the digest of every slice of an array, and record the digests in it."""
     digests = record_pixel_digests(array, f"{label} (digests)", journal, threads)
 
     def measure_row(zs: range) -> list[tuple[Any, ...]]:
@@ -153,4 +153,4 @@ def measure_slices(
     rows = journal.map(
         "intensities", recall_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads
     )
-    return [SliceStatistics(*row) for row in rows]
+    return [SliceStatistics(*row) for row in rows], digests

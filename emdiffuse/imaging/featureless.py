@@ -5,12 +5,11 @@ They are usually much brighter or darker than the tissue, and would distort any 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
-
-from emdiffuse.imaging.resampling import block_means
 
 BIN = 4
 """Side of the bins whose means suppress the noise, in pixels."""
@@ -24,15 +23,21 @@ FLAT = 0.03
 
 def featureless(image: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask (y, x) of the featureless regions of an image, with their edges."""
-    from scipy.ndimage import maximum_filter, uniform_filter
+    import cv2
 
     if min(image.shape) < BIN * SMALLEST:
         return np.zeros(image.shape, np.bool_)
-    finite = np.nan_to_num(image.astype(np.float64), posinf=0, neginf=0)
-    means = block_means(finite - finite.mean(), BIN)
-    variance = uniform_filter(means**2, SMALLEST) - uniform_filter(means, SMALLEST) ** 2
+    rows, columns = (side // BIN for side in image.shape)
+    whole_bins = image[: rows * BIN, : columns * BIN].astype(np.float64)
+    means = cv2.resize(whole_bins, (columns, rows), interpolation=cv2.INTER_AREA)
+    means = np.nan_to_num(means, posinf=0, neginf=0)
+    means = means - means.mean()
+    average = partial(cv2.blur, ksize=(SMALLEST, SMALLEST), borderType=cv2.BORDER_REFLECT)
+    variance = average(means**2) - average(means) ** 2
     centres = variance < FLAT * np.quantile(variance, 0.75)
-    bins = maximum_filter(centres, SMALLEST + 2 * RIM)
-    pixels = bins.repeat(BIN, 0).repeat(BIN, 1)
+    if not centres.any():
+        return np.zeros(image.shape, np.bool_)
+    bins = cv2.dilate(centres.view(np.uint8), np.ones((SMALLEST + 2 * RIM,) * 2)) > 0
+    pixels = bins.repeat(BIN, 1).repeat(BIN, 0)
     remainder = [(0, side % BIN) for side in image.shape]
     return np.asarray(np.pad(pixels, remainder, "edge"))

@@ -5,7 +5,7 @@ The estimators are not interchangeable: thresholds and model descriptions depend
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any
 
@@ -114,36 +114,72 @@ def tissue_pixels(image: NDArray[Any]) -> NDArray[np.bool_]:
     return np.asarray(tissue)
 
 
-def tissue_noise_ratio(stack: NDArray[Any], tissue: NDArray[np.bool_]) -> float | None:
-    """Return the noise of the first slice of a stack (n, y, x) relative to its contrast; None if it is blank.
+class Spectra:
+    """The cosine transforms (row, column, y, x) of the whole blocks of an image, and which are `imaged`."""
 
-    Both are measured in its `tissue_pixels`. The other slices are its neighbours. In each band, noise is the
-    power that is left without the tissue, which is estimated from what the slices share. The band with the
-    most noise counts, so that noise is also found if it has a wide grain, or runs along the scan lines.
+    def __init__(self, image: NDArray[Any]) -> None:
+        rows, columns = (side // BLOCK for side in image.shape)
+        image = np.ascontiguousarray(image[: rows * BLOCK, : columns * BLOCK])
+        self.padding = fill(image)
+        if image.dtype.kind == "f":  # which may be far from 0, or tiny
+            self.padding |= ~np.isfinite(image)
+            self.image = np.nan_to_num(image.astype(np.float64), posinf=0, neginf=0)
+        else:
+            self.image = image.astype(np.float32)
+        self.imaged = ~_any_in_blocks(self.padding)
+        basis = _cosines().astype(self.image.dtype)
+        blocks = self.image.reshape(rows, BLOCK, columns, BLOCK).swapaxes(1, 2)
+        self.values = basis @ blocks @ basis.T.copy()
+        self.powers = _band_powers(self.values)
+
+    def without_featureless(self) -> NDArray[np.bool_]:
+        """Return the imaged blocks, without those of featureless regions if enough are left."""
+        tissue = self.imaged & ~_any_in_blocks(featureless(self.image))
+        return tissue if tissue.sum() >= FEWEST_BLOCKS else self.imaged
+
+
+def _any_in_blocks(mask: NDArray[np.bool_]) -> NDArray[np.bool_]:
+    rows, columns = (side // BLOCK for side in mask.shape)
+    strips = np.asarray(mask.reshape(rows, BLOCK, columns, BLOCK).any(1))
+    return np.asarray(strips.any(2))
+
+
+@cache
+def _cosines() -> NDArray[np.float64]:
+    """Return the orthonormal basis (frequency, pixel) of the cosine transform of a block."""
+    basis = np.cos(np.pi / BLOCK * np.outer(np.arange(BLOCK), np.arange(BLOCK) + 0.5))
+    return np.asarray(basis / np.linalg.norm(basis, axis=1, keepdims=True))
+
+
+def noise_power(
+    own: Spectra, neighbours: Sequence[Spectra], blocks: NDArray[np.bool_]
+) -> tuple[float, float]:
+    """Return the variance of the noise in some blocks of a slice, as judged with its neighbours and alone.
+
+    In each band, noise is the power that is left without the tissue, which is estimated from what the slices
+    share.
     """
-    from scipy.fft import dctn
-
-    in_tissue = _blocks(tissue[None])[0].all((1, 2))
-    blocks = _blocks(stack)[:, in_tissue].astype(np.float64)
-    if not in_tissue.any() or not blocks[0].var():
-        return None
-    own, *others = dctn(blocks, axes=(2, 3), norm="ortho")
     covariances = []
-    for neighbour, other in zip(stack[1:], others, strict=True):
-        imaged = np.isfinite(neighbour) & ~fill(neighbour)
-        both = _blocks(imaged[None])[0, in_tissue].all((1, 2))
+    for other in neighbours:
+        both = blocks & other.imaged
         if both.any():
-            covariances.append(_band_covariances(own[both], other[both]))
+            powers = np.stack([own.powers, other.powers, _band_powers(own.values - other.values)])
+            first, second, difference = np.median(powers[:, both], 1)
+            covariances.append((first + second - difference) / 2)
     shared = np.min(covariances, 0) if covariances else 0.0
-    power = _band_powers(own)
+    power = np.median(own.powers[blocks], 0)
+    return _noisiest_band(power, shared), _noisiest_band(power, 0.0)
+
+
+def _noisiest_band(power: NDArray[Any], shared: NDArray[Any] | float) -> float:
+    """Return the most noise of any band, which also finds a wide grain, and streaks along the scan lines."""
     unshared = np.clip(power - shared / SHARED, 0, power)
     fine, middle, coarse, along_y, along_x = np.maximum(unshared, LEAST_NOISE * power)
     _, middle_weight, coarse_weight = BANDS.values()
     # Coarse grain hardly reaches the finest band. Nor does tissue without noise, but the slices share that.
     grain_weight = min(np.sqrt(middle / (fine + TINY)) / GRAINY, GRAIN_WEIGHT)
     grain = grain_weight**2 * unshared[1]
-    noise = max(fine, along_y, along_x, middle_weight**2 * middle, coarse_weight**2 * coarse, grain)
-    return float(np.sqrt(noise / blocks[0].var()))
+    return float(max(fine, along_y, along_x, middle_weight**2 * middle, coarse_weight**2 * coarse, grain))
 
 
 @cache
@@ -156,20 +192,23 @@ def _band_weights() -> NDArray[np.float64]:
     return np.asarray(masks / masks.sum(0))
 
 
-def _band_powers(spectra: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the median power of spectra (block, y, x) in each band of `_band_weights`."""
-    power = spectra.reshape(len(spectra), -1) ** 2
-    return np.asarray(np.median(power @ _band_weights(), 0))
-
-
-def _band_covariances(first: NDArray[np.float64], second: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the covariance of two sets of spectra in each of these bands, from median powers."""
-    return (_band_powers(first) + _band_powers(second) - _band_powers(first - second)) / 2
+def _band_powers(spectra: NDArray[Any]) -> NDArray[Any]:
+    """Return the power (row, column, band) of the spectra of blocks in each band of `_band_weights`."""
+    power = spectra.reshape(*spectra.shape[:2], BLOCK**2) ** 2
+    return np.asarray(power @ _band_weights().astype(power.dtype))
 
 
 def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = True) -> float | None:
-    """Return the `tissue_noise_ratio` in all `tissue_pixels`, for scripts; `coarse_grain` has no effect."""
-    return tissue_noise_ratio(stack, tissue_pixels(stack[0]))
+    """Return the noise of the first slice of a stack (n, y, x) relative to its contrast; None if it is blank.
+
+    This is for scripts. The other slices are its neighbours, and `coarse_grain` has no effect.
+    """
+    own, *neighbours = map(Spectra, stack)
+    blocks = own.without_featureless()
+    if not blocks.any():
+        return None
+    noise, _ = noise_power(own, neighbours, blocks)
+    return float(np.sqrt(noise / _blocks(own.image[None])[0, blocks.ravel()].var()))
 
 
 def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
@@ -196,9 +235,12 @@ def _blocks(images: NDArray[Any]) -> NDArray[Any]:
     return grid.swapaxes(2, 3).reshape(len(images), rows * columns, BLOCK, BLOCK)
 
 
-def laplacian_noise_variance(image: NDArray[np.float32]) -> float:
+def laplacian_noise_variance(image: NDArray[np.float32], where: NDArray[np.bool_] | None = None) -> float:
     """Estimate the variance of white noise from the highest frequencies (Immerkaer 1996)."""
-    return float(np.diff(np.diff(image, 2, axis=0), 2, axis=1).var()) / 36 + TINY
+    detail = np.diff(np.diff(image, 2, axis=0), 2, axis=1)
+    if where is not None:
+        detail = detail[where[1:-1, 1:-1]]
+    return float(detail.var()) / 36 + TINY
 
 
 def two_scale_haar_noise(plane: NDArray[Any]) -> float:

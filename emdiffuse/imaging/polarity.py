@@ -29,33 +29,41 @@ def membrane_darkness(image: NDArray[Any], tissue: NDArray[np.bool_]) -> float:
 
     Dark membranes score 0.04 to 0.3. Inverting the contrast negates the score.
     """
-    inner = np.s_[MARGIN:-MARGIN, MARGIN:-MARGIN]
-    if tissue[inner].sum() < FEWEST:
+    counted = tissue[MARGIN:-MARGIN, MARGIN:-MARGIN]
+    if np.count_nonzero(counted) < FEWEST:
         return 0.0
-    imaged = np.isfinite(image) & ~fill(image)  # the edge of padding would outweigh all membranes
-    values = np.where(imaged, image, image[tissue].mean()).astype(np.float64)
+    values = image.astype(np.float32)
+    padding = ~np.isfinite(values) | fill(values)
+    if padding.any():  # whose edge would outweigh all membranes
+        values[padding] = values[tissue].mean()
     scores = []
     for sigma in SIGMAS:
         curvature, anisotropy = _curvatures(values, sigma)
-        scores.append(_correlation(curvature[inner][tissue[inner]], anisotropy[inner][tissue[inner]]))
+        scores.append(_correlation(curvature[counted], anisotropy[counted]))
     return float(np.mean(scores))
 
 
-def _curvatures(image: NDArray[np.float64], sigma: float) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Return the sum and the difference of the eigenvalues of the Hessian at each pixel."""
+def _curvatures(image: NDArray[np.float32], sigma: float) -> tuple[NDArray[Any], NDArray[Any]]:
+    """Return the sum and the difference of the eigenvalues of the Hessian within the margin."""
     import cv2  # five times as fast as SciPy here
 
     smooth = cv2.GaussianBlur(image, (0, 0), sigma, borderType=cv2.BORDER_REFLECT)
-    padded = np.pad(smooth, 1, "edge")
-    yy = np.diff(padded[:, 1:-1], 2, axis=0)
-    xx = np.diff(padded[1:-1], 2, axis=1)
-    xy = (padded[2:, 2:] - padded[2:, :-2] - padded[:-2, 2:] + padded[:-2, :-2]) / 4
-    return yy + xx, np.sqrt((yy - xx) ** 2 + 4 * xy**2)
+
+    def at(y: int, x: int) -> NDArray[Any]:
+        return smooth[MARGIN + y : y - MARGIN, MARGIN + x : x - MARGIN]
+
+    centre = 2 * at(0, 0)
+    yy = at(-1, 0) + at(1, 0) - centre
+    xx = at(0, -1) + at(0, 1) - centre
+    twice_xy = (at(1, 1) - at(1, -1) - at(-1, 1) + at(-1, -1)) / 2
+    return yy + xx, np.sqrt((yy - xx) ** 2 + twice_xy**2)
 
 
-def _correlation(first: NDArray[np.float64], second: NDArray[np.float64]) -> float:
+def _correlation(first: NDArray[Any], second: NDArray[Any]) -> float:
     """Return the correlation coefficient of two samples; 0 if one is constant."""
-    spread = first.std() * second.std()
+    first = first - first.mean()
+    second = second - second.mean()
+    spread = np.sqrt(np.sum(first**2)) * np.sqrt(np.sum(second**2))
     if not spread:
         return 0.0
-    return float(np.mean((first - first.mean()) * (second - second.mean())) / spread)
+    return float(np.sum(first * second) / spread)

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 from pathlib import Path, PurePosixPath
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,6 +32,9 @@ from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import Link, write_and_keep
 from emdiffuse.stores.tissue import TissueMask
+
+if TYPE_CHECKING:
+    from emdiffuse.stores.record import Record
 
 ORIGIN = (0.0, 0.0, 0.0)
 
@@ -106,6 +109,7 @@ class Volume:
 
     `array` is level 0, and `translation` the position (z, y, x) of its first voxel in nanometers.
     `annotations` is set if they are to be hidden from networks, and `tissue_mask` if the user gave one.
+    `record` is set if it has been opened; see `record_of`.
     """
 
     path: Path
@@ -115,6 +119,7 @@ class Volume:
     translation: tuple[float, float, float] = ORIGIN
     annotations: Annotations | None = None
     tissue_mask: TissueMask | None = None
+    record: Record | None = None
 
     @property
     def placement(self) -> Placement:

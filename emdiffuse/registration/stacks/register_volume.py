@@ -45,6 +45,7 @@ from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import digest, made_by
+from emdiffuse.stores.record import StoredRecord
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 
 
@@ -211,7 +212,11 @@ class AlignmentJob:
             return "aligned", box, transforms.size, array.dtype.name, stack.masked, sources, moves
 
         write_shards(array, stack.voxels.read, journal, inputs_of)
-        return measure_slices(array, self.volume.valid, "measure aligned slices", journal, thread_count(4))
+        label = "measure aligned slices"
+        slices, digests = measure_slices(array, self.volume.valid, label, journal, thread_count(4))
+        record = StoredRecord(array, self.volume.valid, stack.missing, digests)
+        record.write(f"{label}: noise and sharpness", journal, thread_count(4))
+        return slices
 
     def finished(self, alignment: StackAlignment) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""

@@ -28,7 +28,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
-from emdiffuse.imaging.noise import row_difference_noise_ratio, tissue_noise_ratio, tissue_pixels
+from emdiffuse.imaging.noise import row_difference_noise_ratio, slice_noise_ratio, tissue_pixels
 from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
@@ -209,8 +209,8 @@ class SliceTrust:
         for window in windows:
             stack = read_with_neighbours(self.volume_at(z), z, window)
             tissue = tissue_pixels(stack[0])
-            noise = tissue_noise_ratio(stack, tissue)
-            grain = tissue_noise_ratio(stack[:1], tissue)
+            noise = slice_noise_ratio(stack)
+            grain = slice_noise_ratio(stack[:1])
             if noise is None or grain is None:
                 continue
             contrast = float(np.std(stack[0][tissue], dtype=np.float64))

@@ -8,7 +8,7 @@ from scipy.ndimage import gaussian_filter
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.imaging.noise import tissue_noise_ratio, tissue_pixels
+from emdiffuse.imaging.noise import slice_noise_ratio as noise_ratio
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.corrections.trust import SliceTrust, is_too_noisy_for
@@ -24,10 +24,6 @@ def measured(slices, **options):
     """Return the plan and the input of a restoration, with all slices measured."""
     restored = restore(slices, **options)
     return restored.volume.around(0, len(restored))
-
-
-def noise_ratio(stack):
-    return tissue_noise_ratio(stack, tissue_pixels(stack[0]))
 
 
 def noise_of(slices, **options):

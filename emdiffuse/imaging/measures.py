@@ -1,0 +1,129 @@
+"""Measure one cell of a slice: its tissue, brightness, contrast, noise, sharpness and polarity.
+
+A cell is cut into blocks, whose spectra give most measures. Padding never counts, and featureless regions
+count only if there is nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.imaging.noise import BLOCK, Spectra, laplacian_noise_variance, noise_power
+from emdiffuse.imaging.polarity import membrane_darkness
+
+STRUCTURE = 3.0
+"""Ratio of coarse to fine diagonal detail from which blocks show tissue. White noise has 1, and tissue under
+as much noise as contrast about 5."""
+SMALL_SPECIMEN, FEWEST_BLOCKS = 0.4, 9
+"""Fraction of tissue below which only its blocks are measured, and the number that this needs."""
+PART = 8
+"""Side of the parts of a cell whose median contrast counts, in blocks; shading and seams add little to it."""
+LIMIT = 5.0
+"""Pixels are clipped to so many contrasts before they are filtered, so that hot ones do not dominate."""
+SHARPNESS_SIDE = 48
+"""Side of the smallest cell that has a sharpness, in pixels."""
+PASSED_NOISE = 0.0358
+"""Fraction of the variance of white noise that lies between Gaussians of 1 and 2 pixels."""
+Values = NDArray[np.float32]
+Mask = NDArray[np.bool_]
+
+
+class Measures(NamedTuple):
+    """The measures of some cells, as arrays of one shape. They are NaN in padding and in missing slices.
+
+    * tissue: the fraction of the cell in which structure stands out from the noise.
+    * brightness, contrast: the mean and the standard deviation, in intensities.
+    * noise: the standard deviation of the fine detail that the adjacent slices do not share.
+    * grain: that of all fine detail.
+    * sharpness: the contrast of fine structures relative to coarse ones; NaN if noise hides the latter.
+    * darkness: the `membrane_darkness`.
+    """
+
+    tissue: Values
+    brightness: Values
+    contrast: Values
+    noise: Values
+    grain: Values
+    sharpness: Values
+    darkness: Values
+
+
+UNMEASURED = (np.nan,) * len(Measures._fields)
+
+
+def measure_cell(own: Spectra, neighbours: Sequence[Spectra]) -> tuple[float, ...]:
+    """Return the fields of `Measures` of a cell, given the same cell in the adjacent slices."""
+    if not own.imaged.any():
+        return UNMEASURED
+    structured = _structured(own)
+    blocks = own.without_featureless()
+    if FEWEST_BLOCKS <= (blocks & structured).sum() < SMALL_SPECIMEN * blocks.sum():
+        blocks = blocks & structured
+    brightness, contrast = _brightness_and_contrast(own, blocks)
+    if not 0 < contrast < np.inf:
+        return UNMEASURED
+    noise, grain = np.sqrt(noise_power(own, neighbours, blocks))
+
+    image = np.clip((own.image - brightness) / contrast, -LIMIT, LIMIT).astype(np.float32, copy=False)
+    image[own.padding] = 0
+    pixels = blocks.repeat(BLOCK, 0).repeat(BLOCK, 1)
+    sharpness = _sharpness(image, pixels)
+    rows = _fullest_rows(blocks)  # the polarity is pooled widely, so a part of each cell is enough
+    darkness = membrane_darkness(image[rows], pixels[rows])
+    return structured.mean(), brightness, contrast, noise, grain, sharpness, darkness
+
+
+def _fullest_rows(blocks: Mask) -> slice:
+    """Return the pixels of the `PART` consecutive rows that hold most of some blocks."""
+    first = int(np.convolve(blocks.sum(1), np.ones(PART), "valid").argmax())
+    return slice(first * BLOCK, (first + PART) * BLOCK)
+
+
+def _structured(spectra: Spectra) -> Mask:
+    """Return the blocks that show structure, as most around them do. Stripes have no diagonal detail."""
+    import cv2
+
+    coarse = np.mean(spectra.values[..., 1:3, 1:3] ** 2, (2, 3))
+    fine = np.mean(spectra.values[..., 4:8, 4:8] ** 2, (2, 3))
+    stands_out = spectra.imaged & (coarse > STRUCTURE * fine)
+    return np.asarray(spectra.imaged & (cv2.medianBlur(stands_out.view(np.uint8), 3) > 0))
+
+
+def _brightness_and_contrast(spectra: Spectra, blocks: Mask) -> tuple[float, float]:
+    """Return the mean of some blocks, and the median of their contrasts in the parts of the cell."""
+    coefficients = spectra.values[blocks].reshape(-1, BLOCK**2)
+    means = coefficients[:, 0].astype(np.float64) / BLOCK
+    variances = np.einsum("bc,bc->b", coefficients[:, 1:], coefficients[:, 1:]) / BLOCK**2
+    rows, columns = (np.arange(count) * round(count / PART) // count for count in blocks.shape)
+    parts = np.add.outer(rows * len(columns), columns)[blocks]
+    sizes = np.bincount(parts)
+    contrasts = []
+    for part in np.flatnonzero(2 * sizes >= sizes.max()):
+        contrasts.append(np.sqrt(variances[parts == part].mean() + means[parts == part].var()))
+    return float(means.mean()), float(np.median(contrasts))
+
+
+def _sharpness(image: Values, tissue: Mask) -> float:
+    """Return the contrast between Gaussians of 1 and 2 pixels, without the noise, relative to 3 and 6."""
+    from emdiffuse.imaging.warping import smoothed  # loads OpenCV
+
+    if min(image.shape) < SHARPNESS_SIDE:
+        return np.nan
+    fine = smoothed(image, 1)[::2, ::2]
+    medium = smoothed(image, 2)[::2, ::2]
+    coarse, broad = (smoothed(medium, np.sqrt(sigma**2 - 2**2) / 2) for sigma in (3, 6))
+    detail = _robust_variance((fine - medium)[tissue[::2, ::2]])
+    structure = _robust_variance((coarse - broad)[tissue[::2, ::2]])
+    noise = PASSED_NOISE * laplacian_noise_variance(image, tissue)
+    if structure <= 2 * noise:
+        return np.nan
+    return float(np.sqrt(max(detail - noise, 0) / structure))
+
+
+def _robust_variance(values: NDArray[Any]) -> float:
+    middle = len(values) // 2
+    return float(1.4826 * np.partition(np.abs(values), middle)[middle]) ** 2

@@ -1,0 +1,232 @@
+"""The record of an acquisition: the `Measures` of every slice, in cells of a fixed size.
+
+* A cell depends only on its own pixels in its slice and the two adjacent ones, so a region that is measured
+  on demand gets the same numbers as a whole volume.
+* A stored image keeps its record in a hidden folder of its array, in *parts* that workers share. A part is
+  named by a digest of all that it is computed from. It is therefore right whenever it is found, and it is
+  measured when it is read if it is missing or damaged, as in the stores of earlier versions.
+"""
+
+from __future__ import annotations
+
+import io
+import threading
+import warnings
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import product
+from pathlib import Path
+from typing import Any
+from zipfile import BadZipFile, ZipFile
+
+import numpy as np
+from cachetools import LRUCache
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of
+from emdiffuse.imaging.cell_grid import CellGrid
+from emdiffuse.imaging.measures import UNMEASURED, Measures, Values, measure_cell
+from emdiffuse.imaging.noise import Spectra
+from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.atomic import Check, replaced_file
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.runtime.memory import fingerprint
+from emdiffuse.runtime.threads import Memo
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.digests import slice_digests
+from emdiffuse.stores.volume import Volume
+
+FOLDER = ".record"
+METHOD = 1
+"""Version of the measures. Raise it when they change, so that stored parts are measured again."""
+PART = (64, 8, 8)
+"""Slices, rows and columns of the cells in a part, which takes 115 kB."""
+READ_FROM_STORE, READ_ON_DEMAND = (64, 2, 2), (16, 8, 8)
+"""The cells whose pixels are read at once: a shard, or fewer slices of a file that may decode them whole."""
+CACHED_PARTS, CACHED_CELLS = 512, 2**17
+"""Parts and single cells that are kept in memory; either takes about 60 MB."""
+LEAST_TISSUE = 0.1
+"""Fraction of tissue from which a cell counts as showing some."""
+
+
+class Record(ABC):
+    """The record of the `valid` part of some voxels, of which some slices are `missing`."""
+
+    def __init__(self, voxels: Voxels, valid: Box, missing: Collection[int]) -> None:
+        self.voxels = voxels
+        self.grid = CellGrid(valid)
+        self.missing = frozenset(missing)
+        self.shape = (voxels.shape[0], *self.grid.shape)
+
+    def read(self, zs: range, cells: Box | None = None) -> Measures:
+        """Return the measures (z, row, column) of some cells in some slices, or of all their cells."""
+        box = (slice(zs.start, zs.stop), *(cells or self.grid.whole))
+        return Measures(*np.moveaxis(self._values(box), -1, 0))
+
+    def curves(self) -> Measures:
+        """Return the mean tissue of each slice, and the medians of the other measures in its tissue."""
+        slabs = []
+        for start in range(0, self.shape[0], PART[0]):
+            cells = self.read(range(start, min(start + PART[0], self.shape[0])))
+            has_tissue = cells.tissue >= LEAST_TISSUE
+            counted = has_tissue | ~has_tissue.any((1, 2), keepdims=True)
+            with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # of missing slices
+                medians = Measures(*np.nanmedian(np.where(counted, cells, np.nan), (2, 3)))
+            slabs.append(medians._replace(tissue=np.nan_to_num(cells.tissue).mean((1, 2))))
+        return Measures(*np.concatenate(slabs, 1))
+
+    @abstractmethod
+    def _values(self, box: Box) -> Values:
+        """Return the measures (z, row, column, measure) of a box of cells."""
+
+    def _compared(self, zs: slice) -> range:
+        """Return some slices and the two that adjoin them."""
+        return range(max(zs.start - 1, 0), min(zs.stop + 1, self.shape[0]))
+
+    def _measure(self, box: Box, wanted: NDArray[np.bool_] | None = None) -> Values:
+        """Read a box of cells at once, and measure all of them, or those that are `wanted`."""
+        values = _unmeasured(box)
+        zs = self._compared(box[0])
+        area = self.grid.pixels(box[1:])
+        pixels = self.voxels[(slice(zs.start, zs.stop), *area)]
+        for row, column in np.ndindex(shape_of(box[1:])):
+            cell = relative_to(self.grid.box(box[1].start + row, box[2].start + column), area)
+            images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
+            spectra: Memo[Spectra] = Memo(3)
+            for n, z in enumerate(range(box[0].start, box[0].stop)):
+                if z in images and (wanted is None or wanted[n, row, column]):
+                    values[n, row, column] = _measure_among(images, spectra, z)
+        return values
+
+
+def _unmeasured(box: Box) -> Values:
+    return np.full((*shape_of(box), len(UNMEASURED)), np.nan, np.float32)
+
+
+@np.errstate(all="ignore")  # floating-point images may hold any value
+def _measure_among(images: dict[int, NDArray[Any]], spectra: Memo[Spectra], z: int) -> Values:
+    """Measure one of the images of a cell; the `spectra` of each are computed once."""
+    nearby = {n: spectra.get(n, partial(Spectra, images[n])) for n in (z - 1, z, z + 1) if n in images}
+    own = nearby.pop(z)
+    return np.array(measure_cell(own, list(nearby.values())), np.float32)
+
+
+class MeasuredCells:
+    """The cells that were measured on demand. The records of one source share them, from any thread."""
+
+    def __init__(self) -> None:
+        self.values: LRUCache[tuple[int, ...], Values] = LRUCache(CACHED_CELLS)
+        self.lock = threading.Lock()
+
+
+class LazyRecord(Record):
+    """A record whose cells are measured when they are first read."""
+
+    def __init__(self, voxels: Voxels, valid: Box, missing: Collection[int], known: MeasuredCells) -> None:
+        super().__init__(voxels, valid, missing)
+        self._known = known
+
+    def _values(self, box: Box) -> Values:
+        values = _unmeasured(box)
+        for _, group in cells_in(box, READ_ON_DEMAND, self.shape):
+            common = intersect(group, box)
+            with self._known.lock:
+                values[relative_to(common, box)] = self._recall_or_measure(common)
+        return values
+
+    def _recall_or_measure(self, box: Box) -> Values:
+        known = self._known.values
+        keys = []
+        for z, row, column in product(*(range(side.start, side.stop) for side in box)):
+            # Missing slices are discovered as a source is read.
+            keys.append((z, row, column, *(n in self.missing for n in (z - 1, z, z + 1))))
+        cells = [known.get(key) for key in keys]
+        wanted = np.array([cell is None for cell in cells])
+        if wanted.any():
+            measured = self._measure(box, wanted.reshape(shape_of(box))).reshape(len(keys), -1)
+            for n in np.flatnonzero(wanted):
+                cells[n] = known[keys[n]] = measured[n].copy()
+        return np.array(cells).reshape(*shape_of(box), -1)
+
+
+class StoredRecord(Record):
+    """The record of a stored array, whose slices have the given `digests`."""
+
+    def __init__(self, array: Array, valid: Box, missing: Collection[int], digests: Sequence[str]) -> None:
+        super().__init__(array, valid, missing)
+        self._array = array
+        self._digests = digests
+        self._parts: Memo[Values] = Memo(CACHED_PARTS)
+
+    def write(self, label: str, journal: Journal = NO_JOURNAL, threads: int = 1) -> None:
+        """Store all parts; those that a change has left alone come from the array that this one replaces."""
+        whole = (slice(0, self.shape[0]), *self.grid.whole)
+        parts = [part for _, part in cells_in(whole, PART, self.shape)]
+        earlier = self._array.earlier
+
+        def write_parts(numbers: range) -> Iterator[None]:
+            for number in numbers:
+                name = self._name(parts[number])
+                values = _load(earlier / name) if earlier else None
+                if values is None:
+                    values = self._measure_part(parts[number])
+                _save(self._array.path / name, values, journal.require_current)
+                yield None
+
+        journal.map("record", write_parts, len(parts), label, "block", threads=threads)
+
+    def _values(self, box: Box) -> Values:
+        values = _unmeasured(box)
+        for index, part in cells_in(box, PART, self.shape):
+            stored = self._parts.get(index, partial(self._load_or_measure, part))
+            common = intersect(part, box)
+            values[relative_to(common, box)] = stored[relative_to(common, part)]
+        return values
+
+    def _load_or_measure(self, part: Box) -> Values:
+        file = self._array.path / self._name(part)
+        values = _load(file)
+        if values is None:
+            values = self._measure_part(part)
+            with suppress(OSError, EmdiffuseError):  # the store may be read-only
+                _save(file, values)
+        return values
+
+    def _measure_part(self, part: Box) -> Values:
+        values = _unmeasured(part)
+        for _, group in cells_in(part, READ_FROM_STORE, self.shape):
+            values[relative_to(group, part)] = self._measure(group)
+        return values
+
+    def _name(self, part: Box) -> Path:
+        """Return the path of a part within the array."""
+        pixels = [(z, self._digests[z]) for z in self._compared(part[0]) if z not in self.missing]
+        key = fingerprint([METHOD, part, self.grid.field, self.voxels.dtype.name, pixels])
+        return Path(FOLDER, f"{key}.npz")
+
+
+def _load(file: Path) -> Values | None:
+    """Return a stored part, unless it is missing or fails the checksum of its archive."""
+    with (
+        suppress(OSError, EOFError, ValueError, KeyError, RuntimeError, BadZipFile),
+        ZipFile(file) as archive,
+    ):
+        return np.asarray(np.load(io.BytesIO(archive.read("measures.npy"))))
+    return None
+
+
+def _save(file: Path, values: Values, check: Check = None) -> None:
+    with replaced_file(file, check) as temporary, temporary.open("wb") as stream:
+        np.savez(stream, measures=values)
+
+
+def record_of(volume: Volume) -> Record:
+    """Return the record of a volume."""
+    if volume.record is not None:
+        return volume.record
+    if isinstance(volume.array, Array) and volume.facts.made:
+        return StoredRecord(volume.array, volume.valid, volume.facts.missing, slice_digests(volume))
+    return LazyRecord(volume.array, volume.valid, volume.facts.missing, MeasuredCells())
