@@ -132,10 +132,6 @@ def watch(
     """Restore each image that arrives in a folder, until Ctrl-C."""
     from emdiffuse.enhance.watch import watch as run
 
-    if settings.model is None:
-        raise ConfigError(
-            "--instrument: a watch restores all files with one model; also name it with --model"
-        )
     keep_freed_memory()
     run(folder, out, settings, once, settle, patience)
 

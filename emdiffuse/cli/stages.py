@@ -64,10 +64,22 @@ def acquire(
     survey: Annotated[
         bool, typer.Option("--survey", help="Also measure what the stage `decide` needs to know.")
     ] = False,
+    last_file: Annotated[
+        Path | None, typer.Option(help="End a stack with this file, whatever has arrived since.")
+    ] = None,
     workers: Workers = None,
 ) -> None:
     """Convert a raw volume of any supported format, or image pairs, to OME-Zarr."""
     warn_obsolete("--workers", workers)
+    from emdiffuse.readers.arrivals import ending_at
+
+    dataset = parse(Dataset, settings, f"datasets.{name}")
+    with ending_at(last_file):
+        _acquire(dataset, name, out, _share(worker), survey)
+    _mark_done(done)
+
+
+def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | None, survey: bool) -> None:
     from emdiffuse.acquisition.acquire import acquire as acquire_volume
     from emdiffuse.acquisition.acquire import warn_of_lost_tilt_angles
     from emdiffuse.acquisition.frames.sources import open_dataset
@@ -76,13 +88,11 @@ def acquire(
     from emdiffuse.project.running.raw_inputs import RawInput
     from emdiffuse.readers.base import Source
 
-    dataset = parse(Dataset, settings, f"datasets.{name}")
     if dataset.derived is not None:
         raise ConfigError(f"datasets.{name}: only raw data can be acquired; see `keep-every` and `degrade`")
     size = dataset.voxel_size.nanometers if dataset.voxel_size is not None else None
     override = dataset.voxel_size is not None and dataset.voxel_size.override
     pairs = dataset.pairs
-    share = _share(worker)
     if pairs is not None and share is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
     raw = RawInput(dataset, name, out)
@@ -140,7 +150,6 @@ def acquire(
             warn_of_lost_tilt_angles(out)
     if share is None:
         raw.forget_confirmation()
-    _mark_done(done)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -400,6 +409,19 @@ def pyramid(plan: Path) -> None:
 
     keep_freed_memory()
     run(read_plan(plan))
+
+
+@app.command(rich_help_panel=STAGES)
+def export_result(
+    restored: Store,
+    out: Path,
+    format: Annotated[layout.ExportFormat, typer.Option(help="The format to write.")],
+    done: Annotated[Path, typer.Option(help="File that records which result was exported.")],
+) -> None:
+    """Write the result of a project in another format, in place of its earlier export."""
+    from emdiffuse.project.exports import export_result as run
+
+    run(restored, out, format, done)
 
 
 @app.command(rich_help_panel=TOOLS)

@@ -58,6 +58,10 @@ class Entries(Section):
         description="Run `check` for each restoration that has no ground truth, and show the result in the "
         "report.",
     )
+    export: layout.ExportFormat | None = added_field(
+        None,
+        description="Also write each result in this format to `results/exported`, named after its dataset.",
+    )
     title: str = Field(
         "emdiffuse",
         max_length=200,

@@ -8,9 +8,20 @@ These paths are part of the public interface; see ``docs/reference/files.md``.
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Literal
 
 RESULTS = Path("results")
 """The results folder, relative to the run's folder."""
+ExportFormat = Literal["tiff", "tiff-slices", "mrc", "hdf5", "ome-zarr", "ome-zarr-0.4", "precomputed"]
+EXPORT_ENDINGS: dict[ExportFormat, str] = {
+    "tiff": ".tif",
+    "tiff-slices": "",
+    "mrc": ".mrc",
+    "hdf5": ".h5",
+    "ome-zarr": ".ome.zarr",
+    "ome-zarr-0.4": ".zarr",
+    "precomputed": ".precomputed",
+}
 
 
 def acquired(results: Path, dataset: str) -> Path:
@@ -46,6 +57,16 @@ def decision(results: Path, dataset: str, model: str) -> Path:
 def restored(results: Path, dataset: str, model: str) -> Path:
     """Return the store of a restored volume."""
     return plan(results, dataset, model).with_name("restored.ome.zarr")
+
+
+def exported(results: Path, name: str, format: ExportFormat) -> Path:
+    """Return the file or folder to which a result is exported; `name` is its `Restoration.file_name`."""
+    return results / "exported" / f"{name}{EXPORT_ENDINGS[format]}"
+
+
+def export_marker(results: Path, dataset: str, model: str) -> Path:
+    """Return the file that says which result of a restoration was exported."""
+    return plan(results, dataset, model).with_name("exported.done")
 
 
 def calibration(results: Path, dataset: str, model: str) -> Path:

@@ -6,6 +6,7 @@ Every function raises ValueError with one sentence that begins with the key.
 from __future__ import annotations
 
 import os
+from collections import Counter
 from typing import Any
 
 from emdiffuse.config.datasets import anisotropy_factor
@@ -42,6 +43,10 @@ def require_names_differ(config: Entries) -> None:
             f"restorations: '{first.dataset}' by '{first.label}' and '{item.dataset}' by '{item.label}' "
             "would share their log files; rename one of them"
         )
+    files = Counter(item.file_name.casefold() for item in config.restorations)
+    for name, count in files.items():
+        if config.export and count > 1:
+            raise ValueError(f"export: two results would be called '{name}'; rename the dataset of that name")
 
 
 def require_model_fits(config: Entries, name: str) -> None:

@@ -275,6 +275,11 @@ class Restoration(Section):
         return self.name or self.model or DEFAULT_LABEL
 
     @property
+    def file_name(self) -> str:
+        """The name of the exported result, without an extension."""
+        return self.dataset if self.label == DEFAULT_LABEL else f"{self.dataset}-{self.label}"
+
+    @property
     def models(self) -> list[str]:
         """The names of all models that take part."""
         return [name for name in (self.model, self.denoiser, self.real_slices) if name]

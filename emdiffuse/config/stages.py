@@ -5,7 +5,7 @@ STAGES = {
     "Register": ("motion", "displacements", "align", "register", "split_pairs"),
     "Patches": ("patches",),
     "Train": ("import_weights", "train"),
-    "Restore": ("decide", "plan", "restore", "stitch", "pyramid"),
+    "Restore": ("decide", "plan", "restore", "stitch", "pyramid", "export_result"),
     "Calibrate": ("calibrate",),
     "Evaluate": ("check", "baselines", "evaluate"),
     "Report": ("report",),

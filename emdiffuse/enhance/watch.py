@@ -17,6 +17,7 @@ import errno
 import gc
 import math
 import os
+import shlex
 import stat
 import time
 import traceback
@@ -83,6 +84,8 @@ def watch(
         raise ConfigError(f"{folder}: there is no such folder to watch; check the path")
     if out.resolve() == folder.resolve():
         raise ConfigError(f"{out}: outputs would be treated as inputs; choose another folder")
+    if settings.instrument:
+        _advise_a_project(folder, settings)
     out.mkdir(parents=True, exist_ok=True)
     with _claim_folder(out, settings) as settings:
         watcher = _Watcher(folder, out, settings, settle, patience)
@@ -93,6 +96,18 @@ def watch(
             accept_sigterm()
             logger.info("stopped")
         logger.info("%d restored, %d set aside", watcher.restored, watcher.set_aside)
+
+
+def _advise_a_project(folder: Path, settings: Enhancement) -> None:
+    """Say that a watch cannot follow a stack. With a model it goes on, as each file may be a whole volume."""
+    command = f"emdiffuse init run --raw {shlex.quote(str(folder))} --instrument {settings.instrument}"
+    advice = (
+        "--instrument: a watch restores each file on its own; to follow a growing stack, make a project with "
+        f"`{command}`, and repeat `snakemake` in it"
+    )
+    if settings.model is None:
+        raise ConfigError(f"{advice}, or add --model if each file is a whole volume")
+    logger.warning("%s", advice)
 
 
 @contextlib.contextmanager

@@ -67,6 +67,7 @@ RULES = {
     "restore": Rule(Rate(3.0, voxel=10e-9)),
     "stitch": Rule(Rate(1.0, voxel=9e-9)),
     "pyramid": Rule(Rate(1.0)),
+    "export_result": Rule(Rate(1.5, voxel=15e-9)),
     "check": Rule(Rate(9.0)),
     "baselines": Rule(Rate(1.8, voxel=2.9e-6, max_voxels=SAMPLED_VOXELS)),
     "evaluate": Rule(Rate(1.5, voxel=0.9e-6, max_voxels=SAMPLED_VOXELS)),

@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 def warn_once(message: str, *values: object, once_for: object = None) -> None:
     """Log a warning about a file only once, since a file is opened several times."""
     text = message % values
-    if (once_for or text) not in _warned:
+    if logger.isEnabledFor(logging.WARNING) and (once_for or text) not in _warned:
         _warned.add(once_for or text)
         logger.warning("%s", text)
 

@@ -131,11 +131,12 @@ def restoring_logger() -> Iterator[None]:
 @contextmanager
 def silenced() -> Iterator[None]:
     """Suppress all log messages."""
+    before = logging.root.manager.disable
     logging.disable()
     try:
         yield
     finally:
-        logging.disable(logging.NOTSET)
+        logging.disable(before)
 
 
 def fail(error: BaseException) -> None:

@@ -81,13 +81,21 @@ def format_of(path: Path) -> VolumeFormat:
     )
 
 
+def require_library(format: VolumeFormat, subject: Path | str) -> None:
+    """Refuse a format whose library is missing, with an error that begins with the `subject`."""
+    if library := _LIBRARIES.get(format):
+        require(library, "formats", f"{subject}: writing {format.upper()}")
+
+
 def require_writable(
-    path: Path, inputs: Iterable[Path | str], overwrite: bool = False, format: VolumeFormat | None = None
+    path: Path,
+    inputs: Iterable[Path | str],
+    overwrite: bool | None = False,
+    format: VolumeFormat | None = None,
 ) -> None:
     """Refuse an output that lacks its library, is an input, or would replace what emdiffuse did not write."""
     format = format or format_of(path)
-    if library := _LIBRARIES.get(format):
-        require(library, "formats", f"{path}: writing {format.upper()}")
+    require_library(format, path)
     if format.folder:
         require_own_folder(path, inputs, overwrite=overwrite)
     else:

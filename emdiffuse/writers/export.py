@@ -34,7 +34,7 @@ from emdiffuse.writers.from_source import display_of, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage, Voxels
-from emdiffuse.writers.stamps import require_replaceable, stamp, unstamped_conversion
+from emdiffuse.writers.stamps import OVERWRITE, Stamp, require_replaceable, stamp, unstamped_conversion
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.views import nearest_voxels, resample_voxels, rescale_intensity
 
@@ -55,25 +55,28 @@ def export_volume(
     bits: int | None = None,
     span: tuple[float, float] | None = None,
     voxel_size: Sequence[float | None] | None = None,
-    overwrite: bool = False,
+    overwrite: bool | None = False,
     reading: Reading | None = None,
     labels: bool | None = None,
     like: Path | str | None = None,
     drawn_on: Path | str | None = None,
+    input_stamp: Stamp | None = None,
 ) -> None:
     """Write anything that ``enhance`` reads, or labels, in another format, atomically.
 
     `bits` (8 or 16) maps the intensities in `span`, by default the display range, to unsigned integers.
     `voxel_size` (z, y, x) resamples to that size in nanometers. `labels` keep their values; by default they
     are recognised. `like` is a volume onto whose grid they are resampled; `voxel_size` is then that of the
-    measured slices, and `drawn_on` the volume whose grid they have.
+    measured slices, and `drawn_on` the volume whose grid they have. An `input_stamp` identifies the source
+    in place of its path. `overwrite` is None if the caller has no such option.
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     require_writable(out, inputs, overwrite, format)
     reading = reading or Reading()
-    input_stamp = stamp(source, out, reading, "export")
+    input_stamp = input_stamp or stamp(source, out, reading, "export")
     if not overwrite:
-        require_replaceable(out, input_stamp, evidence=lambda: unstamped_conversion(source, out))
+        remedy = "move it" if overwrite is None else OVERWRITE
+        require_replaceable(out, input_stamp, None, lambda: unstamped_conversion(source, out), remedy)
     if like is not None:
         if labels is False:
             raise ConfigError("--like: this resamples labels; omit it, or omit `--no-labels`")
@@ -90,7 +93,7 @@ def export_volume(
         keeps_values = image.objects and not span
         image = _narrowed(image, bits, source) if keeps_values else with_bits(image, bits, span)
     image = replace(image, history=f"{input_stamp}; {image.history}")
-    outcome = write(out, image, format, overwrite, keep=True)
+    outcome = write(out, image, format, bool(overwrite), keep=True)
     logger.info("%s: %s", out, outcome)
 
 

@@ -51,6 +51,7 @@ GOOD = {
     "--precision auto",
     "stitch": "stitch plan/plan.json --worker 1-of-1 --done done",
     "pyramid": "pyramid plan/plan.json",
+    "export-result": "export-result plan/restored.ome.zarr exported.tif --format tiff --done done",
     "verify": "verify plan/plan.json",
     "calibrate": [
         "calibrate", "plan/restored.ome.zarr", "thin.ome.zarr", "volume.ome.zarr", "c.json",

@@ -243,6 +243,7 @@ WHOLE: dict[str, Any] = {
     "decide": False,
     "check": True,
     "title": "Another",
+    "export": "tiff",
 }
 """Keys at the top of the configuration."""
 

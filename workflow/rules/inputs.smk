@@ -184,6 +184,8 @@ def targets(wildcards):
     ):  # finished results then do not depend on the presence of their models
         models = []
     volumes = restored_volumes(wildcards)
+    if CONFIG.export:
+        volumes += [file_of(EXPORT_DONE, item) for item in CONFIG.restorations]
     return [*map(str, reports), *volumes, *models, *unfinished_stores()]
 
 

@@ -13,6 +13,11 @@ def survey_option(wildcards):
     return "--survey" if is_decided else ""
 
 
+def last_file_option(wildcards):
+    file = RUN.last_files.get(wildcards.dataset)
+    return [f"--last-file={file}"] if file else []
+
+
 def kept_factor(wildcards):
     return CONFIG.datasets[wildcards.dataset].keep_every.factor
 
@@ -44,7 +49,8 @@ def conversion_arguments(wildcards, input):
     """Return the arguments that a `convert` worker has in common with the job that finishes the store."""
     name, out = wildcards.dataset, prefixed(ACQUIRED.format(dataset=wildcards.dataset))
     if name in RAW:
-        return ["--settings", acquisition_settings(wildcards), "--", name, out]
+        options = ["--settings", acquisition_settings(wildcards)]
+        return [*options, *last_file_option(wildcards), "--", name, out]
     if name in THINNED:
         thickness, factor = str(kept_thickness(wildcards)), str(kept_factor(wildcards))
         options = ["--thickness", thickness, *disturbances_option(wildcards)]
@@ -165,6 +171,11 @@ def lpips_option(wildcards):
     """Return the LPIPS weights, if given."""
     weights = CONFIG.lpips
     return f"--lpips {shlex.quote(weights)}" if weights else ""
+
+
+def exported_file(wildcards):
+    name = restoration(wildcards).file_name
+    return prefixed(layout.exported(RESULTS, name, CONFIG.export))
 
 
 def report_settings(wildcards):

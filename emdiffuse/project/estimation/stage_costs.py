@@ -182,6 +182,9 @@ def _restoration_work(config: Config, cost: RestorationCost, trials: Trials, wor
     levels = max(size * (cost.pyramid - 1) - temporary, 0)
     yield Work("stitch", effort * RATES["stitch"].seconds(shape), cost.shards, bytes=levels)
     yield Work("pyramid")
+    if config.export:
+        uncompressed = cost.voxels * cost.extent.source.dtype.itemsize
+        yield Work("export_result", RATES["export_result"].seconds(shape), bytes=uncompressed)
     if config.is_checked(cost.item):
         yield Work("check", CHECKED_PIXELS * speed.seconds)
     if cost.item.calibration:

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
+from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.jobs import Job
 
 LISTED = 10
@@ -20,9 +21,11 @@ def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
     finished.sort(key=lambda job: (job not in submitted, job.name))
     models = [Path(job.outputs[0]).parent for job in finished if job.rule == "train"]
     volumes = [Path(job.outputs[0]).parent for job in finished if job.rule == "pyramid"]
+    exports = [exported_file(Path(job.outputs[0])) for job in finished if job.rule == "export_result"]
     reports = [Path(job.outputs[0]).with_suffix(".html") for job in finished if job.rule == "report"]
 
     lines = [*_listing("Trained models:", models), *_listing("Restored data:", volumes)]
+    lines += _listing("Exported files:", exports)
     lines += _listing("The report, to open in a browser:", reports)
     if volumes:
         path = shlex.quote(str(volumes[0]))

@@ -38,6 +38,7 @@ from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.scheduling import Scheduling
 from emdiffuse.project.running.snapshot import as_argument
 from emdiffuse.project.running.waiting import queue_watch
+from emdiffuse.readers.arrivals import UNFINISHED, ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.slurm.jobs import own_state, query_job, requeue
 from emdiffuse.runtime.status import SUPERSEDED, earlier_log, is_superseded
@@ -169,6 +170,8 @@ class MainProcess(Listener):
                 logger.warning(f"datasets.{name}: there is no '{raw.location}'; its results are kept")
             if not raw.missing and (refusal := self.run.refusal(name)):
                 logger.warning(f"warning: {refusal}")
+            elif raw.unfinished:
+                logger.warning(f"warning: {raw.unfinished}: {UNFINISHED}")
         try:
             require_held_out(config)
             self.scheduling.require_valid_resources()
@@ -200,7 +203,7 @@ class MainProcess(Listener):
                 self.run.record.update([job], state="submitted", reason="")
                 self.run.record.update([job], since=self.run.record.now())
                 if job.rule == "acquire":
-                    self._raw_files[job] = RawInput.of(self.run.config, self.run.folder, job.name).state()
+                    self._raw_files[job] = self._converted_files(job.name)
 
     def job_finished(self, record: Any) -> None:
         """Record that a job has succeeded."""
@@ -251,6 +254,11 @@ class MainProcess(Listener):
             with suppress(OSError, subprocess.CalledProcessError):
                 self._report_finished(jobs, failed)
             _list_failures(failed)
+
+    def _converted_files(self, name: str) -> RawFiles | None:
+        """Return the files that a conversion is about to read, which a user's rule may just have made."""
+        with ending_at(self.run.last_files.get(name)):
+            return RawInput.of(self.run.config, self.run.folder, name).state()
 
     def _admit_jobs(self) -> None:
         """Check and record the jobs that have joined the run, and discard the work of forced ones."""
@@ -312,7 +320,8 @@ class MainProcess(Listener):
         hold_lock(Path.cwd())
         require_continuable(self.run.folder)
         back_up_records(self.run.folder)
-        self.scheduling.workload, self.scheduling.gpus  # noqa: B018 (they are part of the snapshot)
+        # These become a part of the snapshot when they are computed.
+        self.scheduling.workload, self.scheduling.gpus, self.run.last_files  # noqa: B018
         self.invocation.snapshot.save()
         if self.invocation.uses_slurm:
             self._queue.add(self.run, self.scheduling.destinations)

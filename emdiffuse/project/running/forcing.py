@@ -24,7 +24,7 @@ from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.outputs import first_addition
 from emdiffuse.stores.provenance import discard_record, file_or_copy, read_link
 
-ALWAYS_RECOMPUTED = ("decide", "plan", "report")
+ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
 """Rules that keep no work."""
 QUALITY = ".quality.json"
 RECORDS = (

@@ -22,7 +22,8 @@ from typing import Any, NamedTuple
 from emdiffuse.acquisition.provenance import conversion_link, selection
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
-from emdiffuse.project.running.losses import MAX_HASHED_BYTES, lost_files, sha256_of
+from emdiffuse.project.running.losses import INCOMPLETE, MAX_HASHED_BYTES, lost_files, sha256_of
+from emdiffuse.readers.arrivals import arrived_files, in_order
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
 from emdiffuse.runtime.progress import silenced
@@ -46,7 +47,7 @@ class RawInput:
     """The raw data of a dataset as they are now, and the `store` that they are converted to.
 
     `files` are those that were found, `summary` describes image pairs, and `missing` is the error if there
-    are none.
+    are none. A last file that is still being written is `unfinished`, and not among them.
     """
 
     def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
@@ -58,11 +59,12 @@ class RawInput:
         self._receipt = layout.workflow_state(self._results.parent) / "raw" / f"{name}.json"
         self._consent = store.parent / f".{digest(store.name)}.confirmed"
         self.missing: EmdiffuseError | None = None
+        self.files: list[Path] = []
+        self.unfinished: Path | None = None
+        self.summary = ""
         try:
-            self.files, self.summary = self._list()
+            self._list_files()
         except EmdiffuseError as error:
-            self.files = []
-            self.summary = ""
             self.missing = error
 
     @classmethod
@@ -84,6 +86,12 @@ class RawInput:
         if source.kind in MARKS and not source.remote:
             return [Path(source.path)]
         return self.files
+
+    @property
+    def last_file(self) -> Path | None:
+        """The file with which a stack ends at present; None for other data, or if a rule makes them."""
+        ordered = in_order(self.location, self.inputs()) if self.dataset.source else []
+        return ordered[-1] if ordered else None
 
     def state(self) -> RawFiles | None:
         """Return the directory entries of the files; None if they are missing."""
@@ -119,6 +127,8 @@ class RawInput:
             return None
         slices = facts["placement"]["raw"]["shape"][0] if facts.get("placement") else 1
         lost = lost_files(self.dataset, sources, self.paths, slices)
+        if any(Path(source.path) == self.unfinished for source in sources):
+            lost.setdefault(str(self.unfinished), INCOMPLETE)
         if not lost:
             return None
         path = min(lost)
@@ -234,13 +244,16 @@ class RawInput:
                 return restored
         return [kept, *restored]
 
-    def _list(self) -> tuple[list[Path], str]:
+    def _list_files(self) -> None:
         from emdiffuse.acquisition.layouts import pairs_of
 
         if self.dataset.pairs is None:
-            return source_files(self.location), ""
-        listing = pairs_of(self.dataset)
-        return [Path(file) for file in listing.files()], listing.summary()
+            files = source_files(self.location)
+            self.files, self.unfinished = arrived_files(self.location, files, self.dataset.reading)
+        else:
+            listing = pairs_of(self.dataset)
+            self.files = [Path(file) for file in listing.files()]
+            self.summary = listing.summary()
 
 
 class Entry(NamedTuple):

@@ -27,6 +27,7 @@ from emdiffuse.project.running.reruns import Reruns
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
+from emdiffuse.writers import VolumeFormat, require_library
 
 if TYPE_CHECKING:
     from emdiffuse.project.running.staleness import Staleness
@@ -82,6 +83,17 @@ class Run:
         if name not in self._raw or self._raw[name].missing:
             self._raw[name] = RawInput.of(self.config, self.folder, name)
         return self._raw[name]
+
+    @cached_property
+    def last_files(self) -> dict[str, str]:
+        """The file with which each stack ended when the run began. Later files wait for the next run."""
+
+        def find() -> dict[str, str]:
+            names = [name for name, dataset in self.config.datasets.items() if dataset.source]
+            files = {name: self.raw(name).last_file for name in names}
+            return {name: str(file) for name, file in files.items() if file}
+
+        return dict(self.invocation.snapshot.frozen(f"last files of {self.folder}", find))
 
     def find_jobs(self) -> None:
         """Take note of the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
@@ -146,15 +158,18 @@ class Run:
             stop(awaited[path])
 
     def require_extras(self) -> None:
-        """Exit if pairs are to be registered without their extra, which `workflow` does not include."""
-        waiting = [job for job in self.jobs.values() if job.rule == "register" and job.state == "waiting"]
-        datasets = (self.config.datasets[job.wildcards["dataset"]] for job in waiting)
-        needs_flow = any(dataset.pairs and dataset.alignment.method != "check" for dataset in datasets)
-        if needs_flow and not self.invocation.deploys_software:
-            try:
+        """Exit if a job needs an extra that is missing, such as those that `workflow` does not include."""
+        if self.invocation.deploys_software:
+            return
+        waiting = [job for job in self.jobs.values() if job.state == "waiting"]
+        datasets = (self.config.datasets[job.name] for job in waiting if job.rule == "register")
+        try:
+            if any(dataset.pairs and dataset.alignment.method != "check" for dataset in datasets):
                 require_extra("pairs", "Registering image pairs")
-            except EmdiffuseError as error:
-                stop(error)
+            if self.config.export and any(job.rule == "export_result" for job in waiting):
+                require_library(VolumeFormat(self.config.export), "export")
+        except EmdiffuseError as error:
+            stop(error)
 
     def require_images(self) -> None:
         """Exit if the image of some jobs is missing, or has another emdiffuse. A dry run only warns."""

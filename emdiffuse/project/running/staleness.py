@@ -33,6 +33,7 @@ from emdiffuse.models.description import model_link, read_description
 from emdiffuse.models.importing import import_link, imported_version, is_copy
 from emdiffuse.patches.provenance import patches_link
 from emdiffuse.project.completion import complete
+from emdiffuse.project.exports import reason_to_export
 from emdiffuse.project.rules import PARTS
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.readers.tissue import is_placed, tissue_links
@@ -234,6 +235,15 @@ class Staleness:
         recorded = (facts["made"]["hash"], facts["dataset"], facts["model"], threshold)
         expected = (plan.hash, dataset, self._restorations[dataset, model].model, plan.reliable)
         return None if recorded == expected else "its plan changed"
+
+    def export_result(self, dataset: str, model: str) -> str | None:
+        """Judge the export of a restored volume."""
+        format = self.config.export
+        if format is None:
+            return None
+        restored = layout.restored(self.results, dataset, model)
+        out = layout.exported(self.results, self._restorations[dataset, model].file_name, format)
+        return reason_to_export(restored, out, format, layout.export_marker(self.results, dataset, model))
 
     def calibrate(self, dataset: str, model: str) -> str | None:
         """Judge the calibration of a restoration."""

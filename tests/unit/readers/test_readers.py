@@ -1,5 +1,6 @@
 """Raw files: valid ones are read lazily and exactly, faulty ones give one sentence that names the file."""
 
+import os
 import re
 
 import numpy as np
@@ -220,6 +221,7 @@ def test_one_bad_slice_is_named(tmp_path, spoil, named):
 def test_metadata_are_checked_before_any_pixel_is_read(tmp_path, monkeypatch):
     folder = numbered(tmp_path / "stack", ["0.tif", "1.tif", "2.tif"])
     bad_dtype(folder / "2.tif")
+    os.utime(folder / "2.tif", (0, 0))  # a recent last file is read, as it may be unfinished
     monkeypatch.setattr(tifffile.TiffPage, "asarray", lambda *_, **__: pytest.fail("a pixel was read"))
     with pytest.raises(DataError, match=r"2\.tif"):
         open_source(str(folder))

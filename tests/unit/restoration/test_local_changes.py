@@ -543,13 +543,14 @@ def test_the_log_names_a_correction_that_depends_on_the_whole_stack(tmp_path, ca
 
 
 @pytest.mark.parametrize("written", [0, 100, 1000])
-def test_a_last_file_that_is_being_written_is_named_before_any_work(project, written):
+def test_a_last_file_that_stays_incomplete_is_named_before_any_work(project, written):
     before = content(project.store.parent)
     last = project.append(2).save(69, scan(69))
     last.write_bytes(last.read_bytes()[:written])
+    os.utime(last, (0, 0))
     with (
         mock.patch.object(screening, "classify", side_effect=AssertionError),
-        pytest.raises(DataError, match=r"0069\.tif: .* if the microscope is still writing this last file"),
+        pytest.raises(DataError, match=r"0069\.tif: "),
     ):
         project.plan()
     assert content(project.store.parent) == before

@@ -1,0 +1,38 @@
+"""Export the results of a project, and tell whether an export is up to date.
+
+The marker of an export has three lines: the hash of the result, the format, and the path of the file.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.stores.provenance import digest, read_link
+from emdiffuse.writers import VolumeFormat
+
+
+def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
+    """Write a result in a format. A file that another program has written, or saved again, is refused."""
+    from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
+    from emdiffuse.writers.stamps import Stamp
+
+    result = read_link(restored).hash
+    stamp = Stamp("export", digest(restored.parts[-3:])[:12])  # which stays the same if the project moves
+    export_volume(restored, out, VolumeFormat(format), overwrite=None, labels=False, input_stamp=stamp)
+    write_atomically(marker, f"{result}\n{format}\n{out}\n")
+
+
+def exported_file(marker: Path) -> Path:
+    """Return the file that a marker stands for."""
+    return Path(marker.read_text(encoding="utf-8").splitlines()[2])
+
+
+def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> str | None:
+    """Return why a result must be exported again, or None if its export is up to date."""
+    result, earlier_format, _ = marker.read_text(encoding="utf-8").splitlines()
+    if earlier_format != format:
+        return "export changed"
+    if result != read_link(restored).hash:
+        return "its result changed"
+    return None if out.exists() else f"{out} was deleted"
