@@ -11,8 +11,8 @@ was never released. To ship new behaviour with the same weights, ship emdiffuse/
 then edit its `model.json`; the weights are then stored only once.
 
 The card, `emdiffuse/models/weights/NAME/README.md`, is not generated: update its results with
-`python -m benchmarks shipped_models` and `python -m benchmarks faithfulness`. Shorten the card of NAME@N to
-its training data, limits and licences, like those of the other earlier versions.
+`python -m benchmarks shipped_models` and `python -m benchmarks faithfulness`. Add a row for NAME@N to the
+card of the earlier versions, `emdiffuse/models/weights/README.md`.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ import sys
 from pathlib import Path
 
 from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, TABLE, ShippedFile, read_table
+from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import SOURCES_FILE, WEIGHTS_FILE, read_description, training_sources
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
@@ -99,6 +100,8 @@ def set_aside(row: ShippedFile, folder: str, earlier: str) -> ShippedFile:
     file = Path(row.file)
     if file.parent.name != folder:
         return row
+    if file.name == CARD_FILE:  # the earlier versions share one
+        return row._replace(file=CARD_FILE)
     (SHIPPED_FOLDER / earlier).mkdir(exist_ok=True)
     shutil.copy(SHIPPED_FOLDER / file, SHIPPED_FOLDER / earlier)
     return row._replace(file=f"{earlier}/{file.name}")

@@ -1,6 +1,6 @@
 """The loss in dB when a volume has bright membranes instead of dark ones.
 
-    python -m benchmarks polarity raw/held_out [--models vemdiffuse@5 vemdiffuse]
+    python -m benchmarks polarity raw/held_out [--models MODEL ...]
 
 Thin slices of each held-out volume are restored as they are, and with their contrast inverted. Each result is
 compared with the truth of its own polarity, in the generated slices.
@@ -26,7 +26,7 @@ REGION = np.s_[:49, :128, :128]
 def main(
     held_out: Path,
     *,
-    models: Sequence[str] = ("vemdiffuse@5", "vemdiffuse"),
+    models: Sequence[str] = ("vemdiffuse",),
     volumes: Sequence[str] = VOLUMES,
     factor: int = 8,
 ) -> None:

@@ -1,10 +1,10 @@
 """Draw the figures of the documentation with the shipped models.
 
-    python docs/figures/draw.py sections long-stack image neighbours texture uncertainty
+    python docs/figures/draw.py sections long-stack image neighbours uncertainty
     python docs/figures/draw.py check report view napari
 
 Each figure is written beside this file. Measured pixels of other people's data are never shown: the figures
-use the files of `emdiffuse samples`, except for `sections`, `long-stack`, `texture` and `uncertainty`, which
+use the files of `emdiffuse samples`, except for `sections`, `long-stack` and `uncertainty`, which
 show only what was computed from real data. For these, set EMDIFFUSE_DATA to the folder of
 `config/pretrained/README.md`.
 `report` needs the result of `make demo`. It and `view` need Chromium and Playwright, and `napari` needs a
@@ -43,7 +43,6 @@ CORTEX_CREDIT = (
     "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm; z points down. "
     "Computed from data of Kasthuri et al., Cell 162:648, 2015 (ODC-By 1.0)."
 )
-MUSSEL_CREDIT = "Mussel tissue, SEM, transposed. Computed from data of github.com/HeracleBT/vEMstitch (CC0)."
 MEDULLA_CREDIT = (
     "Simulated sections of 30 nm with jitter, flicker and noise; z points down. "
     "Computed from Drosophila medulla of Janelia FlyEM (CC BY)."
@@ -158,17 +157,6 @@ def draw_neighbours() -> None:
     panels([top, side], SAMPLE_PIXEL).savefig(HERE / "neighbours.png")
 
 
-def draw_texture() -> None:
-    """Draw dense microvilli, which version 7 of the denoiser erases and version 8 keeps."""
-    scan = np.load(DATA / "mussel_overlaps_1_3.npz")["3_32_33_a"].T
-    results = {"Gaussian filter (sigma = 0.7)": gaussian_filter(scan.astype(float), 0.7)}
-    for model in ("emdiffuse-n@7", "emdiffuse-n@8"):
-        results[model] = np.asarray(emdiffuse.restore(scan, model))
-    figure = panels([{title: image[:, 1130:1310] for title, image in results.items()}], None)
-    figure.supxlabel(MUSSEL_CREDIT, fontsize=8)
-    figure.savefig(HERE / "texture.png")
-
-
 def draw_uncertainty() -> None:
     """Draw a restored crop, its uncertainty, and uncertainty and error averaged over neighbourhoods."""
     crop = np.s_[528:, 384:624]  # no model was trained on these rows
@@ -260,7 +248,6 @@ if __name__ == "__main__":
         "long-stack": draw_long_stack,
         "image": draw_image,
         "neighbours": draw_neighbours,
-        "texture": draw_texture,
         "uncertainty": draw_uncertainty,
         "check": draw_check,
         "report": draw_report,

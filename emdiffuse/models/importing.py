@@ -74,8 +74,9 @@ def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False)
     require_model_folder(out, [source, *source.iterdir()], overwrite)
     _keep_other_model(out, lambda: overwrite or is_copy(out, source))
     save_model(out, network, description)
-    if (source / CARD_FILE).exists():
-        write_atomically(out / CARD_FILE, (source / CARD_FILE).read_text(encoding="utf-8"))
+    card = model_file(source, CARD_FILE)
+    if card.exists():
+        write_atomically(out / CARD_FILE, card.read_text(encoding="utf-8"))
     else:
         write_card(out)
     keep_model(out)

@@ -25,6 +25,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork
@@ -168,7 +169,7 @@ def export_bioimageio(
         np.save(folder / "test_input.npy", condition.numpy())
         np.save(folder / "test_output.npy", restored.numpy())
         _draw_cover(folder / "cover.png", condition, restored)
-        card = model / CARD_FILE
+        card = model_file(model, CARD_FILE)
         text = card.read_text(encoding="utf-8") if card.exists() else card_text(model, None)
         (folder / CARD_FILE).write_text(text, encoding="utf-8")
         try:

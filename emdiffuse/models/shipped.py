@@ -3,6 +3,7 @@
 Conventions
 -----------
 * Each is a folder in ``weights``: ``model.safetensors``, ``model.json`` and the card, ``README.md``.
+  The earlier versions share one card, which lies in ``weights`` itself.
 * `emdiffuse.config.shipped` reads the table of these files, and finds a model by its name. Nothing is ever
   downloaded.
 """

@@ -49,6 +49,7 @@ def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_p
     name = "emdiffuse-r"
     shipped = tmp_path / "weights"
     shutil.copytree(SHIPPED_FOLDER / name, shipped / name)
+    shutil.copy(SHIPPED_FOLDER / "README.md", shipped)
     version = newest(name)
     monkeypatch.setattr(ship, "SHIPPED_FOLDER", shipped)
     ship.write_table(
@@ -63,7 +64,7 @@ def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_p
     run(ship, name, model_folder(f"{name}@2"))  # the same weights again
     weights = [row.file for row in read_table(shipped) if row.file.endswith(".safetensors")]
     assert weights == [previous, f"{name}/model.safetensors", f"{name}/model.safetensors"]
-    assert verify_shipped(shipped) == len(list(shipped.glob("*/*")))
+    assert verify_shipped(shipped) == len([*shipped.glob("*/*"), "README.md"])
 
 
 def test_coarse_grain_changes_the_volume_model(load, specimen, monkeypatch):

@@ -54,7 +54,7 @@ def test_model_argument_distinguishes_names_from_paths():
 
 
 def test_modified_model_files_are_detected(tmp_path):
-    assert verify_shipped() == len(list(SHIPPED_FOLDER.glob("*/*")))
+    assert verify_shipped() == len([*SHIPPED_FOLDER.glob("*/*"), CARD_FILE])
     shutil.copytree(SHIPPED_FOLDER, tmp_path / "weights")
     with (tmp_path / "weights" / "vemdiffuse" / "model.safetensors").open("r+b") as file:
         file.seek(-1, 2)
