@@ -66,13 +66,13 @@ define run_demo
 	@echo "To use emdiffuse in this shell: source $(BIN)/activate"
 endef
 
-demo: $(SAMPLES)  ## Four tasks on simulated tissue and a real image, offline.
+demo: $(SAMPLES)  ## Two simulated stacks, and a short training on a real image, offline.
 	$(call run_demo)
 
 demo-real: $(REAL)  ## Four tasks on real data, from EMDIFFUSE_DATA or else downloaded.
 	$(call run_demo,--configfile config/demo-real.yaml)
 
-demo-train: $(SAMPLES)  ## The same tasks, trained from scratch, in about 15 minutes.
+demo-train: $(SAMPLES)  ## Four tasks, trained from scratch, in about 15 minutes.
 	$(call run_demo,--configfile config/demo-train.yaml)
 
 # One thread per process, as processes that each use every core slow each other down.

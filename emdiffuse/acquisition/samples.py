@@ -37,6 +37,8 @@ COARSE = Degrade(dataset="sample", bin=2, noise=Noise(electrons=800, gaussian=0.
 SECTIONING = Disturbances(noise=0.025, correlation=0.3, flicker=0.015, contrast=0.04, warp=0.5)
 FACTOR = 6
 """Anisotropy factor of the thick slices."""
+BLOCK_FACTOR, BLURRED_SLICE, DEFOCUS = 4, 9, 3.0
+"""Anisotropy factor of the folder of slices, the one that is out of focus, and its blur in pixels."""
 ISLET_PACKAGE, ISLET_FILE = "napari-quantem", "napari_quantem/resources/islet_mito_5nm.png"
 ISLET_PIXEL = 5.0
 """Pixel size of the real sample, in nanometers."""
@@ -102,15 +104,19 @@ def _images() -> Iterator[tuple[str, Sample]]:
 
 
 def _volumes() -> Iterator[tuple[str, Sample]]:
-    """Yield two isotropic regions, and the first as thick slices, aligned and not."""
+    """Yield two isotropic regions, and thick slices of them: aligned, displaced, and partly blurred."""
     first = isotropic_volume()
     yield "fib.tif", first
-    yield "fib_other.tif", isotropic_volume(2)
+    other = isotropic_volume(2)
+    yield "fib_other.tif", other
     sections = _sectioned(first.values)
     yield "sbf.tif", sections
     shifts = np.random.default_rng(0).normal(0, 4, (len(sections.values), 2))
     shifted = [ndimage.shift(*both, mode="mirror") for both in zip(sections.values, shifts, strict=True)]
     yield "stack.tif", Sample(np.stack(shifted), spacing=sections.spacing)
+    block = _sectioned(other.values, BLOCK_FACTOR, blurred=BLURRED_SLICE)
+    for z, image in enumerate(block.values):
+        yield f"block/{z:02}.tif", Sample(image)
 
 
 def _islet() -> Iterator[tuple[str, Sample]]:
@@ -147,11 +153,13 @@ def _scanned(image: Image, settings: Degrade, seed: int) -> Image:
     return degraded(image, settings, Scaling(np.array(0.0), np.array(255.0)), seed)
 
 
-def _sectioned(volume: Image) -> Sample:
+def _sectioned(volume: Image, factor: int = FACTOR, blurred: int | None = None) -> Sample:
     """Return an isotropic volume as thick, noisy and imperfect slices, like those of SBF-SEM."""
-    slabs = volume[: len(volume) // FACTOR * FACTOR].reshape(-1, FACTOR, *volume.shape[1:]).mean(1)
+    slabs = volume[: len(volume) // factor * factor].reshape(-1, factor, *volume.shape[1:]).mean(1)
+    if blurred is not None:
+        slabs[blurred] = ndimage.gaussian_filter(slabs[blurred], DEFOCUS)
     slices = np.stack([disturbed_slice(slab, SECTIONING, 255, z) for z, slab in enumerate(slabs)])
-    return Sample(cast_to(slices, volume.dtype), spacing=FACTOR * VOXEL_SIZE)
+    return Sample(cast_to(slices, volume.dtype), spacing=factor * VOXEL_SIZE)
 
 
 def _drifted(field: Image, seed: int) -> Image:

@@ -283,7 +283,7 @@ def test_printed_estimate_has_every_stage_and_their_sum(config):
     assert "A100: unknown; run this command on a machine with this card" in text
 
 
-@pytest.mark.parametrize(("name", "depth"), [("config", 60), ("demo-train", 61)])
+@pytest.mark.parametrize(("name", "depth"), [("four-tasks", 60), ("demo-train", 61)])
 def test_estimate_works_on_the_demo(name, depth, samples, monkeypatch, tmp_path):
     """All four tasks, thinned and degraded datasets, images and volumes."""
     (tmp_path / "samples").symlink_to(samples)

@@ -171,8 +171,8 @@ def test_enhance_handles_or_refuses_special_files(image, model, tmp_path, attemp
 
 
 def test_hostile_config_values_are_handled_or_refused(attempt):
-    """The demo's configuration, with each key replaced by every hostile value."""
-    config = parse(Config, (ROOT / "config/config.yaml").read_text())
+    """The configuration of all tasks, with each key replaced by every hostile value."""
+    config = parse(Config, (ROOT / "config/four-tasks.yaml").read_text())
     full = config.model_dump(mode="json", exclude_none=True)
     full["restorations"] = full["restorations"][:2]
     for what, content in variants(full, step=46):

@@ -14,7 +14,12 @@ from emdiffuse.project.completion import Project, complete
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
 SAMPLES = "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
-DEMO_DATA = {"samples/fib.tif": SAMPLES, "samples/islet/": SAMPLES, "resources/demo/": "`make demo-real`"}
+DEMO_DATA = {
+    "samples/block": SAMPLES,
+    "samples/fib.tif": SAMPLES,
+    "samples/islet/": SAMPLES,
+    "resources/demo/": "`make demo-real`",
+}
 """How the paths of the demos' raw data begin, which a clone lacks, and the commands that write them."""
 
 

@@ -144,7 +144,7 @@ def test_correlated_detector_noise_is_removed(real_medulla, along, across):
     assert errors[1] < 0.55 * errors[0]
 
 
-@pytest.mark.parametrize("name", ["config.yaml", "demo-real.yaml", "demo-train.yaml"])
+@pytest.mark.parametrize("name", ["config.yaml", "four-tasks.yaml", "demo-real.yaml", "demo-train.yaml"])
 def test_demo_training_pairs_have_matched_brightness(name):
     values = yaml.safe_load((Path(__file__).parents[3] / "config" / name).read_text())
     pairs = [dataset for dataset in values["datasets"].values() if "pairs" in dataset]
