@@ -23,12 +23,12 @@ from emdiffuse.acquisition.damage_mask import check_damage_mask, marked_share
 from emdiffuse.acquisition.findings import warn_of
 from emdiffuse.acquisition.local_repair import REACH, Repaired
 from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
-from emdiffuse.acquisition.same_tissue import Cells, change_between, measure_cells
 from emdiffuse.acquisition.slice_comparison import MAX_LAG, Comparer, Comparison, Features, features_of
 from emdiffuse.config.reading import Crop
 from emdiffuse.core.boxes import Box, central_box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask
+from emdiffuse.imaging.same_tissue import Cells, change_between, measure_cells
 from emdiffuse.imaging.sampling import central_windows, tissue_field, tissue_region, widened
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source

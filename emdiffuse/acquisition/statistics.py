@@ -35,8 +35,8 @@ from emdiffuse.acquisition.ranges import (
     typical_slices,
     warn_low_contrast,
 )
-from emdiffuse.acquisition.same_tissue import measure_cells
 from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.same_tissue import measure_cells
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import CHUNK, SHARD, Box, shard_shape
 from emdiffuse.stores.intensity import Intensity

@@ -5,8 +5,10 @@ A remainder of less than half a cell belongs to the last cell, so a small field 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -15,6 +17,7 @@ from emdiffuse.core.boxes import Box, expand
 
 CELL = 256
 """Side of a cell, in pixels: a quarter of a small stitched tile, and wider than most organelles."""
+Values = NDArray[np.float32]
 
 
 @dataclass(frozen=True)
@@ -58,3 +61,26 @@ class CellGrid:
             first, last = np.searchsorted(edges[1:-1], [side.start, side.stop - 1], "right").tolist()
             cells.append(slice(first, last + 1))
         return expand(tuple(cells), margin, self.shape)
+
+    def between_centres(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
+        """Interpolate the values of some cells at rows and columns of pixels."""
+        centres = [(edges[:-1] + edges[1:] - 1) / 2 for edges in self.edges]
+        return _interpolate(values, centres, cells, positions)
+
+    def between_corners(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
+        """Interpolate the values at the corners of some cells at rows and columns of pixels."""
+        return _interpolate(values, self.edges, cells, positions)
+
+
+def _interpolate(
+    values: Values, nodes: Sequence[NDArray[Any]], cells: Box, positions: Sequence[NDArray[Any]]
+) -> Values:
+    """Interpolate linearly, so that a pixel gets the same bits whichever cells around it are given."""
+    for axis in (1, 0):
+        position = np.interp(positions[axis], nodes[axis], np.arange(len(nodes[axis])))
+        index = position.astype(np.intp) - cells[axis].start
+        first = values.take(index, axis, mode="clip")
+        second = values.take(index + 1, axis, mode="clip")
+        fraction = np.expand_dims(position % 1, 1 - axis).astype(np.float32)
+        values = first + (second - first) * fraction
+    return values

@@ -6,7 +6,6 @@ count only if there is nothing else.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -14,6 +13,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.noise import BLOCK, Spectra, laplacian_noise_variance, noise_power
 from emdiffuse.imaging.polarity import membrane_darkness
+from emdiffuse.imaging.same_tissue import Cells, Change, change_between
 
 STRUCTURE = 3.0
 """Ratio of coarse to fine diagonal detail from which blocks show tissue. White noise has 1, and tissue under
@@ -22,6 +22,10 @@ SMALL_SPECIMEN, FEWEST_BLOCKS = 0.4, 9
 """Fraction of tissue below which only its blocks are measured, and the number that this needs."""
 PART = 8
 """Side of the parts of a cell whose median contrast counts, in blocks; shading and seams add little to it."""
+COARSE = 4
+"""Frequencies of a block, along each axis, by which its contrast is compared between slices."""
+RARE = 0.005
+"""Fraction of the pixels that lies beyond each end of a range, as for whole slices."""
 LIMIT = 5.0
 """Pixels are clipped to so many contrasts before they are filtered, so that hot ones do not dominate."""
 SHARPNESS_SIDE = 48
@@ -41,6 +45,8 @@ class Measures(NamedTuple):
     * grain: that of all fine detail.
     * sharpness: the contrast of fine structures relative to coarse ones; NaN if noise hides the latter.
     * darkness: the `membrane_darkness`.
+    * low, high: the range of all imaged pixels, without the `RARE` ones at either end.
+    * before, after, gain, level_error, gain_error: the `Change` of the same tissue from the preceding slice.
     """
 
     tissue: Values
@@ -50,12 +56,20 @@ class Measures(NamedTuple):
     grain: Values
     sharpness: Values
     darkness: Values
+    low: Values
+    high: Values
+    before: Values
+    after: Values
+    gain: Values
+    level_error: Values
+    gain_error: Values
 
 
 UNMEASURED = (np.nan,) * len(Measures._fields)
+UNRELATED = (np.nan,) * len(Change._fields)
 
 
-def measure_cell(own: Spectra, neighbours: Sequence[Spectra]) -> tuple[float, ...]:
+def measure_cell(own: Spectra, preceding: Spectra | None, following: Spectra | None) -> tuple[float, ...]:
     """Return the fields of `Measures` of a cell, given the same cell in the adjacent slices."""
     if not own.imaged.any():
         return UNMEASURED
@@ -66,6 +80,7 @@ def measure_cell(own: Spectra, neighbours: Sequence[Spectra]) -> tuple[float, ..
     brightness, contrast = _brightness_and_contrast(own, blocks)
     if not 0 < contrast < np.inf:
         return UNMEASURED
+    neighbours = [each for each in (preceding, following) if each is not None]
     noise, grain = np.sqrt(noise_power(own, neighbours, blocks))
 
     image = np.clip((own.image - brightness) / contrast, -LIMIT, LIMIT).astype(np.float32, copy=False)
@@ -74,7 +89,33 @@ def measure_cell(own: Spectra, neighbours: Sequence[Spectra]) -> tuple[float, ..
     sharpness = _sharpness(image, pixels)
     rows = _fullest_rows(blocks)  # the polarity is pooled widely, so a part of each cell is enough
     darkness = membrane_darkness(image[rows], pixels[rows])
-    return structured.mean(), brightness, contrast, noise, grain, sharpness, darkness
+    change = preceding and change_between(_statistics(preceding), _statistics(own))
+    return (
+        structured.mean(),
+        brightness,
+        contrast,
+        noise,
+        grain,
+        sharpness,
+        darkness,
+        *_range(own),
+        *(change or UNRELATED),
+    )
+
+
+def _range(spectra: Spectra) -> tuple[float, float]:
+    values = np.sort(spectra.image[::4, ::4][~spectra.padding[::4, ::4]])
+    rare = int(RARE * len(values))
+    return values[rare], values[-1 - rare]
+
+
+def _statistics(spectra: Spectra) -> Cells:
+    """Return the statistics of the blocks by which slices are compared, from their coarsest frequencies."""
+    coarse = spectra.values[..., :COARSE, :COARSE].reshape(-1, COARSE**2).astype(np.float64) / BLOCK
+    variance = np.sum(coarse[:, 1:] ** 2, 1)
+    variance[~spectra.imaged.ravel()] = np.nan
+    noise = (COARSE**2 - 1) * spectra.powers[..., 0].ravel() / BLOCK**2
+    return Cells(coarse[:, 0], variance, noise)
 
 
 def _fullest_rows(blocks: Mask) -> slice:

@@ -201,7 +201,7 @@ def _statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tensor]:
     return first, mean, (squares / max(count - 1, 1)).sqrt()
 
 
-def at_strength(deviation: Tensor, removed: Tensor, strength: float, predicted: bool) -> Tensor:
+def at_strength(deviation: Tensor, removed: Tensor, strength: float | Tensor, predicted: bool) -> Tensor:
     """Return the uncertainty of an image that is restored only in part.
 
     The error that is `predicted` grows by the noise that is put back, whereas the spread of samples shrinks.

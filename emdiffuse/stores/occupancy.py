@@ -1,7 +1,7 @@
 """Estimate where a stored volume is not blank, in a time that hardly depends on its size.
 
 A blank chunk is compressed to almost nothing, and the index at the end of each shard lists the sizes of its
-chunks. Only if little is not blank is that part decoded, which tells the slices of a chunk apart.
+chunks. On request, the others are decoded if they are few, which tells the slices of a chunk apart.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ STEP = 4
 Mask = NDArray[np.bool_]
 
 
-def occupied_chunks(array: Array) -> Iterator[tuple[slice, Mask]]:
+def occupied_chunks(array: Array, decode: bool) -> Iterator[tuple[slice, Mask]]:
     """Yield ranges of slices, and which chunks (y, x) are not blank in them."""
     depth = array.read_chunk[0]
     occupied = np.ones(_in_chunks(array, tuple(slice(0, n) for n in array.shape))[1], np.bool_)
@@ -34,7 +34,8 @@ def occupied_chunks(array: Array) -> Iterator[tuple[slice, Mask]]:
         for index in np.ndindex(*array.grid):
             box, shape = _in_chunks(array, array.box(index))
             occupied[box] = _stored_bytes(array, index)[tuple(map(slice, shape))] > limit
-    if occupied.sum() * min(depth, array.shape[0]) * prod(array.read_chunk[1:]) > DECODED_VOXELS:
+    voxels = occupied.sum() * min(depth, array.shape[0]) * prod(array.read_chunk[1:])
+    if not decode or voxels > DECODED_VOXELS:
         yield from ((slice(n * depth, (n + 1) * depth), chunks) for n, chunks in enumerate(occupied))
         return
     for row in range(array.grid[0]):

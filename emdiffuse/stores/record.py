@@ -40,13 +40,13 @@ from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.volume import Volume
 
 FOLDER = ".record"
-METHOD = 1
+METHOD = 2
 """Version of the measures. Raise it when they change, so that stored parts are measured again."""
 PART = (64, 8, 8)
-"""Slices, rows and columns of the cells in a part, which takes 115 kB."""
+"""Slices, rows and columns of the cells in a part, which takes 230 kB."""
 READ_FROM_STORE, READ_ON_DEMAND = (64, 2, 2), (16, 8, 8)
 """The cells whose pixels are read at once: a shard, or fewer slices of a file that may decode them whole."""
-CACHED_PARTS, CACHED_CELLS = 512, 2**17
+CACHED_PARTS, CACHED_CELLS = 256, 2**17
 """Parts and single cells that are kept in memory; either takes about 60 MB."""
 LEAST_TISSUE = 0.1
 """Fraction of tissue from which a cell counts as showing some."""
@@ -110,8 +110,7 @@ def _unmeasured(box: Box) -> Values:
 def _measure_among(images: dict[int, NDArray[Any]], spectra: Memo[Spectra], z: int) -> Values:
     """Measure one of the images of a cell; the `spectra` of each are computed once."""
     nearby = {n: spectra.get(n, partial(Spectra, images[n])) for n in (z - 1, z, z + 1) if n in images}
-    own = nearby.pop(z)
-    return np.array(measure_cell(own, list(nearby.values())), np.float32)
+    return np.array(measure_cell(nearby[z], nearby.get(z - 1), nearby.get(z + 1)), np.float32)
 
 
 class MeasuredCells:

@@ -30,6 +30,7 @@ from emdiffuse.restoration.corrections.cells import (
     cells_around,
     smooth_cells,
 )
+from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
 from emdiffuse.stores.volume import Volume
 
 TOLERANCE = 0.06
@@ -123,10 +124,16 @@ def _firm_threshold(difference: Tensor) -> Tensor:
 
 
 def local_brightness(
-    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], device: torch.device
+    volume: Volume,
+    z: int,
+    origin: tuple[int, int],
+    shape: tuple[int, int],
+    device: torch.device,
+    local: LocalFlicker | None = None,
 ) -> Brightness:
     """Measure the brightness of a slice in the cells of a tile, and one more on each side."""
-    sums = smooth_cells(cell_moments(volume, z, *cells_around(origin, shape, RADIUS)))
+    rows, columns = cells_around(origin, shape, RADIUS)
+    sums = smooth_cells(cell_moments(volume, z, rows, columns, local))
     weight = np.maximum(sums[0], 1e-6)
     mean = sums[1] / weight
     contrast = np.sqrt(np.maximum(sums[2] / weight - mean**2, MIN_CONTRAST**2))

@@ -6,6 +6,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to, shape_of
+from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
 from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.volume import Volume
 
@@ -32,7 +33,9 @@ def among_cells(origin: tuple[int, int], shape: tuple[int, int]) -> Box:
     return tuple(slice(CELL + o % CELL, CELL + o % CELL + n) for o, n in zip(origin, shape, strict=True))
 
 
-def cell_moments(volume: Volume, z: int, rows: range, columns: range) -> NDArray[np.float64]:
+def cell_moments(
+    volume: Volume, z: int, rows: range, columns: range, local: LocalFlicker | None
+) -> NDArray[np.float64]:
     """Return number, sum and sum of squares of the pixels of cells, (3, rows, columns); 0 outside."""
     side = CELL // STRIDE
     grid = tuple(slice(side * cells.start, side * cells.stop) for cells in (rows, columns))
@@ -42,6 +45,8 @@ def cell_moments(volume: Volume, z: int, rows: range, columns: range) -> NDArray
         box = tuple(slice(STRIDE * part.start, STRIDE * (part.stop - 1) + 1) for part in inside)
         samples = volume.tissue((slice(z, z + 1), *box))[0, ::STRIDE, ::STRIDE]
         unit = to_unit(samples, volume.intensity.at(z))
+        if local:
+            unit += local.correction(unit, *(STRIDE * np.r_[part] for part in inside))
         known, values = moments[:, *relative_to(inside, grid)]
         known[:] = ~np.isnan(unit)
         np.clip(np.nan_to_num(unit) if samples.dtype.kind == "f" else unit, -CLIP, CLIP, out=values)

@@ -101,7 +101,7 @@ def restore_with_neighbours(
 
 
 def denoise_in_part(
-    model: RestorationModel, noisy: NoisyStack, share: float, uncertainty: bool
+    model: RestorationModel, noisy: NoisyStack, share: Tensor, uncertainty: bool
 ) -> list[Tensor]:
     """Return the first slice of a stack with a `share` of its denoising, and the uncertainty of that.
 
@@ -110,7 +110,7 @@ def denoise_in_part(
     stack, spectra, bound = noisy
     denoised, average, _ = fuse_tensors(model, stack, spectra=spectra)
     denoised = keep_texture(stack[0], denoised, bound)
-    image = denoised if share == 1 else torch.lerp(stack[0], denoised, share)
+    image = torch.lerp(stack[0], denoised, share)
     if not (uncertainty and model.uncertainty):
         return [image, image.new_zeros(()).expand_as(image)]
     _, deviation = _run(model, average, Sampler(steps=1, uncertainty=True), _no_noise, denoised)

@@ -5,6 +5,7 @@ tissue. The flicker of a whole slice is therefore removed by its intensity range
 scaled by its matched range, and the result is mapped back by its steady one (`acquisition.matched_ranges`).
 Without matched ranges (`Plan.matched_ranges`), a slice is scaled by the median of the ranges around it.
 
+The cells of a wide slice then lose their own flicker (`local_flicker`).
 What remains is the shading within a slice, which is brought to the median of the slices around it.
 A median along z keeps a steady drift and a lasting step. A median across cells keeps structures that only
 one slice shows, if they are narrower than about 100 pixels. Shading is in network units.
@@ -21,13 +22,17 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.config import MINIMUM_FACTOR
+from emdiffuse.core.boxes import Box
 from emdiffuse.restoration.corrections.cells import CELL, RADIUS, cell_moments, cells_around, smooth_cells
+from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.stores.intensity import Intensity, firm_threshold
+from emdiffuse.stores.intensity import Intensity, firm_threshold, to_unit
 from emdiffuse.stores.volume import Volume
 
 REACH = 2
 """Slices, and cells, on each side that a median is taken over."""
+SURROUNDINGS = (RADIUS + REACH + 2) * CELL
+"""Pixels around a tile from which its shading is measured."""
 TOLERANCE = 0.03
 """Difference in local brightness that is attributed to the tissue."""
 
@@ -61,8 +66,23 @@ def result_intensity(plan: Plan, volume: Volume) -> Intensity:
     return intensity
 
 
-def without_flicker(plan: Plan, volume: Volume, z: int, values: NDArray[Any]) -> NDArray[Any]:
+def removed_locally(plan: Plan, volume: Volume, z: int, sides: Box) -> LocalFlicker | None:
+    """Return the part of the local flicker around some pixels that a plan removes, if any."""
+    share = np.float32(_removed_share(plan))
+    is_removed = plan.by_cell and share and volume.intensity.matched
+    local = local_flicker(volume, z, sides) if is_removed else None
+    if local is None:
+        return None
+    return local._replace(gain=1 + share * (local.gain - 1), offset=share * local.offset)
+
+
+def without_flicker(plan: Plan, volume: Volume, z: int, sides: Box) -> NDArray[Any]:
     """Return pixels of a slice with the brightness and contrast that the result has there."""
+    values: NDArray[Any] = volume.array[(slice(z, z + 1), *sides)][0]
+    if local := removed_locally(plan, volume, z, sides):
+        scaling = volume.intensity.at(z)
+        correction = local.correction(to_unit(values, scaling), *(np.r_[side] for side in sides))
+        values = values + correction * (scaling.sign * scaling.span / 2)
     if not _removes_flicker(plan, volume.intensity):
         return values
     low, high = volume.intensity.ranges[:, z]
@@ -100,7 +120,7 @@ def _steady(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> ND
 
 
 def cell_means(
-    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int]
+    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], local: LocalFlicker | None
 ) -> NDArray[np.float64]:
     """Return the mean of a slice in the cells that `flicker` needs for a tile; outer cells are repeated."""
     wanted = cells_around(origin, shape, RADIUS + REACH)
@@ -108,7 +128,9 @@ def cell_means(
         np.clip(cells, side.start // CELL, (side.stop - 1) // CELL)
         for cells, side in zip(wanted, volume.valid, strict=True)
     )
-    count, total, _ = cell_moments(volume, z, *(range(cells[0], cells[-1] + 1) for cells in (rows, columns)))
+    count, total, _ = cell_moments(
+        volume, z, range(rows[0], rows[-1] + 1), range(columns[0], columns[-1] + 1), local
+    )
     return (total / np.maximum(count, 1))[np.ix_(rows - rows[0], columns - columns[0])]
 
 

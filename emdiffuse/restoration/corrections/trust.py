@@ -1,4 +1,4 @@
-"""Decide for each slice how far it is denoised and trusted, and whether the network sees it inverted.
+"""Decide for each cell of a slice how far it is denoised and trusted, and whether it is seen inverted.
 
 =========  ===================================================================================================
 denoised   The network sees a noisy slice denoised. It never sees one denoised in part, because it would take
@@ -10,8 +10,8 @@ trust      A model that was trained on disturbed slices removes noise, flicker a
 inverted   A model that prefers dark membranes is shown bright ones inverted, and its result is inverted back.
 =========  ===================================================================================================
 
-A verdict depends only on slices nearby, so neither a local change nor further slices affect the rest of a
-stack.
+A verdict follows from the record of the cells nearby, so neither a local change nor further slices affect the
+rest of a stack. A plan holds the mean verdicts of each slice, and `shares` gives those of each pixel.
 
 Noise is relative to the contrast of the tissue. Clean FIB-SEM measures 0.12 to 0.2, its averaged slices 0.06
 to 0.15, and real serial sections 0.25 or more.
@@ -19,21 +19,24 @@ to 0.15, and real serial sections 0.25 or more.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from functools import partial
-from math import ceil, prod, sqrt
+from dataclasses import replace
+from math import prod, sqrt
 from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
-from emdiffuse.imaging.noise import row_difference_noise_ratio, slice_noise_ratio, tissue_pixels
-from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
+from emdiffuse.core.boxes import Box, expand, shape_of
+from emdiffuse.imaging.measures import Measures
+from emdiffuse.imaging.noise import row_difference_noise_ratio
+from emdiffuse.imaging.polarity import BRIGHT
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
-from emdiffuse.restoration.planning.probes import Window, spread_windows
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.restoration.planning.probes import spread_windows
+from emdiffuse.restoration.running.conditions import trusted_around
+from emdiffuse.stores.record import LEAST_TISSUE, Record, record_of
 from emdiffuse.stores.volume import Volume
 
 REPLACE = (0.19, 0.33)
@@ -52,187 +55,159 @@ STEPS = 8
 """Shares are rounded to so many steps, so that they hardly depend on which pixels were measured."""
 
 REACH = 3
-"""Slices on each side whose measurements are pooled with those of a slice."""
+"""Slices on each side whose measurements are pooled with those of a cell and the eight around it."""
+READ_AHEAD = 16
+"""Slices that are requested together, since a record that is measured on demand reads whole chunks."""
 OTHER_SCAN = (1.3, 1.7)
-"""Range of ratios between the grain of two slices over which they are pooled less and less."""
+"""Range of ratios between the grain of two cells over which they are pooled less and less."""
 SMALL_FIELD = (100, 128)
 CAUTION = 2.5
 """Sides of a slice, in pixels, over which the evidence needed for bright membranes falls by this factor."""
 
-WINDOWS, SIDE = 3, 128
-"""Number and side of the windows in which a slice is measured."""
-SEARCHED_PIXELS = 2**18
-FARTHEST_SEARCH = 64
-"""Pixels per slice in which the tissue is looked for, and the most slices that share one search."""
-REMEMBERED = 1024
-"""Number of slices whose measurements are kept."""
+RESIN_CONTRAST = 0.15
+"""Contrast against which the noise of plain resin is judged, as a fraction of the range of its slice."""
 
 NOISIER = 1.4
 """Noise, relative to that of a model's training data, from which denoising gains 0.1 dB or more."""
 VOLUME_SLICES, VOLUME_SIDE = 5, 256
 """Number and side of the windows from which a volume gets one figure."""
 
-VolumeAt = Callable[[int], Volume]
-"""Returns the input, of which the given slice and its neighbours are then read."""
+Values = NDArray[np.float64]
 
 
-class Measurement(NamedTuple):
-    """What is measured of a slice; all is 0 if it is blank.
+class Verdicts(NamedTuple):
+    """The verdicts on some cells (row, column). Blank ones are trusted, and have NaN for the others."""
 
-    * noise, contrast: the standard deviations of its noise and of its tissue, in intensities.
-    * grain: its noise together with the fine detail that it shares with its neighbours.
-    * darkness: its `membrane_darkness`.
+    denoised: Values
+    replaced: Values
+    trust: Values
+    inverted: Values
+
+
+def with_verdicts(plan: Plan, volume: Volume, slices: range, sides: Box | None = None) -> Plan:
+    """Return a plan with the verdicts on some slices, as far as they reach the pixels `sides`.
+
+    The other slices are treated like the nearest.
     """
+    description = read_description(plan.model)
+    if not (plan.denoising_step or description.corrects_slices):
+        return plan
+    record = record_of(volume)
+    volume = replace(plan.scaled(volume), record=record)
+    cells = record.grid.cells(sides or volume.valid, 1)
+    rows = []
+    for z in slices:
+        if (z - slices.start) % READ_AHEAD == 0:
+            _read_around(record, range(z, min(z + READ_AHEAD, slices.stop)), cells)
+        rows.append([mean_verdict(each) for each in judge(plan, volume, z, cells)])
+    others = (slices.start, plan.slices - slices.stop)
+    means = Verdicts(*np.pad(rows, (others, (0, 0)), "edge").T)
 
-    noise: float = 0.0
-    contrast: float = 0.0
-    grain: float = 0.0
-    darkness: float = 0.0
-
-
-class SliceTrust:
-    """Judges the slices of a plan. Each is measured only when needed, with the same result in any order."""
-
-    def __init__(self, plan: Plan, volume_at: VolumeAt) -> None:
-        self.plan = plan
-        self.volume_at = volume_at
-        self.description = read_description(plan.model)
-        self._windows: Memo[list[Window]] = Memo(REMEMBERED)
-        self._measurements: Memo[Measurement] = Memo(REMEMBERED)
-
-    def plan_for(self, slices: range) -> Plan:
-        """Return the plan with the verdicts on some slices; the others are treated like the nearest."""
-        plan = self.plan
-        if not (plan.denoising_step or self.description.corrects_slices):
-            return plan
-        noise, inverted = [], []
-        for z in slices:
-            noise.append(self.noise(z))
-            inverted.append(self._is_inverted(z))
-
-        def for_all(values: Iterable[float]) -> PerSlice:
-            return per_slice(np.pad(list(values), (slices.start, plan.slices - slices.stop), "edge"))
-
-        verdicts: dict[str, object] = {"inverted": for_all(inverted)}
-        if plan.trust is not None and plan.sampler.consistent is None:
-            verdicts["trust"] = for_all(map(self._trust, noise))
-            verdicts["weakened_by_trust"] = 0 < plan.sampler.strength < 1
-        denoised = [self._denoised(each) for each in noise]
-        if plan.denoising_step or any(denoised):
-            verdicts["denoiser"] = plan.denoiser or self.description.denoiser
-            verdicts["denoised"] = for_all(denoised)
-            verdicts["replaced"] = for_all(map(self._replaced, noise))
-        return plan.but(**verdicts)
-
-    def noise(self, z: int) -> float:
-        """Return the noise of a slice relative to the contrast of its tissue; 0 if it is blank.
-
-        The figure of one slice varies with the tissue that it happens to show. It is therefore pooled with
-        those of nearby slices with a similar grain, so that the slices of one scan are treated alike.
-        """
-        own = self._measurement(z)
-        if not own.noise:
-            return 0.0
-        noise_power = 0.0
-        tissue_power = 0.0
-        for other in self._nearby(z):
-            weight = likeness(own, other)
-            noise_power += weight * other.noise**2
-            tissue_power += weight * other.contrast**2
-        return sqrt(noise_power / tissue_power)
-
-    def _denoised(self, noise: float) -> float:
-        """Return the share of the denoiser's result in what the network sees of a slice."""
-        plan = self.plan
-        if plan.denoising.slices == "none":
-            return 0.0
-        if plan.denoising.slices == "all":
-            return 1.0
-        if plan.cubic:
-            return ramp(noise, DENOISE_CUBIC_THICK if plan.grid.z.thick else DENOISE_CUBIC_THIN)
-        threshold = NOISY_THICK if plan.grid.z.thick else NOISY_THIN
-        return float(noise > threshold)
-
-    def _replaced(self, noise: float) -> float:
-        """Return the share with which that enters the result, in place of the measured slice."""
-        step = self.plan.denoising
-        if step.slices == "none" or not step.shown_in_result:
-            return 0.0
-        if step.slices == "all":
-            return 1.0
-        # The last bit of noise that is kept shows most, so the share levels off towards 1.
-        kept = np.interp(noise, REPLACE, (1, 0)) ** 2
-        return rounded(1 - kept)
-
-    def _trust(self, noise: float) -> float:
-        return 1 - self.plan.sampler.strength * ramp(noise, DISTRUST)
-
-    def _is_inverted(self, z: int) -> bool:
-        set_by_user = self.volume_at(z).intensity.invert
-        if set_by_user or not self.description.prefers_dark_membranes:
-            return False
-        # In a small field, one organelle can outweigh the membranes.
-        caution = np.interp(sqrt(prod(self.plan.shape[1:])), SMALL_FIELD, (CAUTION, 1))
-        return bool(np.mean([each.darkness for each in self._nearby(z)]) < caution * BRIGHT)
-
-    def _nearby(self, z: int) -> list[Measurement]:
-        """Return the measurements of a slice and those around it, without the copies in missing ones."""
-        slices = range(max(z - REACH, 0), min(z + REACH + 1, self.plan.slices))
-        measured = [n for n in slices if n == z or n not in self.volume_at(n).facts.missing]
-        return [self._measurement(n) for n in measured]
-
-    def _measurement(self, z: int) -> Measurement:
-        return self._measurements.get(z, partial(self._measure, z))
-
-    def _measure(self, z: int) -> Measurement:
-        """Return the medians of the windows of a slice."""
-        searched = self._searched_for(z)
-        measurements = self._measure_in(z, self._tissue_of(searched))
-        if not measurements and searched != z:  # the specimen has moved
-            measurements = self._measure_in(z, self._tissue_of(z))
-        if not measurements:
-            return Measurement()
-        return Measurement(*np.median(measurements, 0).tolist())
-
-    def _searched_for(self, z: int) -> int:
-        """Return the slice whose windows slice z uses; large slices share a search, which may read all."""
-        pixels = prod(self.plan.shape[1:])
-        sharing = min(ceil(pixels / SEARCHED_PIXELS), FARTHEST_SEARCH)
-        return z // sharing * sharing
-
-    def _tissue_of(self, z: int) -> list[Window]:
-        return self._windows.get(z, lambda: spread_windows(self.volume_at(z), [z], SIDE, WINDOWS))
-
-    def _measure_in(self, z: int, windows: Sequence[Window]) -> list[Measurement]:
-        """Measure a slice at the positions of some windows, unless it is blank there."""
-        measurements = []
-        for window in windows:
-            stack = read_with_neighbours(self.volume_at(z), z, window)
-            tissue = tissue_pixels(stack[0])
-            noise = slice_noise_ratio(stack)
-            grain = slice_noise_ratio(stack[:1])
-            if noise is None or grain is None:
-                continue
-            contrast = float(np.std(stack[0][tissue], dtype=np.float64))
-            darkness = membrane_darkness(stack[0], tissue)
-            measurements.append(Measurement(noise * contrast, contrast, grain * contrast, darkness))
-        return measurements
+    fields: dict[str, object] = {"by_cell": record.grid.shape != (1, 1)}
+    if description.prefers_dark_membranes and not volume.intensity.invert:
+        fields["inverted"] = per_slice(means.inverted)
+    if plan.trust is not None and plan.sampler.consistent is None:
+        fields["trust"] = per_slice(means.trust)
+        fields["weakened_by_trust"] = 0 < plan.sampler.strength < 1
+    if plan.denoising_step or means.denoised.any():
+        fields["denoiser"] = plan.denoiser or description.denoiser
+        fields["denoised"] = per_slice(means.denoised)
+        fields["replaced"] = per_slice(means.replaced)
+    return plan.but(**fields)
 
 
-def likeness(first: Measurement, second: Measurement) -> float:
-    """Return 1 if two slices have a similar grain, falling to 0 if one is clearly noisier, or blank."""
-    finer, coarser = sorted([first.grain, second.grain])
-    if not finer:
-        return 0.0
-    return float(np.interp(coarser / finer, OTHER_SCAN, (1, 0)))
+def judge(plan: Plan, volume: Volume, z: int, cells: Box) -> Verdicts:
+    """Return the verdicts on some cells of a slice; a missing one gets those of the slice that it copies."""
+    if z in volume.facts.missing:
+        z = min(trusted_around(volume, z), key=lambda other: abs(other - z))
+    nearby = surroundings(volume, z, cells)
+    noise = relative_noise(nearby, float(volume.intensity.at(z).span))
+    trust = 1 - plan.sampler.strength * ramp(np.nan_to_num(noise), DISTRUST)
+    return Verdicts(_denoised(plan, noise), _replaced(plan, noise), trust, _inverted(plan, nearby))
 
 
-def read_with_neighbours(volume: Volume, z: int, window: Window) -> NDArray[Any]:
-    """Return slice z at the position of a window, followed by the adjacent slices that were measured."""
-    zs = range(max(z - 1, 0), min(z + 2, volume.array.shape[0]))
-    neighbours = [n for n in zs if n != z and n not in volume.facts.missing]  # the missing are copies
-    stack = volume.array[slice(zs.start, zs.stop), window.y, window.x]
-    return stack[[n - zs.start for n in (z, *neighbours)]]
+def mean_verdict(verdicts: Values) -> float:
+    """Return the mean of the cells that have a verdict; 0 if none has."""
+    known = verdicts[~np.isnan(verdicts)]
+    return float(known.mean()) if known.size else 0.0
+
+
+class Surroundings(NamedTuple):
+    """Measures (row, column, neighbour) of the cells around each cell, which is the middle one itself."""
+
+    tissue: Values
+    contrast: Values
+    noise: Values
+    grain: Values
+    darkness: Values
+
+
+def surroundings(volume: Volume, z: int, cells: Box) -> Surroundings:
+    """Return the measures that are pooled for some cells of a slice."""
+    measures, beyond = _read_around(record_of(volume), range(z, z + 1), cells)
+    values = np.array([getattr(measures, name) for name in Surroundings._fields], np.float64)
+    padded = np.pad(values, [(0, 0), *beyond], constant_values=np.nan)
+    windows = sliding_window_view(padded, (2 * REACH + 1, 3, 3), (1, 2, 3))
+    return Surroundings(*np.ascontiguousarray(windows).reshape(len(values), *shape_of(cells), -1))
+
+
+def _read_around(record: Record, zs: range, cells: Box) -> tuple[Measures, list[tuple[int, int]]]:
+    """Return the measures around some cells, and how many lie beyond each side of the volume."""
+    wanted = (slice(zs.start - REACH, zs.stop + REACH), *(slice(s.start - 1, s.stop + 1) for s in cells))
+    box = expand(wanted, 0, record.shape)
+    beyond = [
+        (read.start - side.start, side.stop - read.stop) for read, side in zip(box, wanted, strict=True)
+    ]
+    return record.read(range(box[0].start, box[0].stop), box[1:]), beyond
+
+
+@np.errstate(divide="ignore", invalid="ignore")
+def relative_noise(nearby: Surroundings, span: float) -> Values:
+    """Return the noise of cells relative to the contrast of the tissue; `span` is the range of their slice.
+
+    The figure of one cell varies with the tissue that it happens to show. It is therefore pooled with those
+    of nearby cells with a similar grain, so that all parts of one scan are treated alike.
+    """
+    own = nearby.grain.shape[-1] // 2
+    ratio = nearby.grain / nearby.grain[..., own, None]
+    weights = np.interp(np.maximum(ratio, 1 / ratio), OTHER_SCAN, (1, 0)) * (nearby.tissue >= LEAST_TISSUE)
+    noise_power = np.nansum(weights * nearby.noise**2, -1)
+    tissue_power = np.nansum(weights * nearby.contrast**2, -1)
+    of_resin = nearby.noise[..., own] / (RESIN_CONTRAST * span)
+    return np.where(tissue_power > 0, np.sqrt(noise_power / tissue_power), of_resin)
+
+
+def _denoised(plan: Plan, noise: Values) -> Values:
+    """Return the share of the denoiser's result in what the network sees."""
+    if plan.denoising.slices == "none":
+        return np.zeros_like(noise)
+    if plan.denoising.slices == "all":
+        return np.ones_like(noise)
+    if plan.cubic:
+        return ramp(noise, DENOISE_CUBIC_THICK if plan.grid.z.thick else DENOISE_CUBIC_THIN)
+    threshold = NOISY_THICK if plan.grid.z.thick else NOISY_THIN
+    return np.heaviside(noise - threshold, 0)
+
+
+def _replaced(plan: Plan, noise: Values) -> Values:
+    """Return the share with which that enters the result, in place of the measured slice."""
+    step = plan.denoising
+    if step.slices == "none" or not step.shown_in_result:
+        return np.zeros_like(noise)
+    if step.slices == "all":
+        return np.ones_like(noise)
+    # The last bit of noise that is kept shows most, so the share levels off towards 1.
+    kept = np.interp(noise, REPLACE, (1, 0)) ** 2
+    return rounded(1 - kept)
+
+
+@np.errstate(invalid="ignore")
+def _inverted(plan: Plan, nearby: Surroundings) -> Values:
+    """Return 1 where the membranes are bright, and NaN where there are none."""
+    darkness = np.nansum(nearby.tissue * nearby.darkness, -1) / np.nansum(nearby.tissue, -1)
+    # In a small field, one organelle can outweigh the membranes.
+    caution = np.interp(sqrt(prod(plan.shape[1:])), SMALL_FIELD, (CAUTION, 1))
+    return np.asarray(np.heaviside(caution * BRIGHT - darkness, 0))
 
 
 def per_slice(values: NDArray[Any]) -> PerSlice:
@@ -242,14 +217,14 @@ def per_slice(values: NDArray[Any]) -> PerSlice:
     return tuple(map(float, values))
 
 
-def ramp(noise: float, ends: tuple[float, float]) -> float:
+def ramp(noise: Values, ends: tuple[float, float]) -> Values:
     """Return where some noise lies in a range, from 0 to 1."""
     return rounded(np.interp(noise, ends, (0, 1)))
 
 
-def rounded(share: float) -> float:
+def rounded(share: Values) -> Values:
     """Round a share to the nearest of the `STEPS`."""
-    return round(STEPS * share) / STEPS
+    return np.round(STEPS * share) / STEPS
 
 
 def initial_trust(sampler: Sampler) -> float | None:

@@ -40,6 +40,7 @@ from emdiffuse.restoration.corrections.reach import (
     with_even_neighbours,
     with_thick_slices,
 )
+from emdiffuse.restoration.corrections.shares import Shares
 from emdiffuse.restoration.corrections.tissue_border import input_image
 from emdiffuse.restoration.output.intervals import floors, interval
 from emdiffuse.restoration.planning.plan import BOUNDS, REMOVED, Plan
@@ -220,17 +221,18 @@ class _Assembly:
         values = self._estimate(padded)
         correction = torch.zeros_like(values)
         for z, (first, weights) in thick_slices(self.grid, zs).items():
-            consistency = self.plan.consistency(z)
-            if not consistency:
+            consistency = self._verdicts(z).consistency()
+            if not consistency.any():
                 continue
             window = slice(first - padded.start, first - padded.start + len(weights))
             average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
-            measured = without_flicker(self.plan, self.volume, z, self._slice(self.volume, z))
+            measured = without_flicker(self.plan, self.volume, z, self.sides)
             residual = _like(values, measured) - average
-            hidden = lacking(self.plan, self.volume, z, self.sides)
+            hidden = lacking(self.plan, self.volume, z, self.sides) | (consistency == 0)
             if hidden.any():  # nothing was measured there
                 residual.masked_fill_(upload(hidden, values.device), 0)
-            shares = consistency * weights / np.sum(weights**2)
+            residual *= _like(values, consistency)
+            shares = weights / np.sum(weights**2)
             correction[window].add_(_like(values, shares)[:, None, None] * residual)
         return values.add_(correction)[relative_to((zs,), (padded,))]
 
@@ -253,8 +255,9 @@ class _Assembly:
         for z in slices:
             analysis = empty.analyse(z)
             image = _like(like, analysis.pixels)[empty.sides]
-            share = self.plan.denoised_share(z)
-            if share:
+            denoised = self._verdicts(z).denoised_share()
+            if denoised.any():
+                share = _like(like, denoised)
                 means = upsample(analysis.means, empty.size, empty.sides, like.device)
                 image = image * (1 - share) + means * share
             images.append(image)
@@ -283,9 +286,13 @@ class _Assembly:
             if real is None:
                 continue
             if self.plan.replaces(real):
-                _copy_where(image, *Passthrough(self.plan, source, self.sides, denoised=True).at([real]))
+                plane, passed = Passthrough(self.plan, source, self.sides, denoised=True).at([real])
+                _copy_where(image, plane, passed | (self._verdicts(real).replaced_share() == 0))
             else:
                 image.copy_(_like(values, self._slice(source, real)))
+
+    def _verdicts(self, z: int) -> Shares:
+        return Shares(self.plan, self.volume, z, self.sides)
 
     def _slice(self, source: Volume, z: int) -> NDArray[Any]:
         return source.array[(slice(z, z + 1), *self.sides)][0]

@@ -19,7 +19,7 @@ import numpy as np
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.models.description import model_link
-from emdiffuse.restoration.corrections import flicker
+from emdiffuse.restoration.corrections import flicker, local_flicker
 from emdiffuse.restoration.corrections.reach import required_box, with_thick_slices
 from emdiffuse.restoration.corrections.tissue_border import fading_gaps
 from emdiffuse.restoration.planning.plan import PerSlice, Plan, restored_voxel_size
@@ -36,6 +36,8 @@ MARGIN = NEIGHBOURS + 2 * flicker.REACH
 It is denoised with its neighbours. Their flicker is measured against further slices, whose intensity ranges
 are medians over further ones again.
 """
+MARGIN_BY_CELL = NEIGHBOURS + flicker.REACH + local_flicker.REACH + 1
+"""The same if these further slices lose their local flicker, whose record compares each with the next."""
 VERDICTS = [
     name for name, field in Plan.model_fields.items() if field.annotation in (PerSlice, PerSlice | None)
 ]
@@ -79,7 +81,7 @@ def context_of(plan: Plan, volume: Volume, slab: range) -> range:
         shown = [first_gap, last_gap, *trusted_around(volume, first_gap), *trusted_around(volume, last_gap)]
     if plan.context:
         shown += [n for z in shown for n in context_slices(z, plan.slices, plan.missing)]
-    margin = max(MARGIN, fading_gaps(plan))
+    margin = max(MARGIN_BY_CELL if plan.by_cell else MARGIN, fading_gaps(plan))
     return range(min(shown) - margin, max(shown) + margin + 1)
 
 

@@ -54,6 +54,7 @@ from emdiffuse.stores.facts import CalibrationFacts, RestoredFacts, require_made
 from emdiffuse.stores.header import Header
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.provenance import Link, digest, kept_copy
+from emdiffuse.stores.record import record_of
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -91,6 +92,7 @@ class Plan(Record):
     * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges. Every
       new plan says so; a stored one may not, and its remaining shards must have the same brightness.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
+    * by_cell: whether these verdicts are the means of cells that each have their own; see `shares`.
     * cubic: whether gaps of less than two pixels get cubic interpolation.
     * blended: whether they get a weighted mean of that and the network's result.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
@@ -121,6 +123,7 @@ class Plan(Record):
     trust: PerSlice | None = added_field(None)
     weakened_by_trust: bool = added_field(False)
     inverted: PerSlice = added_field(0.0)
+    by_cell: bool = added_field(False)
     cubic: bool = added_field(False)
     matched_ranges: bool = added_field(False)
     blended: bool = added_field(False)
@@ -209,8 +212,12 @@ class Plan(Record):
 
     def denoised_share(self, z: int) -> float:
         """Return the share of the denoiser's result in what the network sees of a slice."""
-        strength = 1.0 if self.weakened_by_trust else self.sampler.strength
-        return strength * _of_slice(self.denoised, z) if self.denoiser else 0.0
+        return self.denoiser_strength * _of_slice(self.denoised, z) if self.denoiser else 0.0
+
+    @property
+    def denoiser_strength(self) -> float:
+        """The largest `denoised_share`."""
+        return 1.0 if self.weakened_by_trust else self.sampler.strength
 
     def replaces(self, z: int) -> bool:
         """Return whether the result shows a slice denoised, in full or in part."""
@@ -222,7 +229,7 @@ class Plan(Record):
 
     def inverts(self, z: int) -> bool:
         """Return whether the network sees the gap after a slice with inverted contrast."""
-        return bool(_of_slice(self.inverted, z))
+        return _of_slice(self.inverted, z) > 0.5
 
     def scaled(self, volume: Volume) -> Volume:
         """Return the input with the intensity ranges by which the model sees it."""
@@ -365,7 +372,11 @@ def open_input(plan: Plan) -> Volume:
         annotations = plan.annotations(slices, volume.valid, volume.path)
     tissue = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
     return replace(
-        plan.scaled(volume), array=cast(Array, cached), annotations=annotations, tissue_mask=tissue
+        plan.scaled(volume),
+        array=cast(Array, cached),
+        annotations=annotations,
+        tissue_mask=tissue,
+        record=record_of(volume),
     )
 
 

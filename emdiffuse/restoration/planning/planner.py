@@ -4,18 +4,18 @@ Conventions
 -----------
 * `prepare` decides all that the provenance records, and writes nothing. Every restoration begins with it:
   those of stores by a workflow, and those whose voxels are computed when they are read (`on_demand`).
-* The noise of the slices is judged afterwards: for a store at once (`with_noise`), otherwise when needed.
+* The noise of the slices is judged afterwards, from their record: for a store at once (`with_noise`),
+  otherwise when needed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from fractions import Fraction
 from math import ceil, prod
 from pathlib import Path
 from statistics import median
-from typing import Any, cast
+from typing import Any
 
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import ModelRef, model_folder, model_in, name_of
@@ -38,7 +38,7 @@ from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.compat.begun import remove_other_tile_store
 from emdiffuse.restoration.corrections.flicker import result_intensity
-from emdiffuse.restoration.corrections.trust import SliceTrust, initial_trust, is_too_noisy_for
+from emdiffuse.restoration.corrections.trust import initial_trust, is_too_noisy_for, with_verdicts
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.begun import begun_plan, sampler_as_begun, with_choices_of
 from emdiffuse.restoration.planning.footprint import memory_mb
@@ -46,21 +46,17 @@ from emdiffuse.restoration.planning.grids import output_intensity, restoration_s
 from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
 from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
-from emdiffuse.restoration.planning.remembered import STRETCH, RememberedTrust
 from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
 from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.outputs import require_apart, require_free
-from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
-from emdiffuse.stores.array import CHUNK, SHARD, Array
-from emdiffuse.stores.cached import CachedArray
+from emdiffuse.stores.array import SHARD
 from emdiffuse.stores.context import require_neighbours
-from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.facts import Denoising, RealSlices, RestoredFacts, require_made
 from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import Link
@@ -72,8 +68,6 @@ CUBIC = "cubic interpolation of the slices, which are denoised first if they are
 """The estimator of a volume whose voxels are nearly cubic."""
 BLENDED = "weighted mean of cubic interpolation and the posterior mean in one network evaluation"
 """The same for a model that `helps_in_narrow_gaps`."""
-JUDGED_CELL = (CHUNK[0], 128, 128)
-"""Shape of the cells in which the input is cached while its slices are judged."""
 
 
 def make_plan(
@@ -136,8 +130,7 @@ def plan_chain(
     if begun and (begun.restored_by.hash, begun.shape) == (plan.restored_by.hash, plan.shape):
         plan = _with_record_of_verdicts(with_choices_of(begun, plan), volume)
     else:
-        memory = None if temporary else Memory(out.parent, earlier=out.parent)
-        plan = with_noise(plan, volume, memory)
+        plan = with_noise(plan, volume)
     if not temporary:
         files = (*training_sources(chain.model), *volume.restoration.training_sources)
         if chain.denoiser and plan.facts.denoising:
@@ -277,13 +270,9 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
         logger.warning("%s: %s", volume.path, warning)
 
 
-def with_noise(plan: Plan, volume: Volume, memory: Memory | None = None) -> Plan:
+def with_noise(plan: Plan, volume: Volume) -> Plan:
     """Return a plan that has judged the noise of all slices of a volume, and records what follows."""
-    cached = replace(volume, array=cast(Array, CachedArray(volume.array, JUDGED_CELL)))
-    judge = SliceTrust(plan, lambda z: cached)
-    if memory is not None and plan.slices > STRETCH:
-        judge = RememberedTrust(plan, cached, slice_digests(volume), memory)
-    return _with_record_of_verdicts(judge.plan_for(range(plan.slices)), volume)
+    return _with_record_of_verdicts(with_verdicts(plan, volume, range(plan.slices)), volume)
 
 
 def _with_record_of_verdicts(plan: Plan, volume: Volume) -> Plan:

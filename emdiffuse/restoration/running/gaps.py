@@ -56,12 +56,13 @@ def _denoise_and_equalise(slices: TileSlices, batch_size: int) -> tuple[ModelInp
     condition, match = matched or (torch.stack(denoised), None)
 
     # All tiles of a batch need the same channels, even if nothing was removed from some.
-    if _sees_removed(source) and (batch_size > 1 or any(map(plan.denoised_share, slices.numbers))):
+    is_denoised = any(slices.verdicts(z).is_denoised for z in slices.numbers)
+    if _sees_removed(source) and (batch_size > 1 or is_denoised):
         measured = complete([slices.images[z] for z in slices.numbers])
         condition = torch.cat([condition, torch.stack(measured) - torch.stack(denoised)])
 
     before = slices.numbers[CONDITION_OFFSETS.index(0)]
-    view = View(plan.inverts(before), slices.is_transposed(before, source.model))
+    view = View(slices.verdicts(before).inverts(), slices.is_transposed(before, source.model))
     return ModelInput(slices, condition, view), match
 
 
@@ -76,9 +77,22 @@ def _generate(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int
     plan = source.plan
     all_narrow = all(plan.interpolates(each.slices.tile.gap) for each in inputs)
     if plan.blended or plan.sampler.draws or plan.sampler.uncertainty or not all_narrow:
-        return predict(source, inputs, batch_size)
+        estimates = predict(source, list(map(_in_local_range, inputs)), batch_size)
+        return list(map(_in_range_of_slices, estimates, inputs))
     batch = batch_of(source, inputs)
     return list(map(Estimate.certain, batch.condition.new_zeros(batch.shape)))
+
+
+def _in_local_range(shown: ModelInput) -> ModelInput:
+    exposure = shown.slices.exposure
+    if exposure is None:
+        return shown
+    return shown._replace(condition=exposure.stretch(shown.condition, len(CONDITION_OFFSETS)))
+
+
+def _in_range_of_slices(estimate: Estimate, shown: ModelInput) -> Estimate:
+    exposure = shown.slices.exposure
+    return Estimate(*exposure.undo(*estimate)) if exposure else estimate
 
 
 def _keep_surfaces(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
@@ -143,7 +157,8 @@ def _with_measured_slices(slices: TileSlices, generated: Estimate | None = None)
 def _measured_slice(slices: TileSlices, z: int) -> Estimate:
     """Return a measured slice as the denoising step leaves it."""
     plan = slices.source.plan
-    if plan.replaces(z):
+    verdicts = slices.verdicts(z)
+    if verdicts.is_denoised and verdicts.replaced_share().any():
         estimate = _denoised_in_result(slices, z)
     else:  # the assembly copies the measured slice over it
         estimate = Estimate.certain(slices.denoised(z).values)
@@ -157,9 +172,10 @@ def _denoised_in_result(slices: TileSlices, z: int) -> Estimate:
     plan = slices.source.plan
     is_sampled = plan.sampler.draws and not slices.source.denoiser_description.mean_only
     denoised = slices.restored(z) if is_sampled else slices.denoised(z)
-    share = plan.replaced_share(z)
-    if share == 1:
+    replaced = slices.verdicts(z).replaced_share()
+    if replaced.min() == 1:
         return denoised
+    share = slices.source.upload(replaced)
     measured = slices.images[z][None]
     deviation = at_strength(denoised.deviation, measured - denoised.values, share, plan.sampler.uncertainty)
-    return Estimate(torch.lerp(measured, denoised.values, share), deviation)
+    return Estimate(torch.lerp(measured, denoised.values, share), deviation * (share > 0))

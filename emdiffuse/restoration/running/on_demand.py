@@ -20,16 +20,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Restoration
-from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.core.tiles import Bounds, Tile, support, tiles_in
 from emdiffuse.decision.steps import Chain
+from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
+from emdiffuse.restoration.corrections import local_flicker
 from emdiffuse.restoration.corrections.flicker import reference_slices
-from emdiffuse.restoration.corrections.reach import EVEN_REACH, required_box
-from emdiffuse.restoration.corrections.trust import SliceTrust
+from emdiffuse.restoration.corrections.reach import EVEN_REACH, UNCERTAINTY_RADIUS, required_box
+from emdiffuse.restoration.corrections.trust import with_verdicts
 from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
 from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_facts
 from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image, trusted_around
@@ -88,8 +90,8 @@ class RestoredVolume:
         annotations = None
         if settings.sampler.hide_annotations:
             annotations = self.plan.annotations(header.array, header.valid, header.path)
-        trust = SliceTrust(self.plan, lambda z: replace(source.measured_around(z, z), tissue_mask=tissue))
-        self.around = lru_cache(64)(partial(_around, source, trust, annotations, tissue))
+        self._measured = lru_cache(64)(partial(_around, source, self.plan, annotations, tissue))
+        self._judged: Memo[Plan] = Memo(64)
         self._is_computed: Memo[bool] = Memo(DECIDED_TILES)
         self._first_read = threading.Lock()
 
@@ -97,6 +99,15 @@ class RestoredVolume:
     def model(self) -> RestorationModel:
         """The model, loaded on first use."""
         return self._engine.model
+
+    def around(self, begin: int, end: int, sides: Box | None = None) -> tuple[Plan, Volume]:
+        """Return the plan and the input of some output slices, or of some of their rows and columns."""
+        plan, volume, slices = self._measured(begin, end)
+        seen = _seen_by_tiles(plan, sides) if sides else volume.valid
+        key = (begin, end, key_of(seen))
+        return self._judged.get(
+            key, lambda: with_facts(with_verdicts(plan, volume, slices, seen), volume)
+        ), volume
 
     def read(self, name: str, box: Box, on_progress: OnProgress = lambda tiles: None) -> NDArray[np.generic]:
         """Compute a box of an output, in parts whose tiles fit into the cache."""
@@ -106,7 +117,7 @@ class RestoredVolume:
             halves = [slice(box[axis].start, middle), slice(middle, box[axis].stop)]
             pieces = [self.read(name, (*box[:axis], half, *box[axis + 1 :]), on_progress) for half in halves]
             return np.concatenate(pieces, axis)
-        plan, volume = self.around(box[0].start, box[0].stop)
+        plan, volume = self.around(box[0].start, box[0].stop, box[1:])
         if self._first_read.acquire(blocking=False) and not plan.denoiser:  # never released: warn only once
             warn_if_noisy(volume, read_description(plan.model), [plan.grid.z.preceding(box[0].start)])
         tiles = self._tiles(box)
@@ -119,7 +130,7 @@ class RestoredVolume:
 
     def _tiles(self, box: Box) -> dict[Bounds, Tile]:
         """Return the tiles that must be computed for a box, by their keys in the cache."""
-        plan, volume = self.around(box[0].start, box[0].stop)
+        plan, volume = self.around(box[0].start, box[0].stop, box[1:])
         tiles = tiles_in(plan.grid, required_box(plan, box))
         keys = {key_of(support(plan.grid, tile)): tile for tile in tiles}
         return {
@@ -158,7 +169,7 @@ class RestoredVolume:
 
     def preview(self, name: str, box: Box) -> NDArray[np.generic]:
         """Return a box without running the network: interpolated slices, or the input image."""
-        plan, volume = self.around(box[0].start, box[0].stop)
+        plan, volume, _ = self._measured(box[0].start, box[0].stop)
         if name in ("uncertainty", REMOVED):
             return np.zeros(shape_of(box), np.float32)
         scaling = plan.intensity.at(range(box[0].start, box[0].stop))
@@ -207,23 +218,36 @@ def _draft_volume(header: Header) -> Volume:
 
 def _around(
     source: LazyVolume,
-    trust: SliceTrust,
+    draft: Plan,
     annotations: Annotations | None,
     tissue: TissueMask | None,
     begin: int,
     end: int,
-) -> tuple[Plan, Volume]:
-    """Return the plan and its input with all slices measured that the output slices depend on."""
-    grid = trust.plan.grid.z
+) -> tuple[Plan, Volume, range]:
+    """Return the plan without verdicts, its input, and the measured slices that output slices depend on."""
+    grid = draft.grid.z
     first, last = grid.preceding(begin), grid.preceding(end - 1)
+    has_cells = CellGrid(source.header.valid).shape != (1, 1)
+    margin = local_flicker.REACH if has_cells and not draft.images else 0
     while True:
-        volume = source.measured_around(first, last)
-        needed = _slices_for(with_facts(trust.plan, volume), volume, begin, end)
+        volume = source.measured_around(max(first - margin, 0), min(last + margin, draft.slices - 1))
+        plan = with_facts(draft, volume)
+        needed = _slices_for(plan, volume, begin, end)
         if first <= min(needed) and max(needed) <= last:
             hidden = annotations.reading(volume.array) if annotations else None
-            plan = with_facts(trust.plan_for(range(first, last + 1)), volume)
-            return plan, replace(plan.scaled(volume), annotations=hidden, tissue_mask=tissue)
+            scaled = replace(plan.scaled(volume), annotations=hidden, tissue_mask=tissue)
+            return plan, scaled, range(first, last + 1)
         first, last = min(first, *needed), max(last, *needed)
+
+
+def _seen_by_tiles(plan: Plan, sides: Box) -> Box:
+    """Return the rows and columns of all tiles that some pixels of the output may need."""
+    seen = []
+    reached = expand(sides, UNCERTAINTY_RADIUS, plan.shape[1:])
+    for axis, side in zip((plan.grid.y, plan.grid.x), reached, strict=True):
+        tiles = axis.overlapping(side)
+        seen.append(slice(axis.starts[tiles[0]], axis.starts[tiles[-1]] + axis.tile))
+    return tuple(seen)
 
 
 def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:

@@ -8,16 +8,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any, NamedTuple
 
+import numpy as np
 import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.boxes import Box
+from emdiffuse.core.boxes import Box, expand
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.imaging.noise import is_scanned_along_columns
@@ -34,13 +35,18 @@ from emdiffuse.restoration.corrections.denoising import (
     load_denoiser,
     restore_with_neighbours,
 )
+from emdiffuse.restoration.corrections.exposure import Exposure, local_exposure
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.flicker import (
+    SURROUNDINGS,
     cell_means,
     flicker,
     reference_slices,
+    removed_locally,
     with_steady_ranges,
 )
+from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
+from emdiffuse.restoration.corrections.shares import Shares
 from emdiffuse.restoration.corrections.surfaces import shows_surface
 from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
@@ -51,6 +57,7 @@ from emdiffuse.restoration.running.noise_bounds import NoiseBounds
 from emdiffuse.restoration.running.views import View
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.context import context_slices
+from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
 Origin = tuple[int, int]
@@ -81,15 +88,17 @@ class SliceCache:
 
     def __init__(self, grid: BlockGrid, threads: int) -> None:
         self.recent: Memo[Any] = Memo(CACHED_FOR_A_TILE + CACHED_PER_THREAD * threads)
+        self.verdicts: Memo[Shares] = Memo(self.recent.capacity)
+        self.flicker: Memo[LocalFlicker | None] = Memo(self.recent.capacity)
         self._carried: Memo[Memo[Estimate]] = Memo(tiles_per_region(grid))
 
-    def denoised(self, z: int, origin: Origin, share: float, denoise: Callable[[], Estimate]) -> Estimate:
+    def denoised(self, z: int, origin: Origin, denoise: Callable[[], Estimate]) -> Estimate:
         """Return a denoised slice, which is computed only if it is not cached.
 
         A worker visits every position in its region before it moves on to the next slab, whose first gap
         needs the last slices of this one. These are therefore carried over for each position.
         """
-        key = ("denoised", z, origin, share)
+        key = ("denoised", z, origin)
         carried = self._carried.get(origin, lambda: Memo(CARRIED_SLICES))
         estimate: Estimate = self.recent.get(key, partial(carried.get, key, denoise))
         return estimate
@@ -100,7 +109,7 @@ class SliceSource:
 
     def __init__(self, plan: Plan, volume: Volume, model: RestorationModel, cache: SliceCache) -> None:
         self.plan = plan
-        self.volume = volume
+        self.volume = volume = replace(volume, record=record_of(volume))
         self.model = model
         self.cache = cache
         self.recent = cache.recent
@@ -111,9 +120,9 @@ class SliceSource:
     def read(self, tile: Tile) -> TileSlices:
         """Read and measure all that a tile needs, and send it to the device."""
         origin = (self.grid.y.starts[tile.row], self.grid.x.starts[tile.column])
-        sides = tuple(slice(start, start + length) for start, length in zip(origin, self.shape, strict=True))
+        sides = self._sides(origin)
         numbers = self._seen_slices(tile)
-        to_denoise = [z for z in numbers if self.plan.images or self.plan.denoised_share(z)]
+        to_denoise = [z for z in numbers if self.plan.images or self.verdicts(z, origin).is_denoised]
         needed = set(numbers).union(*map(self.with_neighbours, to_denoise))
 
         images = {}
@@ -123,7 +132,15 @@ class SliceSource:
             images[z], along_columns[z] = self.recent.get(("image", z, origin), read)
         brightness = self._brightness_to_match(numbers, origin)
         bounds = self._noise_bounds(to_denoise, sides)
-        return TileSlices(self, tile, sides, numbers, images, along_columns, brightness, bounds)
+        exposure = None
+        if self.plan.by_cell:
+            exposure = local_exposure(self._scaled, numbers, sides, self.model.working_device)
+        return TileSlices(self, tile, sides, numbers, images, along_columns, brightness, bounds, exposure)
+
+    def verdicts(self, z: int, origin: Origin) -> Shares:
+        """Return the verdicts on a slice in a tile."""
+        shares = partial(Shares, self.plan, self.volume, z, self._sides(origin))
+        return self.cache.verdicts.get((z, origin), shares)
 
     def with_neighbours(self, z: int) -> list[int]:
         """Return a slice, followed by those that it is denoised with."""
@@ -145,6 +162,9 @@ class SliceSource:
             return read_description(model_folder(self.plan.denoiser))
         return self.model.description
 
+    def _sides(self, origin: Origin) -> Box:
+        return tuple(slice(start, start + length) for start, length in zip(origin, self.shape, strict=True))
+
     def _seen_slices(self, tile: Tile) -> Sequence[int]:
         if isinstance(self.grid.z, SliceGrid):
             return self.grid.z.around(tile.gap)
@@ -155,15 +175,24 @@ class SliceSource:
     def _read_slice(self, z: int, origin: Origin) -> tuple[Tensor, bool]:
         """Return a slice, and whether it was scanned along its columns."""
         (pixels,) = read_image(self._scaled, z, origin, self.shape, self.plan.scale)
+        if local := self._local_flicker(z, origin):
+            rows, columns = self._sides(origin)
+            pixels = pixels + local.correction(pixels, np.r_[rows], np.r_[columns])
         image = self.upload(pixels)
-        if self.plan.corrects(z):
+        if self.verdicts(z, origin).corrects:
             image = self._without_flicker(image, z, origin)
         return image, is_scanned_along_columns(pixels)
+
+    def _local_flicker(self, z: int, origin: Origin) -> LocalFlicker | None:
+        sides = expand(self._sides(origin), SURROUNDINGS, self.plan.shape[1:])
+        return self.cache.flicker.get(
+            (z, origin), partial(removed_locally, self.plan, self._scaled, z, sides)
+        )
 
     def _without_flicker(self, image: Tensor, z: int, origin: Origin) -> Tensor:
         means = []
         for n in reference_slices(z, self.plan.slices):
-            measure = partial(cell_means, self._scaled, n, origin, self.shape)
+            measure = partial(cell_means, self._scaled, n, origin, self.shape, self._local_flicker(n, origin))
             means.append(self.recent.get(("cells", n, origin), measure))
         excess = flicker(self.volume, means)
         if not excess.any():
@@ -172,12 +201,18 @@ class SliceSource:
 
     def _brightness_to_match(self, numbers: Sequence[int], origin: Origin) -> list[Brightness]:
         """Return the brightness of the slices around a gap, or nothing if they are not to be equalised."""
-        if self.plan.images or any(map(self.plan.corrects, numbers)):
+        if self.plan.images or any(self.verdicts(z, origin).corrects for z in numbers):
             return []
         fields = []
         for z in numbers:
             measure = partial(
-                local_brightness, self._scaled, z, origin, self.shape, self.model.working_device
+                local_brightness,
+                self._scaled,
+                z,
+                origin,
+                self.shape,
+                self.model.working_device,
+                self._local_flicker(z, origin),
             )
             fields.append(self.recent.get(("brightness", z, origin), measure))
         if self.model.description.corrects_slices and shows_surface(fields):
@@ -200,6 +235,7 @@ class TileSlices:
     * along_columns: whether each image was scanned along its columns.
     * brightness: that of the slices that the model sees, if they are to be equalised.
     * bounds: the bounds of the noise of those slices whose dense texture is kept.
+    * exposure: the local range in which the model sees them, unless it is that of the whole slices.
     """
 
     source: SliceSource
@@ -210,30 +246,35 @@ class TileSlices:
     along_columns: dict[int, bool]
     brightness: list[Brightness]
     bounds: dict[int, NoiseBound | None]
+    exposure: Exposure | None
 
     @property
     def origin(self) -> Origin:
         """The first row and column."""
         return self.sides[0].start, self.sides[1].start
 
+    def verdicts(self, z: int) -> Shares:
+        """Return the verdicts on a slice."""
+        return self.source.verdicts(z, self.origin)
+
     def is_transposed(self, z: int, model: RestorationModel) -> bool:
         """Return whether a model is shown a slice transposed."""
         return self.along_columns[z] and model.description.prefers_scans_along_rows
 
     def denoised(self, z: int) -> Estimate:
-        """Return a slice as the network for gaps sees it, denoised as far as the plan says."""
+        """Return a slice as the network for gaps sees it, denoised as far as its verdicts say."""
         source = self.source
-        share = source.plan.denoised_share(z)
-        if not share:
+        if not self.verdicts(z).is_denoised:
             return Estimate.certain(self.images[z][None])
 
         def denoise() -> Estimate:
             view, stack = self._denoiser_input(z)
             uncertainty = source.plan.sampler.uncertainty
+            share = view.of_map(source.upload(self.verdicts(z).denoised_share()))
             image, error = denoise_in_part(source.denoiser, stack, share, uncertainty)
             return Estimate(view.of_image(image)[None], view.of_map(error)[None])
 
-        return source.cache.denoised(z, self.origin, share, denoise)
+        return source.cache.denoised(z, self.origin, denoise)
 
     def restored(self, z: int) -> Estimate:
         """Return a slice as the denoiser restores it with the plan's sampler."""

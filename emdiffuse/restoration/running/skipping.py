@@ -126,7 +126,7 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
     """Estimate which tiles (gap, row, column) of a plan are computed; `volume` is its stored input."""
     grid, tissue = plan.grid, volume.tissue_mask
     near = tiles_near_tissue(grid, plan.scale, tissue, fading_gaps(plan)) if tissue else np.True_
-    occupied = occupied_tiles(grid, plan.scale, open_volume(plan.input).array)
+    occupied = occupied_tiles(grid, plan.scale, open_volume(plan.input).array, decode=False)
     blank = (near & ~occupied).ravel()
     for number in (blank.argmax(), len(blank) - 1 - blank[::-1].argmax()):  # the first, and the last
         tile = Tile(*map(int, np.unravel_index(number, occupied.shape)))
@@ -135,10 +135,10 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
     return np.asarray(np.ones_like(occupied) & near)  # a canvas of this value is restored like tissue
 
 
-def occupied_tiles(grid: BlockGrid, scale: int, array: Array) -> Mask:
+def occupied_tiles(grid: BlockGrid, scale: int, array: Array, decode: bool = True) -> Mask:
     """Estimate which tiles (gap, row, column) are not blank in the stored input."""
     in_slices = np.empty((array.shape[0], grid.y.count, grid.x.count), np.bool_)
-    for zs, chunks in occupied_chunks(array):
+    for zs, chunks in occupied_chunks(array, decode):
         in_slices[zs] = _in_tiles(chunks, grid, array.read_chunk[1] * scale, 0)
     return _in_gaps(in_slices, grid, 1, 0)
 

@@ -10,7 +10,7 @@ from restoring import settings, shard_files, small_shards, volumes
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.running.folder import back_up_records
-from emdiffuse.restoration.corrections.trust import SliceTrust
+from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import provenance
 from emdiffuse.restoration.planning.plan import read_plan, write_plan
@@ -37,7 +37,7 @@ def planned(tmp_path):
 
 def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, tmp_path, monkeypatch):
     with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(SliceTrust, "noise", lambda self, z: 0.0)
+        earlier_version.setattr(trust, "relative_noise", lambda *_: np.zeros((1, 1)))
         begun = planned(**MEAN)
     restore(begun, 1, 1, "cpu")
     whole = volumes(begun)

@@ -52,7 +52,8 @@ def test_noisy_slices_are_denoised_in_full_unless_it_is_switched_off(truth):
 def test_earlier_version_finds_the_noise_of_tissue_that_is_off_centre(truth):
     slices = thick_slices(truth, FACTOR, Disturbances(noise=0.2))
     plan = measured(restore(np.pad(slices, ((0, 0), (0, 0), (0, 500))), "vemdiffuse@3"))
-    assert plan.trust == 0 and plan.denoiser and plan.denoised == 1
+    assert plan.denoiser and plan.denoised == 1
+    assert plan.trust == 0.5, "only the blank one of the two cells is trusted"
 
 
 @pytest.mark.parametrize(

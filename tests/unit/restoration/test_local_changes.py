@@ -28,21 +28,18 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.registration.register import register
 from emdiffuse.registration.stacks import measuring
-from emdiffuse.restoration.corrections.trust import SliceTrust
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.written import describe_kept
 from emdiffuse.restoration.planning import dependencies
-from emdiffuse.restoration.planning.plan import Plan, kept_slabs, read_plan
+from emdiffuse.restoration.planning.plan import kept_slabs, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.planning.remembered import RememberedTrust
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import journal
 from emdiffuse.runtime.errors import DataError, OutputError, ReplacedError
-from emdiffuse.runtime.memory import Memory
-from emdiffuse.stores import array
+from emdiffuse.stores import array, record
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.digests import ATTRIBUTE, slice_digests
+from emdiffuse.stores.digests import ATTRIBUTE
 from emdiffuse.stores.provenance import discard_record
 from emdiffuse.stores.volume import open_volume
 
@@ -494,28 +491,21 @@ def test_conversion_repeats_only_the_slabs_that_changed(tmp_path):
     assert content(project.acquired) == converted
 
 
-def test_planning_measures_only_the_slices_around_a_change(tmp_path):
+def test_only_the_slices_around_a_change_are_measured_again(tmp_path):
     project = Project(tmp_path, model_folder("vemdiffuse"), denoiser="emdiffuse-n", thickness=1.0)
 
-    def plan_counting() -> tuple[Plan, int]:
-        with mock.patch.object(
-            SliceTrust, "_measure", autospec=True, side_effect=SliceTrust._measure
-        ) as measure:
-            return project.plan(), measure.call_count
+    def plan_counting() -> int:
+        with mock.patch.object(record, "measure_cell", side_effect=record.measure_cell) as measure:
+            project.plan()
+        return measure.call_count
 
-    project.append(100)
-    assert plan_counting()[1] == 100
-    project.save(31, scan(31, noise=0))  # the next slice, which is compared with it, begins a stretch
-    project.without = (40,)
-    plan, measured = plan_counting()
-    assert measured == 64
+    project.append(134)
+    assert plan_counting() == 134
+    project.save(127, scan(127, noise=0))  # the next slice, which is compared with it, begins a part
+    assert plan_counting() == 70
     volume = open_volume(project.acquired)
-    folder = project.store.parent
-    recalling = RememberedTrust(plan, volume, slice_digests(volume), Memory(folder, earlier=folder))
-    with mock.patch.object(SliceTrust, "_measure", side_effect=AssertionError):
-        recalled = [recalling.noise(z) for z in range(100)]
-    measuring = SliceTrust(plan, lambda z: volume)
-    assert recalled == [measuring.noise(z) for z in range(100)]
+    anew = record.LazyRecord(volume.array, volume.valid, volume.facts.missing, record.MeasuredCells())
+    np.testing.assert_array_equal(record.record_of(volume).read(range(134)), anew.read(range(134)))
 
 
 def test_one_slice_with_other_verdicts_changes_no_distant_digest(tmp_path):

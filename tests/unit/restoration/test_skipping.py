@@ -22,7 +22,6 @@ from emdiffuse.restoration.running.prepared import Estimate
 from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores import occupancy
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.pyramid import average_box
 
@@ -123,11 +122,8 @@ def corner(tmp_path_factory):
     return write_volume(tmp_path_factory.mktemp("corner") / "a.zarr", values, (30, 10, 10), intensity=RANGE)
 
 
-@pytest.mark.parametrize(("workers", "decoded"), [(3, 2**27), (3, 0), (7, 2**27)])
-def test_workers_get_equal_shares_of_the_computed_tiles(
-    corner, computed, tmp_path, monkeypatch, workers, decoded
-):
-    monkeypatch.setattr(occupancy, "DECODED_VOXELS", decoded)
+@pytest.mark.parametrize("workers", [3, 7])
+def test_workers_get_equal_shares_of_the_computed_tiles(corner, computed, tmp_path, workers):
     plan, counts = planned(corner, LINEAR, tmp_path, **MEAN), []
     for worker in range(1, workers + 1):
         (plan.work / "expected.npz").write_bytes(b"")  # each worker must then come to the same shares

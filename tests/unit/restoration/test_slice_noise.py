@@ -11,9 +11,8 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.noise import slice_noise_ratio as noise_ratio
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
-from emdiffuse.restoration.corrections.trust import SliceTrust, is_too_noisy_for
+from emdiffuse.restoration.corrections.trust import is_too_noisy_for
 from emdiffuse.restoration.planning.planner import warn_if_noisy
-from emdiffuse.restoration.planning.probes import spread_windows
 
 
 def restore(slices, **options):
@@ -28,8 +27,12 @@ def measured(slices, **options):
 
 def noise_of(slices, **options):
     plan, volume = measured(slices, **options)
-    judge = SliceTrust(plan, lambda z: volume)
-    return np.array([np.nan if z in plan.missing else judge.noise(z) for z in range(len(slices))])
+    record = volume.record
+    noise = np.full(len(slices), np.nan)
+    for z in set(range(len(slices))) - set(plan.missing):
+        cells = trust.relative_noise(trust.surroundings(volume, z, record.grid.whole), volume.intensity.span)
+        noise[z] = cells.flat[np.nan_to_num(record.read(range(z, z + 1)).tissue).argmax()]
+    return noise
 
 
 @pytest.mark.slow
@@ -72,11 +75,10 @@ def test_blank_or_tiny_slice_has_no_noise_ratio(stack):
     assert noise_ratio(stack) is None
 
 
-def test_noise_is_measured_within_the_tissue_mask():
-    clean, noisy = (awkward("ordinary", noise=noise).values[:4] for noise in (0, 20))
-    mask = np.concatenate([np.ones_like(clean), np.zeros_like(clean)], 2)
-    slices = np.concatenate([clean, noisy], 2)
-    assert [measured(slices, tissue_mask=each)[0].trust for each in (mask, 1 - mask)] == [1, 0]
+def test_resin_beside_clean_tissue_is_not_denoised():
+    slices = np.pad(sections()[:4], ((0, 0), (0, 0), (0, 800)), constant_values=sections().mean())
+    plan, _ = measured(np.random.default_rng(0).normal(slices, 1).astype(np.float32))
+    assert plan.trust == 1 and plan.denoiser is None
 
 
 def partly_noisy(count, noisy_slices):
@@ -148,20 +150,6 @@ def test_one_clean_slice_among_noisy_ones_is_kept():
     assert [z for z in range(7) if not plan.replaces(z)] == [3]
 
 
-def test_large_slices_share_the_search_for_tissue(monkeypatch):
-    searched = []
-
-    def search(volume, slices, side, count):
-        searched.extend(slices)
-        return spread_windows(volume, slices, side, count)
-
-    monkeypatch.setattr(trust, "SEARCHED_PIXELS", 64 * 64 // 4)
-    monkeypatch.setattr(trust, "spread_windows", search)
-    plan = judged(partly_noisy(10, [6]))
-    assert sorted(searched) == [0, 4, 8]
-    assert list(filter(plan.replaces, range(10))) == [6]
-
-
 def test_denoised_slices_enter_the_result_gradually():
     clean = partly_noisy(5, []).astype(np.float32)
     noise = np.random.default_rng(0).normal(0, clean.std(), clean.shape).astype(np.float32)
@@ -212,7 +200,7 @@ def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog)
 def test_thick_slices_are_denoised_at_less_noise_than_thin_ones(
     monkeypatch, factor, noise, of_thin, of_thick
 ):
-    monkeypatch.setattr(SliceTrust, "noise", lambda self, z: noise)
+    monkeypatch.setattr(trust, "relative_noise", lambda *_: np.full((1, 1), noise))
     for thickness, expected in ((0, of_thin), (1, of_thick)):
         restored = emdiffuse.restore(
             sections()[:4, :48, :48], "vemdiffuse", factor=factor, thickness=thickness

@@ -1,0 +1,178 @@
+"""Find the flicker in a series of slices, from the changes of the same tissue between them.
+
+*Flicker* is what distinguishes a slice from the trend of those around it, so drift and lasting jumps are not
+flicker. It counts only if it clearly exceeds the error of the comparison.
+
+The N slices are the last axis of all arrays. Any axes before it hold separate series, such as those of cells.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.stores.intensity import firm_threshold
+
+FLICKER_REACH = 4
+"""Slices on each side that define the flicker."""
+NEAREST = 2
+"""Slices on each side from which a single flickering slice must differ."""
+RESTLESS = (2.0, 8.0)
+"""Usual second difference along z, in standard errors, over which slices begin to count as flickering."""
+TREND_WIDTH = 2.0
+"""Standard deviation of the weights with which a line is fitted to flickering slices."""
+RIDGE = 1.0
+"""Penalty on the slope of that line, which the few slices at an end of the stack leave uncertain."""
+FARTHEST_FLICKER = 1.8
+"""Multiple of the usual second difference beyond which a slice differs by more than flicker. It equals three
+standard deviations of the flicker."""
+OTHER_STRUCTURE = (1.9, 2.4)
+"""Ratio of the contrasts of nearby slices over which less and less of their flicker is removed."""
+SIGNIFICANT = 2.0
+"""Standard errors up to which flicker is ignored; it counts in full from twice as many."""
+SMALLEST_ERROR = 0.005
+"""Lower limit for errors of the contrast, and of the brightness relative to it. Tissue itself changes."""
+CONTRAST = 0.2
+"""Standard deviation of a slice, as a fraction of its range."""
+Values = NDArray[np.float64]
+
+
+class LinearMap(NamedTuple):
+    """The mapping ``gain * intensity + offset``, for each slice."""
+
+    gain: Values
+    offset: Values
+
+    def __call__(self, intensities: Values) -> Values:
+        """Map intensities."""
+        return self.gain * intensities + self.offset
+
+    def undo(self, intensities: Values) -> Values:
+        """Map intensities back."""
+        return (intensities - self.offset) / self.gain
+
+
+class Changes(NamedTuple):
+    """The `Change` from the preceding slice to each slice; there is none for the first."""
+
+    before: Values
+    after: Values
+    gain: Values
+    level_error: Values
+    gain_error: Values
+
+    @property
+    def mapping(self) -> LinearMap:
+        """The mapping from the preceding slice."""
+        return LinearMap(self.gain, self.after - self.gain * self.before)
+
+
+def around_each(values: Values, reach: int) -> Values:
+    """Return the values (..., N) around each slice, (2 * reach + 1, ..., N); the ends are repeated."""
+    count = values.shape[-1]
+    indices = np.arange(count) + np.arange(-reach, reach + 1)[:, None]
+    return np.ascontiguousarray(np.moveaxis(values[..., indices.clip(0, count - 1)], -2, 0))
+
+
+def from_neighbours(steps: LinearMap, reach: int) -> LinearMap:
+    """Chain the steps between slices into mappings from the neighbours to each slice."""
+    count = steps.gain.shape[-1]
+    # Beyond the ends, nothing changes.
+    ends = [(0, 0)] * (steps.gain.ndim - 1) + [(reach, reach)]
+    gain = np.pad(steps.gain, ends, constant_values=1)
+    offset = np.pad(steps.offset, ends)
+    gains = np.ones((2 * reach + 1, *steps.gain.shape))
+    offsets = np.zeros_like(gains)
+    for distance in range(1, reach + 1):
+        earlier = reach - distance
+        step = slice(earlier + 1, earlier + 1 + count)
+        gains[earlier] = gains[earlier + 1] * gain[..., step]
+        offsets[earlier] = offsets[earlier + 1] + gains[earlier + 1] * offset[..., step]
+        later = reach + distance
+        step = slice(later, later + count)
+        gains[later] = gains[later - 1] / gain[..., step]
+        offsets[later] = offsets[later - 1] - gains[later] * offset[..., step]
+    return LinearMap(gains, offsets)
+
+
+def _sameness(structure: Values) -> Values:
+    """Return 1 where the slices around each show a similar amount of structure, falling to 0 elsewhere.
+
+    Where a specimen begins, it fades in over the whole field, which looks like flicker.
+    """
+    nearby = around_each(structure, FLICKER_REACH)
+    return np.nan_to_num(np.interp(np.fmax.reduce(nearby) / np.fmin.reduce(nearby), OTHER_STRUCTURE, (1, 0)))
+
+
+def flicker_correction(changes: Changes, contrast: Values, structure: Values) -> LinearMap:
+    """Return the mapping that gives each slice the brightness and contrast of those around it.
+
+    `contrast` is in the units of the changes, and `structure` is any measure of the detail in each slice.
+    """
+    share = _sameness(structure)
+    neighbours = from_neighbours(changes.mapping, FLICKER_REACH)
+    level = changes.after
+    level_error = np.maximum(changes.level_error, SMALLEST_ERROR * contrast)
+    shift = share * _flicker(neighbours.undo(level) - level, level_error)
+    gain_error = np.maximum(changes.gain_error, SMALLEST_ERROR)
+    gain = as_gain(share * _flicker(as_excess(1 / neighbours.gain), gain_error))
+    return LinearMap(gain, (1 - gain) * level + shift)
+
+
+def _flicker(differences: Values, errors: Values) -> Values:
+    """Return by how much each slice must change, from the `differences` of its neighbours to it.
+
+    `errors` are those of the steps between slices. Among steady slices, one must differ significantly
+    from most of the nearest ones. Where all slices flicker, each is brought to their `_trend`.
+    """
+    if errors.shape[-1] < 3:
+        return np.zeros_like(errors)
+    own = FLICKER_REACH
+    nearest = slice(own - NEAREST, own + NEAREST + 1)
+    # Errors are added in full, since a growing structure biases consecutive steps in the same way.
+    totals = np.cumsum(around_each(errors, FLICKER_REACH), 0)
+    tolerance = SIGNIFICANT * np.maximum(np.abs(totals - totals[own]), errors)
+    isolated = np.median(firm_threshold(differences, tolerance)[nearest], 0)
+
+    bends = np.abs(differences[own - 1] + differences[own + 1])
+    general = _trend(differences, FARTHEST_FLICKER * np.median(around_each(bends, FLICKER_REACH), 0))
+
+    significance = bends / around_each(errors, 1)[1:].max(0)
+    significance[..., [0, -1]] = np.nan
+    usual = np.nanmedian(around_each(significance, FLICKER_REACH), 0)
+    share = np.interp(usual, RESTLESS, (0, 1))
+    return np.asarray(isolated + share * (general - isolated))
+
+
+def _trend(differences: Values, limits: Values) -> Values:
+    """Return the value at each slice of a line through the `differences` of its neighbours to it.
+
+    Unlike a median, a line also tells flicker from drift at the ends of the stack. Differences count only
+    within `limits` of their median, so that a jump or an odd slice hardly moves the line.
+    """
+    count = differences.shape[-1]
+    distances = np.arange(-FLICKER_REACH, FLICKER_REACH + 1).reshape(-1, *[1] * limits.ndim)
+    numbers = np.arange(count) + distances
+    in_stack = (numbers >= 0) & (numbers < count)
+    median = np.nanmedian(np.where(in_stack & in_stack[::-1], differences, np.nan), 0)
+    values = differences.clip(median - limits, median + limits)
+
+    weights = in_stack * np.exp(-0.5 * (distances / TREND_WIDTH) ** 2) * np.ones_like(values)
+    centre = np.average(np.broadcast_to(distances, weights.shape), 0, weights)
+    offsets = distances - centre
+    variance = np.average(offsets**2, 0, weights)
+    slope = np.average(offsets * values, 0, weights) / (variance + RIDGE)
+    return np.asarray(np.average(values, 0, weights) - slope * centre)
+
+
+def as_excess(gain: Values) -> Values:
+    """Return by how much a gain exceeds 1, or minus that of its inverse: nearly the logarithm, but exact."""
+    return np.where(gain > 1, gain - 1, 1 - 1 / gain)
+
+
+def as_gain(excess: Values) -> Values:
+    """Undo `as_excess`."""
+    factor = 1 + np.abs(excess)
+    return np.where(excess > 0, factor, 1 / factor)

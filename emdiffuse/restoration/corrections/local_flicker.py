@@ -1,0 +1,69 @@
+"""Remove the flicker of a part of a slice, such as that of one stitched tile.
+
+The matched ranges remove what a whole slice has in common (`acquisition.matched_ranges`). The same method
+then finds what is left in each cell, from the record. Gain and offset are interpolated between the centres
+of the cells, and are in network units.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.acquisition.slice_flicker import CONTRAST, FLICKER_REACH, Changes, flicker_correction
+from emdiffuse.core.boxes import Box
+from emdiffuse.imaging.cell_grid import CellGrid
+from emdiffuse.imaging.measures import Measures
+from emdiffuse.stores.intensity import Scaling, to_unit
+from emdiffuse.stores.record import record_of
+from emdiffuse.stores.volume import Volume
+
+REACH = FLICKER_REACH + 1
+"""Slices on each side whose changes the flicker of a slice depends on."""
+
+
+class LocalFlicker(NamedTuple):
+    """The gain and offset (row, column) that remove the flicker from some cells of a slice."""
+
+    grid: CellGrid
+    cells: Box
+    gain: NDArray[np.float32]
+    offset: NDArray[np.float32]
+
+    def correction(self, values: NDArray[Any], rows: NDArray[Any], columns: NDArray[Any]) -> NDArray[Any]:
+        """Return what must be added to the values at some rows and columns of the slice."""
+        excess = self.grid.between_centres(self.gain - 1, self.cells, rows, columns)
+        offset = self.grid.between_centres(self.offset, self.cells, rows, columns)
+        return np.asarray(excess * values + offset)
+
+
+def local_flicker(volume: Volume, z: int, sides: Box) -> LocalFlicker | None:
+    """Return the flicker around some pixels, if there is any; the volume has the network's ranges."""
+    record = record_of(volume)
+    cells = record.grid.cells(sides, 1)
+    zs = range(max(z - REACH, 0), min(z + REACH + 1, record.shape[0]))
+    measures = record.read(zs, cells)
+    earlier = volume.intensity.at(max(n - 1, zs.start) for n in zs)
+    changes = _in_network_units(measures, earlier, volume.intensity.at(zs))
+    structure = np.moveaxis(measures.contrast.astype(np.float64), 0, -1)
+    mapping = flicker_correction(changes, np.array(2 * CONTRAST), structure)
+    gain, offset = (each[..., z - zs.start].astype(np.float32) for each in mapping)
+    if (gain == 1).all() and not offset.any():
+        return None
+    return LocalFlicker(record.grid, cells, gain, offset)
+
+
+def _in_network_units(measures: Measures, earlier: Scaling, own: Scaling) -> Changes:
+    """Return the changes (row, column, z) that are left between slices with these ranges."""
+    before = to_unit(measures.before, earlier)
+    after = to_unit(measures.after, own)
+    gain = measures.gain * earlier.span / own.span
+    changes = np.stack([before, after, gain, 2 * measures.level_error / own.span, measures.gain_error])
+
+    level = np.nan_to_num(to_unit(measures.brightness, own))
+    no_change = np.stack(np.broadcast_arrays(level, level, 1, 0, 0))
+    is_known = np.isfinite(changes).all(0)
+    is_known[0] = False
+    return Changes(*np.moveaxis(np.where(is_known, changes, no_change), 1, -1))

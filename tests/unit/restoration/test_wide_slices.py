@@ -1,0 +1,81 @@
+"""Each region of a wide slice gets its own verdicts, from a record that is the same lazily and in a store."""
+
+import shutil
+
+import numpy as np
+import pytest
+import tifffile
+from awkward import sections
+
+import emdiffuse
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.config import Restoration
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.restoration.corrections.shares import Shares
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.record import FOLDER, record_of
+from emdiffuse.stores.volume import open_volume
+
+WIDTH, SEAM = 1536, 340
+
+
+def strip(count=5, flicker=0):
+    """Return slices whose first tile is noisy, and ends within a cell, and whose last one is dark."""
+    random = np.random.default_rng(0)
+    values = np.pad(sections()[:count, :32], ((0, 0), (0, 0), (0, WIDTH - 192)), "reflect")
+    values[..., :SEAM] += random.normal(0, 12, (count, 32, SEAM))
+    values[..., 1024:] = values[..., 1024:] / 2 + random.normal(0, flicker, (count, 1, 1))
+    return values.astype(np.float32)
+
+
+def restore(slices, instrument):
+    return emdiffuse.restore(slices, instrument=instrument, factor=2, align=False, tile=256)
+
+
+@pytest.fixture
+def store(tmp_path):
+    tifffile.imwrite(tmp_path / "a.tif", strip(), photometric="minisblack")
+    acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a", thickness=1)
+    return tmp_path / "a.ome.zarr"
+
+
+def test_denoising_covers_a_noisy_tile_and_fades_beside_it():
+    plan, volume = restore(strip(), "sbf-sem").volume.around(4, 6)
+    share = Shares(plan, volume, 2, volume.valid).denoised_share()
+    assert share[:, :SEAM].min() == 1 and not share[:, 768:].any()
+    assert np.abs(np.diff(share)).max() < 0.01
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("instrument", ["fib-sem", "sbf-sem"])
+def test_any_region_equals_the_written_result(instrument, tmp_path):
+    slices = strip(6, flicker=8)
+    restore(slices, instrument).save(tmp_path / "out.tif")
+    written = tifffile.imread(tmp_path / "out.tif")
+    for x in (430, 1000, 1500):
+        box = np.s_[4:6, 5:30, x : x + 30]
+        np.testing.assert_array_equal(restore(slices, instrument)[box], written[box])
+    if instrument == "fib-sem":
+        np.testing.assert_array_equal(written[::2, :, 768:], slices[..., 768:], "clean tiles are kept")
+        assert np.std(written[::2, :, :SEAM] - slices[..., :SEAM]) > 6, "over half of the noise is removed"
+
+
+def test_planning_reads_no_pixels(store, tmp_path, monkeypatch):
+    monkeypatch.delattr(Array, "__getitem__")
+    settings = Restoration(dataset="a", model="m")
+    plan = make_plan(store, model_folder("vemdiffuse"), settings, tmp_path / "out" / "plan.json")
+    assert 0 < plan.denoised_share(2) < 0.5
+
+
+@pytest.mark.parametrize("loss", ["earlier version", "damage"])
+def test_lost_record_is_measured_again_and_kept(store, loss):
+    expected = record_of(open_volume(store)).read(range(5))
+    (part,) = (store / "0" / FOLDER).iterdir()
+    content = part.read_bytes()
+    if loss == "damage":
+        part.write_bytes(content[:400] + bytes(40) + content[440:])
+    else:
+        shutil.rmtree(part.parent)
+    np.testing.assert_array_equal(record_of(open_volume(store)).read(range(5)), expected)
+    assert part.read_bytes() == content
