@@ -3,8 +3,8 @@
 Conventions
 -----------
 * All slices have the same type and pixel size. Their shapes may differ only on a `canvas`.
-* TIFF and image files are read once, both for their pixels and for their checksum, unless they are so large
-  that they are read in bands.
+* A TIFF or image file that is read whole gives both its pixels and its checksum, unless it is so large that
+  it is read in bands.
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ class NumberedSlices(Source):
         height, width = canvas_shape(shapes.values())
         large = height * width * first.stored.itemsize > LARGE_SLICE_BYTES
         self._shapes = shapes
+        self._canvas = (height, width)
         self._in_bands = large and first.block[1:] != first.shape[1:]
         super().__init__(
             name,
@@ -85,10 +86,11 @@ class NumberedSlices(Source):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         planes = []
+        is_whole = (y.stop - y.start, x.stop - x.start) == self._canvas and not self._in_bands
         for file in self._file_of[z0:z1]:
             with _perhaps_unfinished(file, self._file_of[-1]), read_errors(str(file), "image"):
                 content = None
-                if kind_of(file.name) == "image" and not self._in_bands:
+                if kind_of(file.name) == "image" and is_whole:
                     content = file.read_bytes()
                     self.checksums[file] = (len(content), hashlib.sha256(content).hexdigest())
                 image = _open(file, self._reading, self.labels, content)
