@@ -20,6 +20,7 @@ from emdiffuse.acquisition.provenance import conversion_link, degradation_link, 
 from emdiffuse.compat.model_versions import offer
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.in_project import decision_link
 from emdiffuse.decision.record import read_decision, with_decisions
 from emdiffuse.evaluation.provenance import (
@@ -82,7 +83,7 @@ class Staleness:
         self.folder = folder
         self.results = folder / layout.RESULTS
         self.config = with_decisions(complete(config), self.results)
-        self._notify = notify
+        self._notify = cache(notify)
         self._raw_file = cache(raw_file)
         self._tissue_links = cache(tissue_links)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
@@ -102,8 +103,24 @@ class Staleness:
             judge: Callable[..., str | None] = getattr(self, PARTS.get(rule, rule))
             return judge(**names)  # the markers of parts do not say what they were made for
         except (EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError):
-            reason = "it is unfinished" if rule in PARTS else "an input is missing, or a record is unreadable"
-            return reason if exists else None
+            if not exists or self._has_lost_an_input(wildcards):
+                return None
+            return "it is unfinished" if rule in PARTS else "an input is missing, or a record is unreadable"
+
+    def _has_lost_an_input(self, wildcards: Mapping[str, str]) -> bool:
+        """Return whether a mask or transforms are gone with the raw data, so that a job could only fail."""
+        datasets: Sequence[str] = []
+        if "dataset" in wildcards:
+            datasets = [wildcards["dataset"]]
+        elif "model" in wildcards:
+            datasets = self.config.models[wildcards["model"]].datasets
+        for name in datasets:
+            for file in (self.config.tissue_mask(name), self.config.alignment(name).transforms):
+                is_gone = file and not parse_source(file).exists
+                if is_gone and RawInput.of(self.config, self.folder, self.config.origin(name)).loss:
+                    self._notify(f"datasets.{name}: its results cannot change until '{file}' is back")
+                    return True
+        return False
 
     def acquire(self, dataset: str) -> str | None:
         """Judge a converted or derived dataset."""

@@ -91,9 +91,26 @@ LOSSES = {
     "folder": (lambda: shutil.rmtree("stack"), "its raw data are missing"),
     "emptied": (lambda: file_of(5).write_bytes(b""), "05.tif is empty"),
     "truncated": (lambda: cut(file_of(5)), "05.tif is incomplete"),
+    "last truncated": (lambda: cut(file_of(8)), "08.tif is incomplete"),
     "while new ones arrive": (lambda: (purge(3), save(9, 10)), "03.tif is gone"),
     "only others are left": (lambda: (purge(*SLICES), save(20)), "6 of its 6"),
 }
+
+
+@pytest.mark.parametrize(
+    ("rule", "wildcards", "keys"),
+    [
+        ("plan", {"model": "m"}, {"tissue_mask": "gone.tif"}),
+        ("register", {}, {"alignment": {"method": "shift", "transforms": "gone.json"}}),
+    ],
+)
+def test_results_stay_finished_if_another_input_is_archived_with_the_raw_data(rule, wildcards, keys):
+    messages = []
+    job = (rule, {"dataset": "a", **wildcards}, [RESTORED])
+    staleness = Staleness(configured(**keys), Path(), messages.append)
+    assert staleness.reason(*job), "a misspelt path must not go unnoticed"
+    shutil.rmtree("stack")
+    assert staleness.reason(*job) is None and "'gone." in messages[0]
 
 
 @pytest.mark.parametrize("kind", LOSSES)
