@@ -50,10 +50,10 @@ from emdiffuse.stores.volume import Volume
 
 WINDOWS = 12
 """Number of regions in which a slice is left out."""
-IMAGES = 6
-"""Number of regions that are denoised."""
-DENSE_REGIONS = 6
-"""Number of further regions, those with the densest texture, in which only its loss is measured."""
+IMAGES = (2, 6)
+"""Fewest and most regions that are denoised. As many more, with the densest texture, test only its loss."""
+TESTED_SHARE = 1 / 24
+"""Fraction of the pixels in these regions. The networks run five times on each, and small inputs are slow."""
 ALIGNED = 0.75
 """Largest displacement of a second scan, in pixels."""
 SIDE = 256
@@ -132,9 +132,11 @@ def check_interpolation(volume: Volume, decision: Decided, name: str) -> NoiseCh
     return replace(result, interpolator=_name(decision))
 
 
-def _windows(volume: Volume, usable: list[int], count: int, name: str, slices: str) -> list[Window]:
+def _windows(
+    volume: Volume, usable: list[int], count: int, name: str, slices: str, side: int = SIDE
+) -> list[Window]:
     """Return the regions to test, or say why there are none."""
-    if windows := spread_windows(volume, usable, SIDE, count):
+    if windows := spread_windows(volume, usable, side, count):
         return windows
     if volume.tissue_link is None:
         raise DataError(f"{name}: there is nothing to test on: all {slices} are empty or damaged")
@@ -163,14 +165,17 @@ def check_noise(volume: Volume, decision: Decided, name: str, second: Volume | N
         sizes = (" x ".join(map(str, scan.array.shape)) for scan in (second, volume))
         raise DataError(f"{second.path}: a second scan of {' voxels does not match '.join(sizes)} voxels")
     usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
-    windows = _windows(volume, usable, IMAGES, name, "images")
+    count, side = _affordable_regions(prod(volume.array.shape))
+    windows = _windows(volume, usable, count, name, "images", side)
     texture = TextureTest(volume)
-    dense = texture.densest_windows(sorted({window.z for window in windows}), SIDE, DENSE_REGIONS)
+    dense = texture.densest_windows(sorted({window.z for window in windows}), side, count)
 
     def test(decision: Decided) -> NoiseCheck:
         with _quiet():
             measured = on_all_cores(partial(_measure, texture, second, decision), windows)
-            removals = tuple(progress(measured, len(windows), "check", "region"))
+            removals = _with_invention(
+                list(progress(measured, len(windows), "check", "region")), decision, volume
+            )
             lost = _lost_texture(texture, decision, removals, dense)
         neighbours = bool(decision.sampler.neighbours)
         strength = decision.sampler.strength
@@ -187,6 +192,30 @@ def check_noise(volume: Volume, decision: Decided, name: str, second: Volume | N
         shipped = _with_shipped_model(decision, "emdiffuse-n", neighbours=len(usable) > 1)
         result = replace(result, shipped=test(shipped))
     return result
+
+
+def _affordable_regions(pixels: int) -> tuple[int, int]:
+    """Return the number and the side of regions whose test costs less than denoising so many pixels."""
+    fewest, most = IMAGES
+    if pixels <= SIDE**2:  # which are tested whole
+        return fewest, SIDE
+    tested = TESTED_SHARE * pixels
+    side = SIDE if tested >= most * SIDE**2 else SIDE // 2
+    return int(np.clip(round(tested / side**2), fewest, most)), side
+
+
+def _with_invention(removals: list[Removal], decision: Decided, volume: Volume) -> tuple[Removal, ...]:
+    """Add the test for invented detail to the plainest region, in which such detail would show most."""
+
+    def denoise_alone(field: Image) -> Image:  # neighbours would lend it real structure
+        if read_description(decision.model).context:
+            return _restore([random_field(field, 1), field, random_field(field, 2)], 1, decision, volume)
+        return _restore([field], 0, decision, volume)
+
+    plainest = min(removals, key=lambda removal: float(removal.scan.std(where=removal.usable)))
+    tissue = np.where(plainest.usable, plainest.scan, plainest.scan.mean(where=plainest.usable))
+    tested = replace(plainest, invention=measure_invention(tissue, denoise_alone))
+    return tuple(tested if removal is plainest else removal for removal in removals)
 
 
 def _lost_texture(
@@ -210,17 +239,9 @@ def _measure(texture: TextureTest, second: Volume | None, decision: Decided, win
     """Measure what is removed from a window of the volume that `texture` knows."""
     volume = texture.volume
     reference = decide(Enhancement(model_ref(REFERENCE), device=decision.request.device), Survey())
-
-    def denoise_alone(field: Image) -> Image:  # neighbours would lend it real structure
-        if read_description(decision.model).context:
-            return _restore([random_field(field, 1), field, random_field(field, 2)], 1, decision, volume)
-        return _restore([field], 0, decision, volume)
-
     image = _read(window, volume)
     denoise = partial(_denoise, texture, decision, window)
     removal = measure_removal(window, image, denoise, lambda scan: _restore([scan], 0, reference, volume))
-    tissue = np.where(removal.usable, image, image.mean(where=removal.usable))
-    removal = replace(removal, invention=measure_invention(tissue, denoise_alone))
     if second is None:
         return removal
     again = _read(window, second)

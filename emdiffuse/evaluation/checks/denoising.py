@@ -35,14 +35,14 @@ ACCURACY, STACK_ACCURACY = 5.0, 0.6
 OPTIMISM = 5.0
 """Further points by which the error reduction of a network may be overestimated, unlike that of a filter."""
 DOUBTS = (0.1, 0.5)
-"""The `NoiseCheck.doubt` that is worth a remark, and its largest value."""
+"""The `NoiseCheck.doubt` from which an undecided gain is not stated, and its largest value."""
 FAULTS = {
     "erases": "{model} erases a periodic pattern in {source}.",
     "smooths": "{model} erases dense texture in {source}.",
     "invents": "{model} invents detail in noise like that of {source}.",
     "ineffective": "{model} leaves most of the noise in {source}.",
-    "unclear": "The test cannot tell whether {model} is better than a Gaussian filter on {source}, which has "
-    "hardly any fine structure beside its noise.",
+    "unclear": "The test cannot tell whether {model} is better than a Gaussian filter on {source}, whose "
+    "fine structure it cannot separate from the noise.",
 }
 """Conclusions that take the place of the comparison with a Gaussian filter."""
 
@@ -211,8 +211,17 @@ class NoiseCheck(Answer):
     def _gaussian(self) -> str:
         return f"a Gaussian with sigma = {self.gaussian_sigma:.2g}"
 
-    @cached_property
+    @property
     def comparisons(self) -> list[Gain]:
+        """The `estimates` that say something; a large `doubt` leaves only those that are clear despite it."""
+        if self.doubt <= DOUBTS[0]:
+            return self.estimates
+        clear = [gain for gain in self.estimates if gain.outcome != "same"]
+        is_decided = overall(clear) == "worse" or clear[:1] == self.estimates[:1]
+        return clear if is_decided else []
+
+    @cached_property
+    def estimates(self) -> list[Gain]:
         """The gains over Gaussian filters in error and in contrast; a stack allows 3-D filters too."""
         if not self.measurable:
             return []
@@ -239,7 +248,7 @@ class NoiseCheck(Answer):
             "smooths": self.texture is not None and self.texture.share > MAX_TEXTURE_LOSS,
             "invents": round(self.invented or 0, 3) > MAX_INVENTED,
             "ineffective": self.noise_removed < MIN_REMOVED,
-            "unclear": not self.measurable,
+            "unclear": not self.comparisons,
         }
         outcome = overall(self.comparisons)
         if outcome == "better" and self.comparisons[0].outcome != "better":  # contrast alone is no gain
@@ -269,7 +278,7 @@ class NoiseCheck(Answer):
         if self.outcome == "erases":
             return "Use the model only if that pattern is an artefact."
         if self.outcome == "smooths":
-            return "If that texture is real, use the newest emdiffuse-n, or a lower `strength`."
+            return "Look at the marked region; if its texture is tissue, restore it with `strength: 0.5`."
         if self.outcome == "invents":
             return "Do not trust fine texture in the result."
         if self.better_strength is not None:
@@ -282,14 +291,16 @@ class NoiseCheck(Answer):
             return f"The model does not know this noise: train it on these data with `{command}`."
         if self.outcome == "better":
             return RESTORE_AS_CHECKED
-        if self.measurable and (reduction := self.error_reduction()) > ACCURACY:
+        if not self.comparisons:
+            return "Judge by the picture: the removed part should show no membranes or other tissue."
+        if (reduction := self.error_reduction()) > ACCURACY:
             return f"Judge by the picture; the model lowers the error of the scan by about {reduction:.0f} %."
-        return "Judge by the picture; the model gains little over the scan itself."
+        return "Judge by the picture; the test cannot confirm that the model lowers the error."
 
     @property
     def _meets_unfamiliar_noise(self) -> bool:
         """Whether the shipped model leaves noise that a Gaussian removes, which is where training gains."""
-        beaten = self.measurable and self.comparisons[0].outcome == "worse"
+        beaten = self.measurable and self.estimates[0].outcome == "worse"
         return beaten and self.outcome == "ineffective" and self.strength == 1 and self.shipped is None
 
     @property
@@ -319,7 +330,7 @@ class NoiseCheck(Answer):
         elif self.measurable and len(self.removals) > 1:
             remarks[0] += f" Look at the region that loses most ({self._place(self.worst)})."
         if self.measurable and self.doubt > DOUBTS[0]:
-            remarks.append("The test cannot tell this grain from fine tissue, so the gains may be far lower.")
+            remarks.append("The test cannot tell this grain from fine tissue, so more of it may be lost.")
         if self.lattice is not None:
             remarks.append(
                 f"A periodic pattern with a period of {self.lattice.period:.1f} pixels loses "

@@ -57,6 +57,8 @@ def verdict_of(result: dict[str, Any]) -> str:
     if gains := gains_of(result):
         tests = {"left-out slices": " (on left-out slices)", "removed noise": " (estimated)"}
         return short_verdict(gains) + tests.get(result.get("kind", ""), "")
+    if "noise_removed" in result:
+        return f"Removes about {percent(result['noise_removed'])} of the noise; judge by the picture"
     if result.get("weakening") is None:
         return "Not measured: too little to test on" if result else "Not measured: no ground truth"
     return f"Fine structure keeps {percent(1 - result['weakening'])} of its contrast"

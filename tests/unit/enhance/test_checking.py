@@ -277,8 +277,8 @@ def test_fine_tissue_that_passes_for_noise_gives_no_verdict_in_favour(real_data,
     truth = volume.reshape(count, 2, 64, 2, 64, 2).mean((1, 3, 5))
     scan = (truth + np.random.default_rng(0).normal(0, 8, truth.shape)).astype(np.float32)
     result = emdiffuse.check(scan)
-    assert result.comparisons[0].mean > 0 and result.outcome == "same"
-    assert "better than" not in result.conclusion
+    assert result.estimates[0].mean > 0 and result.outcome == "unclear"
+    assert "cannot tell" in result.conclusion and " points" not in str(result)
 
 
 def test_contrast_is_never_compared_with_a_gaussian_that_is_too_wide(specimen, scan):
@@ -307,6 +307,7 @@ def test_pure_noise_has_no_structure_to_lose():
         np.random.default_rng(0).normal(100, 15, (128, 128)), blur, lambda y: gaussian_filter(y, 4)
     )
     assert result.verdict == "unclear" and result.as_json()["weakening"] is None
+    assert result.advice.startswith("Judge by the picture: the removed part")
 
 
 def test_erased_lattice_is_named_but_stripes_are_not(scan):
