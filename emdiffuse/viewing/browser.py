@@ -24,7 +24,7 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.viewing.layers import layers_of
+from emdiffuse.viewing.layers import viewed_layers
 from emdiffuse.viewing.levels import Levels, LiveLevels, refresh
 from emdiffuse.viewing.live import REMOVED_CONTRAST, LiveView, close_all
 
@@ -80,7 +80,7 @@ def show(
         restored = Restored(str(source), settings).for_viewing()
         show_restored(viewer, restored)
         return restored
-    layers = layers_of(source, settings)
+    layers = viewed_layers(source, settings)
     with viewer.txn() as state:
         for number, layer in enumerate(layers):
             units = ["nm" if unit == "nanometer" else "" for unit in layer["units"]]
@@ -92,7 +92,8 @@ def show(
             contrast = layer["contrast_limits"] or volume.contrast()
             _add_layer(state, layer["name"], contrast, [volume], visible=layer["visible"])
         # side views of a plain file would read every slice
-        flat = isinstance(volume.levels[0], Scan) and bool(volume.levels[0].source.files)
+        finest = layers[0]["data"][0]
+        flat = isinstance(finest, Scan) and bool(finest.source.files)
         state.layout = "xy" if flat else "4panel"
     return None
 

@@ -18,11 +18,14 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.enhance.arrays import portions
 from emdiffuse.enhance.lazy import Scan
+from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers.formats.zarr import node_at, open_array
 from emdiffuse.readers.ome_images import StoredImage, find_images
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.runtime.mentions import announce
+from emdiffuse.viewing.raw import raw_on_grid, registered_input
 
 PYRAMIDS = ("image", "zarr", "n5", "precomputed", "webknossos")
 """Formats that may have coarser levels."""
@@ -71,6 +74,26 @@ def layers_of(source: Path | str | Scan, settings: Enhancement | None = None) ->
         if images:
             return [_image_layer(Path(source), image) | {"visible": not n} for n, image in enumerate(images)]
     return [_scan_layer(list(_levels_of(source, settings or Enhancement(None))))]
+
+
+def viewed_layers(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
+    """Return the layers of a source; if it is a whole result, its raw data are the second one, and hidden."""
+    first, *others = layers = layers_of(source, settings)
+    is_whole = settings is None or settings.reading == Reading()
+    if isinstance(source, Scan) or not (is_whole and is_result(Path(source))):
+        return layers
+    raw = first | {"name": "raw", "visible": False, "metadata": {}}
+    if store := registered_input(Path(source)):
+        stored = layers_of(store)[0]
+        raw |= {key: stored[key] for key in ("data", "scale", "translate")}
+    elif files := raw_on_grid(Path(source)):
+        files.flat = len(first["scale"]) == 2
+        raw["data"] = [Scan(files.name, Enhancement(None), files)]
+    else:
+        announce("%s: its raw data were not found, so it is shown alone", source)
+        return layers
+    announce("%s: the second layer has the raw data; switch it on to compare", source)
+    return [first, raw, *others]
 
 
 def _levels_of(source: Path | str, settings: Enhancement) -> Iterator[Scan]:
@@ -122,11 +145,14 @@ def _image_layer(store: Path, image: StoredImage) -> dict[str, Any]:
     }
 
 
-def napari_layers(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
+def napari_layers(
+    source: Path | str | Scan, settings: Enhancement | None = None, with_raw: bool = False
+) -> list[dict[str, Any]]:
     """Return the layers as dask arrays: napari crops to the view before it selects a slice."""
-    layers = layers_of(source, settings)
+    layers = viewed_layers(source, settings) if with_raw else layers_of(source, settings)
     opened = (source.given, source.settings) if isinstance(source, Scan) else (str(source), settings)
     for layer in layers:
         levels = [level.dask for level in layer["data"]]
-        layer |= {"data": levels, "multiscale": True, "metadata": {OPENED_FROM: opened}}
+        layer |= {"data": levels, "multiscale": True}
+        layer.setdefault("metadata", {OPENED_FROM: opened})
     return layers
