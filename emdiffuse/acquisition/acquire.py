@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.brightness import Evened
 from emdiffuse.acquisition.checksums import checksums, require_state, state_of
-from emdiffuse.acquisition.findings import with_files
+from emdiffuse.acquisition.examination import examined
 from emdiffuse.acquisition.provenance import Conversion, thinning_link
 from emdiffuse.acquisition.ranges import ENDS, with_particles
 from emdiffuse.acquisition.repair import (
@@ -55,6 +55,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.findings import findings_for
 from emdiffuse.stores.footprints import require_same_tissue
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Placement, Step
@@ -86,6 +87,7 @@ def acquire(
     aligned_by: str | None = None,
     survey: Survey | None = None,
     canvas: bool = False,
+    consecutive: bool = False,
 ) -> None:
     """Convert raw files to an OME-Zarr image with intensity statistics and a checksum of every file.
 
@@ -130,6 +132,8 @@ def acquire(
         What was measured of the source for the decision; it is only recorded.
     canvas : bool
         Whether slices of different sizes are placed on a common canvas, instead of being refused.
+    consecutive : bool
+        Whether `images` are the slices of one stack, which gets findings as a volume does.
 
     Raises
     ------
@@ -188,6 +192,8 @@ def acquire(
         if share is None:
             provenance = made_by("acquire", name, settings | corrections, raw(facts.sources))
             facts = facts.but(made=provenance, survey=survey)
+            if consecutive or aligned_by or not images:
+                facts = examined(Volume(store.path, array, size, facts), slices, reading.crop)
             write_image(store.path, name, size, facts, _origin(slices, size, reading))
             require_state(slices.files, state, slices.name)
             require_same_tissue(out, store.path)
@@ -234,6 +240,7 @@ def _convert(
         doubtful = statistics.doubtful()
         for z in sorted(doubtful[ENDS] + doubtful["blank"]):
             logger.warning("%s: this image is almost uniform", source.where(z))
+        findings += findings_for("blank", {*doubtful[ENDS], *doubtful["blank"]}.difference(missing))
     else:
         doubtful = statistics.doubtful(corrected.missing)
         missing = untrusted_slices(corrected, doubtful)
@@ -262,7 +269,7 @@ def _convert(
         valid=(rows.start, rows.stop, columns.start, columns.stop) if source.bar else None,
         display=display_of(source),
         placement=source.placement,
-        findings=None if images else tuple(with_files(source, finding) for finding in findings),
+        findings=tuple(findings) or None,
     )
     return facts, corrections_to_record(corrected, statistics.doubtful(source.missing), rescaled)
 

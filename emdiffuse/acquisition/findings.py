@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
+from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.reasons import warn_once
-from emdiffuse.stores.findings import Finding, slices_of
+from emdiffuse.runtime.mentions import announce
+from emdiffuse.stores.findings import HARMLESS, Finding, slices_of
 
 MAX_WARNINGS = 20
 """Most findings that one detector warns of."""
@@ -20,15 +23,30 @@ def file_of(source: Source, z: int) -> str:
     return "" if path == source.name else Path(path).name
 
 
-def with_files(source: Source, finding: Finding) -> Finding:
-    """Return a finding with the names of its first and last file."""
-    names = (file_of(source, finding.first), file_of(source, finding.last))
-    return finding.but(files=tuple(filter(None, names)))
+def slice_files(source: Source) -> tuple[str, ...]:
+    """Return the name of each slice's file, if there are several; an absent slice has none."""
+    absent = set(source.missing) - slices_of(source.findings)
+    names = tuple("" if z in absent else file_of(source, z) for z in range(source.shape[0]))
+    return names if any(names) else ()
+
+
+def with_rest(finding: Finding, count: int, crop: Crop | None) -> Finding:
+    """Add to a lasting finding the crop that avoids it, in a stack of `count` slices that has a `crop`."""
+    rest = max(range(finding.first), range(finding.last + 1, count), key=len)
+    if not finding.is_lasting or len(rest) < 2:
+        return finding
+    crop = crop or Crop()
+    skipped = crop.z[0] if crop.z else 0
+    return finding.but(rest=crop.but(z=(skipped + rest.start, skipped + rest.stop)))
 
 
 def warn_of(source: Source, findings: Sequence[Finding]) -> None:
-    """Log a warning for each finding."""
+    """Log a warning for each finding, or only a remark if it is harmless."""
     for finding in findings[:MAX_WARNINGS]:
-        warn_once("%s: %s", source.name, with_files(source, finding).describe(source.findings))
+        finding = finding.named(partial(file_of, source))
+        if finding.kind in HARMLESS:
+            announce("%s: %s", source.name, finding.statement)
+        else:
+            warn_once("%s: %s", source.name, finding.describe(source.findings))
     if others := findings[MAX_WARNINGS:]:
         warn_once("%s: there are more findings in %s", source.name, in_words(sorted(slices_of(others))))

@@ -155,7 +155,6 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
 def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding]:
     """Return the findings about slices that stay in the stack."""
     findings = findings_for("damaged", odd.damaged, "filled in" if source.repair else "kept")
-    findings += findings_for("blurred", odd.blurred)
     findings += findings_for("thin cut", odd.thin)
     if not aligning:
         findings += findings_for("unmatched", odd.unmatched)

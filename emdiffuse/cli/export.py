@@ -132,6 +132,7 @@ def export(
         else:
             sharing.export_torch(Path(source), out, factor, side, overwrite)
         return
+    from emdiffuse.evaluation.history import completed_description
     from emdiffuse.writers.export import export_volume
 
     warn_if_given(context, ["factor", "license", "side"], "a volume is exported, not a model")
@@ -142,4 +143,18 @@ def export(
     kind = None if format is None else VolumeFormat(format)
     limits = None if span is None else parse_range(span)
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
-    export_volume(source, out, kind, bits, limits, size, overwrite, reading, labels, like, drawn_on)
+    description = completed_description(Path(source))
+    export_volume(
+        source,
+        out,
+        kind,
+        bits,
+        limits,
+        size,
+        overwrite,
+        reading,
+        labels,
+        like,
+        drawn_on,
+        description=description,
+    )

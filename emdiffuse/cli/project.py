@@ -189,7 +189,8 @@ def progress(
     watch: Annotated[bool, typer.Option("--watch", help="Keep updating until nothing is running.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON, one line per update.")] = False,
 ) -> None:
-    """Show the state of every dataset and stage of a run, and its disk use."""
+    """Show the state of every dataset and stage of a run, its disk use, and its findings."""
+    from emdiffuse.evaluation import findings
     from emdiffuse.project.running.folder import is_running
     from emdiffuse.project.running.progress import as_text, disk_use, run_folder, stages_of
 
@@ -200,12 +201,14 @@ def progress(
         last = not (watch and (active or any(stage.state in ("running", "queued") for stage in stages)))
         if last or update % DISK_UPDATES == 0:
             disk = disk_use(folder, results)
+            by_dataset = findings.findings_by_dataset(results, (s.name.partition("/")[0] for s in stages))
         if as_json:
             values = {"running": active, "stages": list(map(dataclasses.asdict, stages)), "disk": disk}
-            print(json.dumps(values), flush=True)
+            print(json.dumps(values | {"findings": findings.as_json(by_dataset)}), flush=True)
         else:
             clear = "\x1b[H\x1b[2J" if watch and sys.stdout.isatty() else ""
-            print(clear + as_text(stages, disk, active), flush=True)
+            lines = [as_text(stages, disk, active), *findings.finding_lines(by_dataset)]
+            print(clear + "\n".join(lines), flush=True)
         if last:
             return
         time.sleep(WATCH_SECONDS)

@@ -404,11 +404,13 @@ def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
 @app.command(rich_help_panel=STAGES)
 def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
+    from emdiffuse.evaluation.history import description_of
     from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.restoration.planning.plan import read_plan
 
     keep_freed_memory()
-    run(read_plan(plan))
+    planned = read_plan(plan)
+    run(planned, description_of(planned))
 
 
 @app.command(rich_help_panel=STAGES)

@@ -94,6 +94,16 @@ def excerpt(results: Path, dataset: str, model: str) -> Path:
     return results / "excerpts" / "restored" / dataset / f"{model}.npz"
 
 
+def portrait(results: Path, dataset: str) -> Path:
+    """Return the file with the side view, the curves and the pictures that the report shows of a stack."""
+    return results / "excerpts" / "stacks" / f"{dataset}.npz"
+
+
+def slice_table(results: Path, dataset: str) -> Path:
+    """Return the table with a row for each slice of a stack."""
+    return results / "slices" / f"{dataset}.csv"
+
+
 def kept_metadata(results: Path, store: Path) -> Path:
     """Return the folder with a copy of the ``zarr.json`` of an intermediate store, which outlasts it."""
     return results / "excerpts" / store.relative_to(results).with_suffix("").with_suffix(".metadata")

@@ -185,6 +185,7 @@ class OpenedInput:
             reading=self.settings.reading,
             override=True,  # `size` already includes the file's
             thickness=self.settings.thickness,
+            consecutive=self.settings.instrument is not None,
         )
 
 

@@ -27,9 +27,10 @@ from emdiffuse.enhance.resuming import (
     resumed_decision,
 )
 from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.evaluation.history import cited_origin
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.output.stitch import describe_origin, pyramid, stitch
+from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, restored_origin, restored_voxel_size
 from emdiffuse.restoration.planning.planner import plan_chain
 from emdiffuse.restoration.running.shards import Shards
@@ -107,7 +108,7 @@ def enhance(
             _compute(plan, how, model, None if earlier or is_screened_in_parts(data.raw) else computed)
             methods = methods_paragraph(plan, data.settings.instrument)
             _write(plan, data, outputs, methods_entry(methods), overwrite)
-    if outputs["restored"][1] is VolumeFormat.mrc:  # whose header is too small for it
+    if outputs["restored"][1] is VolumeFormat.mrc:  # of which other programs show only the titles
         logger.info("for a methods section: %s", methods)
     elapsed = duration(time.monotonic() - start)
     logger.info("%s, %s, restored in %s", outcomes["restored"], describe_shape(plan), elapsed)
@@ -210,7 +211,7 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str, overwr
         write(path, replace(picture, history=picture.history + methods), kind, overwrite)
         return
     stitch(plan, 1, 1)
-    pyramid(plan)
+    pyramid(plan, cited_origin(plan))
     if not data.known[1]:
         _forget_unit(plan.restored)
     stamp_store(plan.restored, input_stamp, methods)
@@ -285,7 +286,7 @@ def history_of_result(plan: Plan, quantity: str, input_stamp: Stamp) -> str:
     sampler = plan.sampler.model_dump_json(exclude_none=True)
     parts = (
         str(input_stamp),  # first, because the header of an MRC file may not hold the rest
-        f"{prefix}{describe_origin(plan)}",
+        f"{prefix}{cited_origin(plan)}",
         f"sources: {sources}",
         f"sampler: {sampler}",
         f"settings: {plan.hash}",

@@ -1,4 +1,4 @@
-"""Shorten the chain of provenance for reading: most of it tells how the shipped models were trained."""
+"""How a result says where it comes from: in a description, a methods paragraph and a chain of provenance."""
 
 from __future__ import annotations
 
@@ -6,20 +6,53 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.evaluation.procedure import CitedModel, model_of, procedure_of
+from emdiffuse.evaluation.procedure import (
+    CitedModel,
+    cite,
+    decided_instrument,
+    methods_paragraph,
+    model_of,
+    procedure_of,
+)
+from emdiffuse.restoration.output.stitch import describe_origin
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.provenance import Link, read_link
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.writers.stamps import history_in, methods_entry, split_methods
 
 SHORT = 40
 """A chain of up to so many links is printed whole."""
+
+
+def cited_origin(plan: Plan) -> str:
+    """Return `describe_origin` with the checksum that the methods paragraph cites."""
+    model = cite(plan.model, str(plan.facts.model), plan.facts.weights)
+    return describe_origin(plan.facts.but(weights=model.weights))
+
+
+def description_of(plan: Plan) -> str:
+    """Return the description of a project's result, which goes wherever it is copied or exported."""
+    return cited_origin(plan) + methods_entry(methods_paragraph(plan, decided_instrument(plan.restored)))
+
+
+def completed_description(store: Path) -> str:
+    """Return that description for a result of an earlier version, which lacks it; nothing for other paths."""
+    with suppress(EmdiffuseError):
+        if store.name == "restored.ome.zarr" and not split_methods(history_in(store))[1]:
+            procedure = procedure_of(store.resolve())
+            origin = describe_origin(procedure.facts.but(weights=procedure.model.weights))
+            return origin + methods_entry(procedure.paragraph())
+    return ""
 
 
 def paragraph_of(path: Path) -> str:
     """Return the methods paragraph of a project's restored store, or nothing for any other path."""
     if path.name == "zarr.json":
         path = path.parent
+    if carried := split_methods(history_in(path))[1]:
+        return carried
     with suppress(EmdiffuseError):
         if open_volume(path).restoration.made:
             return procedure_of(path.resolve()).paragraph()

@@ -23,10 +23,11 @@ from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.models.description import weights_hash
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
-from emdiffuse.restoration.planning.planner import BLENDED, CUBIC, has_wide_gaps
+from emdiffuse.restoration.planning.planner import BLENDED, CUBIC, denoising_of, has_wide_gaps
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.wording import distance, in_letters, listed, plural
 from emdiffuse.stores.facts import RestoredFacts, VolumeFacts, parse_facts
+from emdiffuse.stores.findings import slices_of
 from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import read_link, read_record
 from emdiffuse.stores.volume import open_volume
@@ -38,8 +39,10 @@ INSTRUMENTS = {
     Instrument.serial_sections: "serial-section",
 }
 SAMPLERS = {"ddpm": "DDPM", "ddim": "DDIM", "dpm++": "DPM-Solver++", "unipc": "UniPC", "heun": "Heun"}
-NAMED = 5
-"""Maximum number of datasets that are named in one sentence."""
+KEPT_DEFECTS = {
+    "blurred": "A loss of focus",
+    "damaged": "Local damage (folds, tears or debris)",
+}
 
 
 @dataclass(frozen=True)
@@ -82,7 +85,8 @@ def _project_of(store: Path, plan: Plan) -> Path:
 class Procedure:
     """The steps by which a dataset was restored.
 
-    `facts` and `voxel_size` are those of the result, and `source` are the facts of its input.
+    `facts` and `voxel_size` are those of the result, and `source` are the facts of its input. The
+    result was `adjusted` to so many thick slices.
     """
 
     facts: RestoredFacts
@@ -91,6 +95,7 @@ class Procedure:
     voxel_size: tuple[float, float, float]
     model: CitedModel
     instrument: Instrument | None = None
+    adjusted: int = 0
 
     @property
     def models(self) -> list[CitedModel]:
@@ -107,11 +112,10 @@ class Procedure:
         software = f"using emdiffuse {self.facts.version}, {CITATION}"
         return " ".join([f"{self.summary()}, {software}.", *self.details(), *checksums(self.models)])
 
-    def summary(self, names: Sequence[str] = ()) -> str:
-        """Return the first sentence without its full stop, naming the datasets if `names` are given."""
-        is_plural = len(names) > 1 or (self._is_images and self.grid.length > 1)
-        verb = "were" if is_plural else "was"
-        return f"{self._subject(names)}{self._size()} {verb} {listed(list(self._steps()))}"
+    def summary(self) -> str:
+        """Return the first sentence without its full stop."""
+        verb = "were" if self._is_images and self.grid.length > 1 else "was"
+        return f"{self._subject()}{self._size()} {verb} {listed(list(self._steps()))}"
 
     def details(self) -> list[str]:
         """Return the sentences on all that the summary leaves out."""
@@ -123,18 +127,10 @@ class Procedure:
             *self._uncertainty(),
         ]
 
-    def _subject(self, names: Sequence[str]) -> str:
+    def _subject(self) -> str:
         if self._is_images:
-            noun = "images" if len(names) > 1 or self.grid.length > 1 else "image"
-            if len(names) > NAMED:
-                return f"The images of {len(names)} datasets"
-            return f"The {noun} of {listed(names)}" if names else f"The {noun}"
-        noun = f"{INSTRUMENTS[self.instrument]} stack" if self.instrument else "stack"
-        if len(names) > NAMED:
-            return f"A total of {len(names)} {noun}s"
-        if len(names) > 1:
-            return f"The {noun}s {listed(names)}"
-        return " ".join(["The", noun, *names])
+            return "The images" if self.grid.length > 1 else "The image"
+        return f"The {INSTRUMENTS[self.instrument]} stack" if self.instrument else "The stack"
 
     def _size(self) -> str:
         """Return the voxel size of the input in brackets, or nothing if it is unknown."""
@@ -199,6 +195,9 @@ class Procedure:
         if source.missing:
             share = f"{len(source.missing)} of {self.grid.slices}"
             yield f"Missing or unusable slices ({share}) were estimated from the adjacent ones."
+        for kind, defect in KEPT_DEFECTS.items():
+            if zs := slices_of(each for each in source.findings or () if each.kind == kind and each.is_open):
+                yield f"{defect} was detected in {_slices(len(zs))}, and was not corrected."
         if source.destriped:
             yield "Stripes were removed."
         if source.evened:
@@ -292,15 +291,13 @@ class Procedure:
             if min(widths) < MINIMUM_FACTOR:
                 yield f"Gaps {narrow_gaps} were filled by cubic interpolation."
 
-        denoising = self.facts.denoising
-        all_replaced = denoising is not None and denoising.replaced == grid.slices
-        is_interpolated = estimator in (CUBIC, BLENDED)
-        follows_thick_slices = grid.thick and not (is_interpolated or all_replaced)
+        measured = grid.slices - len(self.source.missing)
         adjusted = "The new slices were adjusted so that their average"
         if sampler.consistent:
             yield f"{adjusted} equals the measured slice."
-        elif sampler.consistent is None and follows_thick_slices:
-            yield f"{adjusted} matches the measured slice to within its noise."
+        elif self.adjusted:
+            share = f" ({self.adjusted} of {measured} slices)" if self.adjusted < measured else ""
+            yield f"{adjusted} matches the measured slice to within its noise{share}."
         if sampler.even and grid.real(0) is not None:
             yield "For an even texture, each measured slice was interpolated from the new ones beside it."
 
@@ -363,7 +360,16 @@ def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:
     source = open_volume(plan.input)
     model = cite(plan.model, str(plan.facts.model), plan.facts.weights)
     size = restored_voxel_size(plan, source)
-    return Procedure(plan.facts, source.facts, plan.grid.z, size, model, instrument).paragraph()
+    return Procedure(
+        plan.facts, source.facts, plan.grid.z, size, model, instrument, _adjusted(plan)
+    ).paragraph()
+
+
+def _adjusted(plan: Plan) -> int:
+    """Return the number of thick slices towards which a plan corrects its result."""
+    if isinstance(plan.grid.z, ImageStack) or not plan.grid.z.thick:
+        return 0
+    return sum(plan.consistency(z) > 0 for z in set(range(plan.slices)) - set(plan.missing))
 
 
 def procedure_of(store: Path) -> Procedure:
@@ -371,15 +377,19 @@ def procedure_of(store: Path) -> Procedure:
     result = open_volume(store)
     plan = read_plan(store.with_name("plan.json"))
     facts = result.restoration
+    with suppress(EmdiffuseError):  # earlier versions recorded the denoising only in the plan
+        facts = facts.but(denoising=facts.denoising or denoising_of(plan))
     # the result itself tells of the alignment, but not of all corrections
     source: VolumeFacts = facts
     with suppress(EmdiffuseError, ValueError, IndexError):
         source = _facts_of_input(_project_of(store, plan) / plan.input, results=store.resolve().parents[3])
     model = model_of(store, facts)
-    return Procedure(facts, source, plan.grid.z, result.voxel_size, model, _decided_instrument(store))
+    return Procedure(
+        facts, source, plan.grid.z, result.voxel_size, model, decided_instrument(store), _adjusted(plan)
+    )
 
 
-def _decided_instrument(store: Path) -> Instrument | None:
+def decided_instrument(store: Path) -> Instrument | None:
     """Return the instrument for which the steps of a restored store were decided, if any."""
     with suppress(EmdiffuseError, ValueError):
         return Instrument(str(read_link(store.with_name("steps.json")).settings.get("instrument")))

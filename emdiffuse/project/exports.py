@@ -14,12 +14,21 @@ from emdiffuse.writers import VolumeFormat
 
 def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     """Write a result in a format. A file that another program has written, or saved again, is refused."""
+    from emdiffuse.evaluation.history import completed_description
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
     from emdiffuse.writers.stamps import Stamp
 
     result = read_link(restored).hash
     stamp = Stamp("export", digest(restored.parts[-3:])[:12])  # which stays the same if the project moves
-    export_volume(restored, out, VolumeFormat(format), overwrite=None, labels=False, input_stamp=stamp)
+    export_volume(
+        restored,
+        out,
+        VolumeFormat(format),
+        overwrite=None,
+        labels=False,
+        input_stamp=stamp,
+        description=completed_description(restored),
+    )
     write_atomically(marker, f"{result}\n{format}\n{out}\n")
 
 

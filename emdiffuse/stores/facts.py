@@ -76,7 +76,8 @@ class VolumeFacts(Facts):
     * destriped, evened: whether stripes were removed, and the brightness of the slices equalised.
     * placement: where its voxels lie in the raw data; unknown if an earlier version converted these.
     * survey: what was measured of the raw data for the stage `decide`.
-    * findings: the defects of a stack; None for separate images, and if an earlier version converted it.
+    * findings: the defects of the slices; None if they were not examined, as by an earlier version.
+    * slice_files: the name of the file of each slice, if a stack has several.
     """
 
     written_as = "volume"
@@ -102,6 +103,7 @@ class VolumeFacts(Facts):
     placement: Placement | None = added_field(None)
     survey: Survey | None = added_field(None)
     findings: tuple[Finding, ...] | None = added_field(None)
+    slice_files: tuple[str, ...] = added_field(())
 
     @property
     def slices_aligned(self) -> bool:

@@ -6,11 +6,12 @@ slices all take their words from here. Slices are counted from 0 within any crop
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
 from pydantic import Field
 
+from emdiffuse.config.reading import Crop
 from emdiffuse.config.settings import Record, added_field
 from emdiffuse.config.slice_numbers import as_ranges, in_words, runs_of
 
@@ -18,7 +19,7 @@ Action = Literal["kept", "left out", "inverted back", "filled in"]
 Region = tuple[int, int, int, int]
 """Top, bottom, left and right, in pixels."""
 KINDS = {
-    "excluded": "listed under `without`",
+    "excluded": "excluded by your settings",
     "missing": "missing or unusable",
     "blank": "blank",
     "partly empty": "partly empty",
@@ -30,13 +31,15 @@ KINDS = {
     "damaged": "damaged by a fold, a tear or debris",
     "blurred": "out of focus",
     "noisy": "much noisier than the rest",
-    "brighter": "much brighter than the slices nearby",
-    "darker": "much darker than the slices nearby",
+    "brighter": "much brighter than the slices before",
+    "darker": "much darker than the slices before",
     "unmatched": "unlike the slices nearby, so the tissue does not continue",
     "unrelated": "followed by other tissue, as if sections were lost",
     "displaced": "not aligned with the slices nearby",
 }
 """What each kind of finding says about its slices."""
+HARMLESS = ("noisy", "brighter", "darker")
+"""Kinds that leave the tissue as it is, and that a restoration allows for."""
 MAX_BRIDGED = 3
 """Most consecutive slices for which leaving them out is proposed."""
 
@@ -44,7 +47,8 @@ MAX_BRIDGED = 3
 class Finding(Record):
     """One defect of the slices `first` to `last`, or of a `region` of them.
 
-    `files` names the files of these two slices, if the stack has several.
+    `files` names the files of these two slices, if the stack has several. `rest` is the largest part of the
+    source without a lasting defect.
     """
 
     kind: str = Field(pattern=f"^({'|'.join(KINDS)})$")
@@ -53,6 +57,7 @@ class Finding(Record):
     action: Action = "kept"
     region: Region | None = None
     files: tuple[str, ...] = added_field(())
+    rest: Crop | None = None
 
     @property
     def slices(self) -> range:
@@ -60,9 +65,18 @@ class Finding(Record):
         return range(self.first, self.last + 1)
 
     @property
+    def is_lasting(self) -> bool:
+        """Whether it has too many slices to estimate them from the adjacent ones."""
+        return len(self.slices) > MAX_BRIDGED
+
+    @property
     def is_open(self) -> bool:
-        """Whether the defect is still in the data that are restored."""
-        return self.action == "kept"
+        """Whether the defect reaches the result, so that the user has to judge it."""
+        return self.action == "kept" and self.kind not in HARMLESS
+
+    def named(self, file_of: Callable[[int], str]) -> Finding:
+        """Return the finding with the names of its files."""
+        return self.but(files=tuple(filter(None, map(file_of, (self.first, self.last)))))
 
     @property
     def statement(self) -> str:
@@ -94,19 +108,21 @@ class Finding(Record):
             return ""
         if self.action == "filled in":
             return "To keep it as it was measured, use `repair: false`."
-        if not self.is_open:
+        if self.action != "kept":
             return f"To keep {them} unchanged, use `auto_correct: false`."
         if self.kind == "damaged":
             return "To fill it in, use `repair: true`."
+        if self.kind in ("brighter", "darker"):
+            return "To give all slices the same brightness, a project takes `repair: brightness`."
         if self.kind == "unrelated":
             return "Check the order of the files, or state the depth of each slice with `positions: FILE`."
-        if len(self.slices) > MAX_BRIDGED:
-            return self._advice_to_crop()
+        if self.kind == "displaced" and self.is_lasting:
+            return "To apply the alignment of another program, use `alignment: {transforms: FILE}`."
+        if self.rest:
+            sides = ", ".join(f"{axis}: {list(side)}" for axis, side in self.rest if side)
+            return f"To restore only the longest part without them, use `crop: {{{sides}}}`."
         excluded = slices_of(finding for finding in findings if finding.kind == "excluded")
         return f"To leave {them} out, use `without: {as_ranges(excluded.union(self.slices))}`."
-
-    def _advice_to_crop(self) -> str:
-        return "No model can replace so many slices; to restore only the others, use `crop`."
 
     def describe(self, findings: Sequence[Finding]) -> str:
         """Return the statement, the treatment and the advice."""

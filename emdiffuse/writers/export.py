@@ -34,7 +34,16 @@ from emdiffuse.writers.from_source import display_of, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage, Voxels
-from emdiffuse.writers.stamps import OVERWRITE, Stamp, require_replaceable, stamp, unstamped_conversion
+from emdiffuse.writers.stamps import (
+    OVERWRITE,
+    Stamp,
+    history_in,
+    methods_entry,
+    require_replaceable,
+    split_methods,
+    stamp,
+    unstamped_conversion,
+)
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.views import nearest_voxels, resample_voxels, rescale_intensity
 
@@ -61,6 +70,7 @@ def export_volume(
     like: Path | str | None = None,
     drawn_on: Path | str | None = None,
     input_stamp: Stamp | None = None,
+    description: str = "",
 ) -> None:
     """Write anything that ``enhance`` reads, or labels, in another format, atomically.
 
@@ -69,6 +79,7 @@ def export_volume(
     are recognised. `like` is a volume onto whose grid they are resampled; `voxel_size` is then that of the
     measured slices, and `drawn_on` the volume whose grid they have. An `input_stamp` identifies the source
     in place of its path. `overwrite` is None if the caller has no such option.
+    A `description` replaces that of the source.
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     require_writable(out, inputs, overwrite, format)
@@ -87,6 +98,7 @@ def export_volume(
         if labels is None and span:  # a range is given only for intensities
             labels = False
         image = _image_of(source, reading, labels)
+        image = replace(image, history=description or _with_methods(image.history, Path(source)))
         if voxel_size is not None:
             image = resampled(image, voxel_size, source)
     if bits is not None:
@@ -95,6 +107,12 @@ def export_volume(
     image = replace(image, history=f"{input_stamp}; {image.history}")
     outcome = write(out, image, format, bool(overwrite), keep=True)
     logger.info("%s: %s", out, outcome)
+
+
+def _with_methods(history: str, source: Path) -> str:
+    """Return the history of a copy with the methods paragraph of its source, if that has one."""
+    _, methods = split_methods(history_in(source))
+    return split_methods(history)[0] + methods_entry(methods) if methods else history
 
 
 def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> OutputImage:

@@ -5,7 +5,8 @@ Conventions
 * The first row of an MRC file is the bottom of the image, so the rows are flipped.
 * Lengths are in angstrom. A volume has space group 1; frames and separate images have 0.
 * uint8 is stored as uint16 (mode 6), because programs disagree on whether bytes are signed.
-* The placement is text in the extended header, unless that holds the records of a tilt series.
+* The methods paragraph and the placement are text in the extended header, unless that holds the records of
+  a tilt series.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.placement import MRC_MARK
 from emdiffuse.writers.mrc_metadata import COUNTS
 from emdiffuse.writers.output_image import OutputImage, slices_of
-from emdiffuse.writers.stamps import split_methods
+from emdiffuse.writers.stamps import methods_entry, split_methods
 
 MODES = {"int8": 0, "int16": 1, "float32": 2, "uint8": 6, "uint16": 6, "float16": 12}
 LINE, LINES = 80, 10
@@ -45,8 +46,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
     low = np.inf
     high = -np.inf
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
-    placement = MRC_MARK + image.record.encode() if image.record else b""
-    extended = np.frombuffer(b"".join(records) or placement + b" " * (-len(placement) % LINE), "V1")
+    extended = np.frombuffer(b"".join(records) or _extended_text(image), "V1")
     with mrcfile.new_mmap(path, shape, MODES[dtype.name], overwrite=True, extended_header=extended) as file:
         planes = slices_of(image.voxels, lambda plane: plane[::-1])
         for z, plane in enumerate(progress(planes, shape[0], f"writing {destination}", "slice")):
@@ -76,6 +76,15 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
         _describe(header, image, bool(records))
 
 
+def _extended_text(image: OutputImage) -> bytes:
+    """Return whole lines with the methods paragraph and then the placement, which is read up to the end."""
+    _, methods = split_methods(image.history)
+    text = f"{methods_entry(methods)};".encode() if methods else b""
+    if image.record:
+        text += MRC_MARK + image.record.encode()
+    return text + b" " * (-len(text) % LINE)
+
+
 def _describe(header: Any, image: OutputImage, extended: bool) -> None:
     """Write the titles of the source and the history into a header, and the type of its extended header."""
     history, _ = split_methods(image.history)  # the header would cut that paragraph short
@@ -88,5 +97,5 @@ def _describe(header: Any, image: OutputImage, extended: bool) -> None:
         header.exttyp = original.kind
         start = COUNTS - header.dtype.fields["extra2"][1]
         header.extra2 = bytes(start) + original.counts + bytes(header.extra2.nbytes - start - 4)
-    elif image.record:
+    elif header.nsymbt:
         header.exttyp = b"MRCO"  # lines of text

@@ -95,7 +95,7 @@ def stamp(
 def _names_of_series(source: SourceName, reading: Reading) -> tuple[str, ...]:
     """Return a digest of the name of each file of a source whose absence its reader would accept."""
     with suppress(DataError, OSError):  # the reader says what is wrong
-        files = []
+        files: list[Path] = []
         if source.kind == "image":
             files, _ = arrived_files(source.path, image_files(source.path), reading)
         elif reading.missing_chunks == "fill":
@@ -217,5 +217,8 @@ def file_history(path: Path) -> str:
         with Image.open(path) as image:
             return str(image.info.get("Description", ""))
     with path.open("rb") as header:
-        text = header.read(4096).decode("latin-1")
-    return text if path.suffix.lower() == ".json" else text[MRC_LABELS].strip("\0 ")
+        text = header.read(8192).decode("latin-1")
+    if path.suffix.lower() == ".json":
+        return text
+    methods = _METHODS.match(text, MRC_LABELS.stop)
+    return text[MRC_LABELS].strip("\0 ") + (methods[0] if methods else "")

@@ -6,6 +6,12 @@ import math
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
+
+BINS = 250
+"""Most stretches of a curve along z. Each keeps its extremes, so that a single odd slice stays visible."""
+LEAST_RANGE = 0.4
+"""Smallest range of its axis, relative to its values, so that a steady measure looks steady."""
 
 
 def chart(title: str, history: list[dict[str, Any]], keys: dict[str, str]) -> dict[str, Any] | None:
@@ -50,3 +56,37 @@ def plot(title: str, lines: dict[str, list[tuple[float, float]]], end: str) -> d
         "label_y": label_y,
         "ends": {label: f"{points[-1][1]:.4g}" for label, points in lines.items()},
     }
+
+
+def depth_profile(lines: list[NDArray[Any]]) -> dict[str, Any] | None:
+    """Return curves that run down the slices, as SVG paths in a plot of 100 x 1000; None if all is NaN."""
+    values = np.concatenate(lines)
+    values = values[np.isfinite(values)]
+    if not values.size:
+        return None
+    low, high = float(values.min()), float(values.max())
+    margin = max(LEAST_RANGE * (abs(high) or 5) - (high - low), 0) / 2
+    low, high = max(low - margin, min(low, 0)), high + margin
+    paths = [_path(100 * (line - low) / (high - low)) for line in lines]
+    return {"paths": paths, "low": float(f"{low:.3g}"), "high": float(f"{high:.3g}")}
+
+
+def _path(xs: NDArray[Any]) -> str:
+    steps = []
+    command = "M"
+    for stretch in np.array_split(np.arange(len(xs)), min(BINS, len(xs))):
+        zs = stretch[np.isfinite(xs[stretch])]
+        if not zs.size:
+            command = "M"
+            continue
+        for z in sorted({zs[xs[zs].argmin()], zs[xs[zs].argmax()]}):
+            steps.append(f"{command}{xs[z]:.0f} {1000 * (z + 0.5) / len(xs):.0f}")
+            command = "L"
+    return "".join(steps)
+
+
+def depth_ticks(count: int) -> dict[int, float]:
+    """Return some round slice numbers, each with its position in percent."""
+    power = 10 ** max(len(str(count)) - 2, 0)
+    step = next(power * n for n in (1, 2, 5, 10, 20) if count <= 8 * power * n)
+    return {z: round(100 * (z + 0.5) / count, 2) for z in range(0, count, step)}

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.model_versions import version_used
-from emdiffuse.config import Config, Model, Restoration
+from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.evaluation.procedure import CITATION, NAMED, Procedure, checksums, model_of
+from emdiffuse.evaluation.history import paragraph_of
+from emdiffuse.evaluation.procedure import Procedure, model_of
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains_of
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.models.importing import same_weights
-from emdiffuse.runtime.wording import listed
-from emdiffuse.version import __version__
+from emdiffuse.runtime.wording import first_few, listed
 
+NAMED = 5
+"""Most datasets whose tests follow a paragraph that they share."""
 REFERENCES = {
     "emdiffuse": ("Lu et al. 2024, Nature Communications", "10.1038/s41467-024-49125-z", "EMDiffuse"),
     "ddpm": ("Ho et al. 2020", "10.48550/arXiv.2006.11239", "the DDPM sampler"),
@@ -50,27 +52,18 @@ REFERENCES = {
 """Citations (text, doi, subject) by the metric, method, sampler or key that is based on them."""
 
 
-def methods(restorations: list[dict[str, Any]], origins: Sequence[str] = ()) -> str:
-    """Return one paragraph on all restorations; datasets that were restored alike share a sentence.
-
-    `origins` are the sentences on where the models came from.
-    """
-    procedures: list[Procedure] = [item["procedure"] for item in restorations]
-    versions = " and ".join(sorted({procedure.facts.version or __version__ for procedure in procedures}))
-    sentences = [f"Images were restored with emdiffuse {versions}, {CITATION}."]
-
-    groups: dict[tuple[str, ...], list[dict[str, Any]]] = {}
-    for item, procedure in zip(restorations, procedures, strict=True):
-        groups.setdefault((procedure.summary(), *procedure.details()), []).append(item)
-    for items in groups.values():
-        procedure = items[0]["procedure"]
-        names = list(dict.fromkeys(item["name"] for item in items))
-        sentences += [f"{procedure.summary(names)}.", *procedure.details()]
-        if len(items) <= NAMED:
-            sentences += filter(None, (_validation(item["result"]) for item in items))
-
-    models = [model for procedure in procedures for model in procedure.models]
-    return " ".join([*sentences, *origins, *checksums(models)])
+def methods(config: Config, results: Path, restorations: list[dict[str, Any]]) -> list[dict[str, str]]:
+    """Return the paragraph that each result carries, and its tests; those restored alike share an entry."""
+    groups: dict[str, list[dict[str, Any]]] = {}
+    for item, entry in zip(config.restorations, restorations, strict=True):
+        carried = paragraph_of(layout.restored(results, item.dataset, item.label))
+        groups.setdefault(carried or entry["procedure"].paragraph(), []).append(entry)
+    paragraphs = []
+    for paragraph, entries in groups.items():
+        names = list(dict.fromkeys(entry["name"] for entry in entries))
+        tests = [_validation(entry["result"]) for entry in entries] if len(entries) <= NAMED else []
+        paragraphs.append({"names": first_few(names), "text": " ".join(filter(None, [paragraph, *tests]))})
+    return paragraphs
 
 
 def procedure_shown(config: Config, item: Restoration, view: View) -> Procedure:

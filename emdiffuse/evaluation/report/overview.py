@@ -11,10 +11,11 @@ from emdiffuse.evaluation.report.captions import nature, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_beside
 from emdiffuse.evaluation.report.verdicts import gains_of, verdict_of, warning_of
 from emdiffuse.evaluation.verdict import Gain, overall, percent
-from emdiffuse.runtime.wording import in_letters
+from emdiffuse.runtime.wording import first_few, in_letters
+from emdiffuse.stores.findings import Finding
 
 
-class Finding(NamedTuple):
+class Predicate(NamedTuple):
     """The predicate of a sentence on restorations: its verb in the singular and plural, and the rest."""
 
     singular: str
@@ -27,15 +28,15 @@ class Finding(NamedTuple):
 
 
 AGAINST_TRUTH = {
-    "better": Finding("is", "are", "better than the best classical method"),
-    "worse": Finding("is", "are", "worse than the best classical method"),
-    "same": Finding("is", "are", "not clearly different from the best classical method"),
-    "mixed": Finding(
+    "better": Predicate("is", "are", "better than the best classical method"),
+    "worse": Predicate("is", "are", "worse than the best classical method"),
+    "same": Predicate("is", "are", "not clearly different from the best classical method"),
+    "mixed": Predicate(
         "is", "are", "better than the best classical method in one measure but worse in another"
     ),
-    "equal": Finding("equals", "equal", "the ground truth"),
-    "unknown": Finding("has", "have", "too little data for a verdict"),
-    "unmeasured": Finding("has", "have", "not been compared with a ground truth"),
+    "equal": Predicate("equals", "equal", "the ground truth"),
+    "unknown": Predicate("has", "have", "too little data for a verdict"),
+    "unmeasured": Predicate("has", "have", "not been compared with a ground truth"),
 }
 ON_LEFT_OUT_SLICES = {
     "better": "better than interpolation",
@@ -44,14 +45,14 @@ ON_LEFT_OUT_SLICES = {
     "mixed": "better than interpolation in one measure but worse in another",
 }
 ON_REMOVED_NOISE = {
-    "better": Finding("is", "are", "estimated to be better than a Gaussian filter"),
-    "worse": Finding("is", "are", "estimated to be worse than a Gaussian filter"),
-    "same": Finding("is", "are", "estimated to be about as good as a Gaussian filter"),
-    "mixed": Finding("is", "are", "better than a Gaussian filter in one measure but worse in another"),
-    "warning": Finding("has", "have", "a warning about the denoising"),
-    "unmeasured": Finding("shows", "show", "no fault in a check of the removed noise"),
+    "better": Predicate("is", "are", "estimated to be better than a Gaussian filter"),
+    "worse": Predicate("is", "are", "estimated to be worse than a Gaussian filter"),
+    "same": Predicate("is", "are", "estimated to be about as good as a Gaussian filter"),
+    "mixed": Predicate("is", "are", "better than a Gaussian filter in one measure but worse in another"),
+    "warning": Predicate("has", "have", "a warning about the denoising"),
+    "unmeasured": Predicate("shows", "show", "no fault in a check of the removed noise"),
 }
-"""The findings by outcome: against a ground truth, and in the two checks without one."""
+"""The predicates by outcome: against a ground truth, and in the two checks without one."""
 
 
 def overview_row(
@@ -85,29 +86,40 @@ def summary(rows: list[dict[str, Any]]) -> str:
     """Return one sentence that compares the restorations with the best classical methods."""
     if not rows:
         return "There are no restorations to report."
-    counts = Counter(map(_finding, rows))
+    counts = Counter(map(_predicate, rows))
     total = in_letters(len(rows))
     if len(counts) == 1:
-        (finding,) = counts
+        (predicate,) = counts
         subjects = {1: "The restoration", 2: "Both restorations"}
         subject = subjects.get(len(rows), f"All {total} restorations")
-        sentence = f"{subject} {finding.of(len(rows))}."
+        sentence = f"{subject} {predicate.of(len(rows))}."
     else:
         *others, last = [
-            f"{in_letters(count)} {finding.of(count)}" for finding, count in counts.most_common()
+            f"{in_letters(count)} {predicate.of(count)}" for predicate, count in counts.most_common()
         ]
         sentence = f"Of the {total} restorations, {', '.join(others)}, and {last}."
     return " ".join([sentence, *_training_summary(rows)])
 
 
-def _finding(row: dict[str, Any]) -> Finding:
+def soundness(findings: dict[str, list[Finding]]) -> str:
+    """Return one sentence on the findings of all stacks, if there are any stacks."""
+    if not findings:
+        return ""
+    if names := [name for name in findings if any(finding.is_open for finding in findings[name])]:
+        return f"Look at the open findings of {first_few(names, 5)}: these defects are still in the result."
+    if any(findings.values()):
+        return "There are findings about the slices, but none is open."
+    return "No defect was found in the slices."
+
+
+def _predicate(row: dict[str, Any]) -> Predicate:
     """Return what is known about a restoration. One that repeats the shipped model's is no new evidence."""
     if row["repeats"]:
-        return Finding("is", "are", "identical to that of the shipped model")
+        return Predicate("is", "are", "identical to that of the shipped model")
     test = row["result"].get("kind")
     outcome = row["outcome"]
     if test == "left-out slices" and outcome in ON_LEFT_OUT_SLICES:
-        return Finding("predicts", "predict", f"left-out slices {ON_LEFT_OUT_SLICES[outcome]}")
+        return Predicate("predicts", "predict", f"left-out slices {ON_LEFT_OUT_SLICES[outcome]}")
     if test == "removed noise" and outcome in ON_REMOVED_NOISE:
         return ON_REMOVED_NOISE[outcome]
     return AGAINST_TRUTH[outcome]

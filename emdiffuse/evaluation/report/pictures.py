@@ -37,6 +37,7 @@ from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.truth_alignment import view_of
 from emdiffuse.imaging import figures
 from emdiffuse.imaging.sampling import tissue_field
+from emdiffuse.imaging.warping import binned
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import denoising_of
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -329,14 +330,23 @@ def encode(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     return [data_uri(data) for data in encoded(best)]
 
 
+def encode_within(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
+    """Return grey images as `encode` does, but halve their size until they fit."""
+    while True:
+        encoded = encode(pictures, budget)
+        if sum(map(picture_bytes, encoded)) <= budget or min(min(each.shape) for each in pictures) < 2:
+            return encoded
+        pictures = [binned(picture, 2).astype(np.uint8) for picture in pictures]
+
+
 def data_uri(data: bytes, kind: str = "webp") -> str:
     """Return the content of an image file as a data URI."""
     return f"data:image/{kind};base64,{base64.b64encode(data).decode()}"
 
 
 def picture_bytes(picture: str) -> int:
-    """Return the approximate number of bytes that a data URI encodes."""
-    return len(picture) * 3 // 4
+    """Return the number of bytes that a data URI encodes."""
+    return len(picture.partition(",")[2].rstrip("=")) * 3 // 4
 
 
 def scale_bar(pixels: int, pixel_size: float | None) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from emdiffuse.config import Config, layout
 from emdiffuse.config.stages import STAGES
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.evaluation.report.captions import model_name, raw_source
+from emdiffuse.evaluation.report.captions import raw_source
 from emdiffuse.evaluation.report.settings import datasets_of, models_of
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import clock
@@ -90,7 +90,6 @@ def _models(config: Config) -> Work:
     for name in models_of(config):
         model = config.models[name]
         if model.weights:
-            yield "Train", "Loaded {}.", model_name(config, name)
             continue
         side = model.patches.size
         start = model.training.init_from

@@ -12,7 +12,8 @@ from emdiffuse.evaluation.report.captions import nature
 from emdiffuse.evaluation.report.charts import chart
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.pictures import data_uri
-from emdiffuse.evaluation.report.settings import datasets_of, flatten
+from emdiffuse.evaluation.report.portraits import stacks_of
+from emdiffuse.evaluation.report.settings import datasets_of
 from emdiffuse.evaluation.report.shipped import with_datasets
 from emdiffuse.evaluation.report.tables import field_rows
 from emdiffuse.evaluation.verdict import Gain, against_shipped
@@ -20,13 +21,12 @@ from emdiffuse.runtime.progress import duration
 
 LISTED = 12
 """Maximum number of datasets whose alignment is shown."""
-WORDS = ("dataset", "conclusion", "reason", "program", "made", "registered")
-"""Keys of the quality of an alignment that are not listed among its numbers."""
 
 
 def alignable(config: Config) -> list[str]:
-    """Return the volumes and pairs that are restored or trained on; separate images have nothing to align."""
-    return [name for name in datasets_of(config) if not config.datasets[name].images]
+    """Return the pairs, and the volumes that are only trained on; restored stacks have their own section."""
+    stacks = set(stacks_of(config))
+    return [name for name in datasets_of(config) if not (config.datasets[name].images or name in stacks)]
 
 
 def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
@@ -38,7 +38,6 @@ def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
             "name": name,
             "nature": nature(config, [name]),
             "conclusion": quality.get("conclusion"),
-            "numbers": flatten({key: value for key, value in quality.items() if key not in WORDS}),
             "image": _embedded(layout.alignment_quality(results, name).with_suffix(".png")),
             "fields": field_rows(quality.get("fields", [])),
         }

@@ -37,6 +37,7 @@ from emdiffuse.imaging import figures
 from emdiffuse.restoration.planning.planner import CUBIC, has_wide_gaps
 from emdiffuse.runtime.wording import distance, plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
+from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.volume import open_volume
 
 WITHOUT_TRUTH = "There is no ground truth to compare with: the report shows images, but no metrics."
@@ -54,15 +55,22 @@ PERIOD = 8
 
 
 def gather(
-    config: Config, results: Path, budget: int, tested: dict[str, dict[str, Gain]]
+    config: Config,
+    results: Path,
+    budget: int,
+    tested: dict[str, dict[str, Gain]],
+    findings: dict[str, list[Finding]],
 ) -> list[dict[str, Any]]:
     """Return the content for each restoration, with images of at most `budget` bytes in all.
 
-    `tested` holds the `gains_on_test_data` of the trained models.
+    `tested` holds the `gains_on_test_data` of the trained models, and `findings` those of the stacks.
     """
     items = config.restorations
     entries = [_row(config, item, results, tested) | {"number": n} for n, item in enumerate(items, 1)]
-    detailed = sorted(range(len(items)), key=lambda index: not entries[index]["warns"])[:DETAILED]
+    for entry in entries:
+        entry["findings"] = findings.get(entry["name"], [])
+        entry["is_open"] = any(finding.is_open for finding in entry["findings"])
+    detailed = [entry["number"] - 1 for entry in urgent_first(entries)[:DETAILED]]
     budget -= CARDS * pictures.CARD_BYTES
 
     if len(items) > DETAILED:
@@ -86,6 +94,11 @@ def gather(
         entries[index] |= _details(config, items[index], results, entries[index], view, share)
         budget -= entries[index]["bytes"]
     return entries
+
+
+def urgent_first(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the restorations with a warning, then those with open findings, and then the others."""
+    return sorted(entries, key=lambda entry: (not entry["warns"], not entry["is_open"]))
 
 
 def _thumbnail_view(

@@ -10,10 +10,13 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
+from emdiffuse.config import Config, layout
 from emdiffuse.evaluation.methods import beside
 from emdiffuse.evaluation.metrics import MEASURES
 from emdiffuse.evaluation.report.files import label_of
-from emdiffuse.evaluation.tables import csv_rows
+from emdiffuse.evaluation.tables import as_csv, csv_rows
+from emdiffuse.evaluation.verdict import FORMATS, POINTS
+from emdiffuse.runtime.files.outputs import REPORT_HEADING
 
 MAIN_METRICS = (
     "psnr",
@@ -88,11 +91,35 @@ def _column(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, C
     return cells
 
 
+def report_table(config: Config, entries: list[dict[str, Any]]) -> str:
+    """Return ``report.csv``: a row for each restoration, and then all scores against a ground truth."""
+    names = REPORT_HEADING.split(",")
+    rows: list[list[object]] = []
+    for item, entry in zip(config.restorations, entries, strict=True):
+        row = {
+            "dataset": item.dataset,
+            "model": item.label,
+            "truth": entry["result"].get("truth"),
+            "verdict": entry["verdict"],
+            "findings": len(entry["findings"]),
+            "open_findings": sum(finding.is_open for finding in entry["findings"]),
+            "result": layout.restored(layout.RESULTS, item.dataset, item.label).as_posix(),
+        }
+        for gain in entry["gains"][:1]:
+            _, unit = FORMATS.get(gain.measure, POINTS)
+            row |= {"measure": f"gain in {gain.measure}", "unit": unit.strip(), "method": "restored"}
+            row |= {"mean": gain.mean, "low": gain.low, "high": gain.high, "identical": 0}
+        rows.append([as_text(row.get(name)) for name in names])
+    for scores in report_rows([entry["result"] for entry in entries if "best" in entry["result"]]):
+        rows.append(scores + [None] * (len(names) - len(scores)))
+    return as_csv(REPORT_HEADING, rows)
+
+
 def report_rows(evaluations: list[dict[str, Any]]) -> Iterator[list[object]]:
     """Yield the `csv_rows` of all restorations after their names, and rows on their uncertainty."""
     for evaluation in evaluations:
         names = [
-            _as_text(name)
+            as_text(name)
             for name in (evaluation.get("dataset"), label_of(evaluation), evaluation.get("truth"))
         ]
         yield from ([*names, *row] for row in csv_rows(evaluation))
@@ -103,7 +130,7 @@ def report_rows(evaluations: list[dict[str, Any]]) -> Iterator[list[object]]:
             yield [*names, "", "ause", "share of the error", "restored", trust["ause"], None, None, 0]
 
 
-def _as_text(value: object) -> object:
+def as_text(value: object) -> object:
     """Escape a CSV cell that a spreadsheet would take for a formula, such as ``-5deg``."""
     return f"'{value}" if isinstance(value, str) and value.startswith(("=", "+", "-", "@", "\t")) else value
 

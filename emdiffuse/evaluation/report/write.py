@@ -10,7 +10,7 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import cache
@@ -20,23 +20,24 @@ from typing import Any
 import jinja2
 
 from emdiffuse.config import Config, Restoration
+from emdiffuse.evaluation.findings import as_json, tally
 from emdiffuse.evaluation.methods import label
 from emdiffuse.evaluation.provenance import has_stores, report_hash
 from emdiffuse.evaluation.report.captions import caveats
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_metadata
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import methods, origin_of, references
-from emdiffuse.evaluation.report.overview import summary
+from emdiffuse.evaluation.report.overview import soundness, summary
 from emdiffuse.evaluation.report.pipeline import pipeline, stage_times
 from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
-from emdiffuse.evaluation.report.restorations import CARDS, gather
+from emdiffuse.evaluation.report.restorations import CARDS, gather, urgent_first
 from emdiffuse.evaluation.report.settings import models_of, parameters, subjects_of, versions
 from emdiffuse.evaluation.report.shipped import gains_on_test_data
-from emdiffuse.evaluation.report.tables import heading, report_rows
-from emdiffuse.evaluation.tables import as_csv
+from emdiffuse.evaluation.report.stacks import all_findings, reserved_characters, stack_sections
+from emdiffuse.evaluation.report.tables import heading, report_table
 from emdiffuse.evaluation.verdict import against_shipped, percent
 from emdiffuse.runtime.files.atomic import finite, write_atomically, write_json
-from emdiffuse.runtime.files.outputs import HEADINGS, PROGRAM, require_free
+from emdiffuse.runtime.files.outputs import PROGRAM, require_free
 from emdiffuse.runtime.wording import significant
 
 IMAGE_BUDGET, MIN_RESTORATION_BUDGET = 14_000_000, 4_000_000
@@ -59,9 +60,12 @@ def write_report(
     runs = _training_runs(config, experiments)
     tested = gains_on_test_data(config, results)
     trained = [training(config, experiments, name, entry, tested[name]) for name, entry in runs.items()]
-    budget = _bytes_left([entry["image"] for entry in aligned] + [entry["batch"] for entry in trained])
+    findings = all_findings(config, results)
+    figures = [entry["image"] for entry in aligned] + [entry["batch"] for entry in trained]
+    budget = _bytes_left(sum(map(len, filter(None, figures))) + reserved_characters(len(findings)))
     origins = [origin_of(name, config.models[name], experiments / name / "best", runs[name]) for name in runs]
-    restorations = gather(config, results, budget, tested)
+    restorations = gather(config, results, budget, tested, findings)
+    stacks = stack_sections(config, results, findings, [item["procedure"].grid for item in restorations])
     evaluations = [item["result"] for item in restorations if "best" in item["result"]]
     checks = [item["result"] for item in restorations if "kind" in item["result"]]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
@@ -70,6 +74,7 @@ def write_report(
         "program": PROGRAM,
         "title": config.title,
         **({"failures": failures} if failures else {"inputs": report_hash(config, results)}),
+        "findings": as_json(findings),
         "evaluations": evaluations,
         **({"checks": checks} if checks else {}),
         "against_shipped": [
@@ -81,27 +86,31 @@ def write_report(
         "times": times,
         "versions": versions(),
     }
-    detailed = [item for item in restorations if "card" in item]
+    detailed = [item for item in urgent_first(restorations) if "card" in item]
     page = _template().render(
         title=config.title,
         failures=failures,
-        overview=restorations,
+        overview=urgent_first(restorations),
+        stacks=stacks,
+        findings=findings,
+        soundness=soundness(findings),
         summary=summary(restorations),
         caveats=caveats(config),
         warnings=[row for row in restorations if row["warns"]],
-        cards=CARDS,
+        cards=_cards(detailed, findings),
         restorations=detailed,
         alignments=aligned,
         more_alignments=len(alignable(config)) > LISTED,
         training_runs=trained,
         pipeline=pipeline(config, results, times),
         parameters=parameters(config, [config.restorations[item["number"] - 1] for item in detailed]),
-        methods=methods(restorations, origins),
+        methods=methods(config, results, restorations),
+        origins=origins,
         versions=numbers["versions"],
         references=references(config, evaluations),
     )
     write_json(out.with_suffix(".json"), numbers)
-    write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[1], report_rows(evaluations)))
+    write_atomically(out.with_suffix(".csv"), report_table(config, restorations))
     write_atomically(out, page)
 
 
@@ -109,7 +118,7 @@ def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path
     """Keep the excerpts that a report of the finished restorations would, without writing it."""
     shown = tuple(item for item in finished if has_stores(config, item, results))
     config = config.but(restorations=shown)
-    gather(config, results, _bytes_left([]), tested={})
+    gather(config, results, _bytes_left(0), tested={}, findings={})
 
 
 def _training_runs(config: Config, experiments: Path) -> dict[str, Any]:
@@ -119,9 +128,17 @@ def _training_runs(config: Config, experiments: Path) -> dict[str, Any]:
     return {name: history for name, history in histories.items() if history}
 
 
-def _bytes_left(embedded: Sequence[str | None]) -> int:
-    """Return how many bytes the pictures of the restorations may have, beside those that are `embedded`."""
-    used = sum(len(picture) for picture in embedded if picture)
+def _cards(restorations: list[dict[str, Any]], stacks: Collection[str]) -> list[dict[str, Any]]:
+    """Return the restorations to picture at the top. A stack has its side views, unless it has a truth."""
+    cards: dict[str, dict[str, Any]] = {}
+    for item in restorations:
+        if item["name"] not in stacks or "truth" in item["card"]["pictures"]:
+            cards.setdefault(item["name"], item)
+    return list(cards.values())[:CARDS]
+
+
+def _bytes_left(used: int) -> int:
+    """Return how many bytes the pictures of the restorations may have, if some characters are `used`."""
     characters = max(IMAGE_BUDGET - used, MIN_RESTORATION_BUDGET)
     return characters * 3 // 4  # Base64 needs four characters for three bytes.
 
@@ -132,4 +149,5 @@ def _template() -> jinja2.Template:
     environment = jinja2.Environment(loader=loader, autoescape=True, trim_blocks=True, lstrip_blocks=True)
     environment.filters |= {"label": label, "heading": heading, "finite": finite, "significant": significant}
     environment.filters |= {"percent": percent, "against_shipped": against_shipped, "number": "{:.4g}".format}
+    environment.filters |= {"tally": tally}
     return environment.get_template("report.html.j2")

@@ -21,6 +21,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.record import with_decisions
 from emdiffuse.evaluation.provenance import has_excerpt
 from emdiffuse.evaluation.report.excerpts import keep_metadata
+from emdiffuse.evaluation.report.portraits import portrait_of, stacks_of
 from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.project.running.remaking import Remaking
@@ -82,6 +83,8 @@ class Cleaning:
         # Each report keeps excerpts, but those of earlier versions did not, and a run may have had none.
         without = [item for item in self._finished if not has_excerpt(self.config, item, self.results)]
         keep_excerpts(self.config, without, self.results)
+        for name in stacks_of(self.config.but(restorations=tuple(self._finished))):
+            portrait_of(self.results, name)
         remaking = Remaking(self.config, self.folder)  # the user may have taken long to agree
         for store in stores:
             if reason := remaking.obstacle(store):

@@ -1,4 +1,4 @@
-"""The last lines of a run: where its results are, and the commands that show them."""
+"""The last lines of a run: where its results are, the commands that show them, and the findings."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import sys
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
+from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.jobs import Job
 
@@ -32,6 +33,12 @@ def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
         lines.append("To look at a result, and to get a paragraph for your methods section, run:")
         lines += [f"  emdiffuse view {path}", f"  emdiffuse provenance {path}"]
     for line in lines:
+        print(line, file=sys.stderr)
+
+
+def print_findings(results: Path, datasets: Iterable[str]) -> None:
+    """List what was found in the slices of some datasets."""
+    for line in finding_lines(findings_by_dataset(results, datasets)):
         print(line, file=sys.stderr)
 
 

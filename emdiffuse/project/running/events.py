@@ -28,7 +28,7 @@ from emdiffuse.config import layout
 from emdiffuse.project.notices import notices
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.configuration import stop
-from emdiffuse.project.running.ending import print_results
+from emdiffuse.project.running.ending import print_findings, print_results
 from emdiffuse.project.running.folder import back_up_records, hold_lock
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.jobs import Job, is_newer
@@ -248,6 +248,7 @@ class MainProcess(Listener):
             if job.rule == "acquire" and job.state == "failed":
                 self.run.raw(job.name).put_back()
         print_results(jobs, self._submitted)
+        print_findings(self.run.folder / layout.RESULTS, self.run.config.datasets)
         # A job that failed in the same way in several attempts is listed once.
         failures = {(job.name, job.reason): job for job in jobs if job.state == "failed"}
         if failed := list(failures.values()):

@@ -42,7 +42,7 @@ from emdiffuse.runtime.files.atomic import replaced_file, write_json
 from emdiffuse.runtime.files.moving import discard, remove
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import SHARD, Array, create_image_array
-from emdiffuse.stores.facts import EMPTY_LAYER, EmptyFacts, Reliability
+from emdiffuse.stores.facts import EMPTY_LAYER, EmptyFacts, Reliability, RestoredFacts
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.provenance import kept_copy
 from emdiffuse.stores.pyramid import Index, Pyramid
@@ -115,7 +115,7 @@ def _lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
     )
 
 
-def pyramid(plan: Plan) -> None:
+def pyramid(plan: Plan, description: str = "") -> None:
     """Add the coarsest levels and the metadata to the stitched volume of a plan."""
     pyramids = pyramids_of(plan)
     summaries = Summaries(plan, open_input(plan))
@@ -128,7 +128,8 @@ def pyramid(plan: Plan) -> None:
         facts = plan.facts.but(**summaries.facts())
     except DamagedError as error:
         raise _lost_shards(plan, [error]) from None
-    images = [_finish_image(plan, name, each) for name, each in pyramids.items()]
+    description = description or describe_origin(plan.facts)
+    images = [_finish_image(plan, name, each, description) for name, each in pyramids.items()]
     if summaries.marks_empty:
         summaries.layer.tidy()
         image = _multiscale(plan, EMPTY_LAYER, [(1, summaries.block, summaries.block)])
@@ -150,14 +151,14 @@ def _leftovers(store: Path) -> list[Path]:
     return [file for file in files if file != kept_copy(file.with_name("zarr.json"))]  # has user attributes
 
 
-def _finish_image(plan: Plan, name: str, pyramid: Pyramid) -> dict[str, Any]:
+def _finish_image(plan: Plan, name: str, pyramid: Pyramid, description: str) -> dict[str, Any]:
     """Write the metadata of an output, and return its entry in those of the whole volume."""
     for level in pyramid.levels:
         level.require_current()
         level.tidy()
         if plan.facts.display.frames:
             _name_time_axis(level)
-    image = _multiscale(plan, name, pyramid.scales) | {"metadata": {"description": describe_origin(plan)}}
+    image = _multiscale(plan, name, pyramid.scales) | {"metadata": {"description": description}}
     _write_image(plan, name, {"multiscales": [image]} | _contrast(plan, name, pyramid.levels[0]))
     return image | {"datasets": [{**level, "path": f"{name}/{level['path']}"} for level in image["datasets"]]}
 
@@ -190,9 +191,8 @@ def _contrast(plan: Plan, name: str, array: Array) -> dict[str, Any]:
     return omero(display.but(window=display.window or (low, high)), array.dtype)
 
 
-def describe_origin(plan: Plan) -> str:
+def describe_origin(facts: RestoredFacts) -> str:
     """Return a sentence, for readers in other programs, that the volume was computed, not measured."""
-    facts = plan.facts
     aligned = ", after its slices were aligned" if facts.slices_aligned else ""
     model = f"the model '{facts.model}' ({facts.task}, {facts.estimator}, weights SHA-256 {facts.weights})"
     model = model if facts.weights else f"'cubic interpolation' ({facts.task}, no network)"

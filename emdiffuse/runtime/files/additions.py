@@ -32,7 +32,7 @@ RESERVED_ATTRIBUTES = {"ome", "emdiffuse", "hash", "digests", "multiscales", "om
 """Attributes that emdiffuse writes."""
 _STORE_FILE = re.compile(
     r"\.emdiffuse|\.added\.json|zarr\.json|\.zarr\.json\..*|slab\.scratch|\.zgroup|\.zattrs|\.zarray|info"
-    r"|\..+\.partial-[0-9a-f]+|[0-9a-f]{32}\.(json\.gz|npz)"
+    r"|\..+\.partial-[0-9a-f]+|[0-9a-f]{32}\.(json\.gz|npz)|\.findings\.npz"
 )
 _CHUNK = re.compile(r"\d+|\d+-\d+_\d+-\d+_\d+-\d+")
 """Names of chunks in Zarr 2 and in precomputed."""

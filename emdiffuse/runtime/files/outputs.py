@@ -35,8 +35,13 @@ MARKED = (
 )
 """First line of the marker; each further line is the relative path of a group or array."""
 _MEASURES = "plane,measure,unit,method,mean,low,high,identical"
-HEADINGS = (_MEASURES, f"dataset,model,truth,{_MEASURES}")
-"""First lines of the tables that emdiffuse writes: of an evaluation, and of a report."""
+_SCORES = f"dataset,model,truth,{_MEASURES}"
+REPORT_HEADING = f"{_SCORES},verdict,findings,open_findings,result"
+SLICES_HEADING = (
+    "slice,file,tissue,brightness,contrast,noise,sharpness,match,shift,move,finding,action,result_slice"
+)
+HEADINGS = (_MEASURES, _SCORES, REPORT_HEADING, SLICES_HEADING)
+"""First lines of the tables that emdiffuse writes or once wrote; the first is that of an evaluation."""
 
 
 def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:

@@ -80,9 +80,7 @@ def test_slices_that_were_denoised_together_are_a_stack():
 def test_enlarged_images_have_both_pixel_sizes():
     facts = RestoredFacts(kind="images", task="emdiffuse-r", zoom=3)
     images = replace(BLOCK_FACE, facts=facts, source=VolumeFacts(), grid=ImageStack(4), voxel_size=(1, 2, 2))
-    assert images.summary(["cells"]).startswith(
-        "The images of cells (6 nm pixels) were enlarged to 2 nm pixels"
-    )
+    assert images.summary().startswith("The images (6 nm pixels) were enlarged to 2 nm pixels")
 
 
 @pytest.mark.parametrize("version", versions("vemdiffuse"))

@@ -244,9 +244,10 @@ def test_run_without_truth_training_or_alignment_has_a_report(tmp_path):
     assert "There is no ground truth to compare with" in text
     assert re.findall("<table[^>]*>", text) == ['<table class="overview">', '<table class="pipeline">']
     assert "No times were recorded" in text and "Gain over" not in text and "<td></td>" not in text
-    assert list(opening_pictures(text)) == ["input", "linear", "restored"]
+    assert text.count('<img class="whole-stack') == 2 and not opening_pictures(text)
     assert "difference from the ground truth" not in text and "<h2>Training" not in text
-    assert (tmp_path / "report.csv").read_text().count("\n") == 1
+    (row,) = csv.DictReader(io.StringIO((tmp_path / "report.csv").read_text()))
+    assert (row["dataset"], row["verdict"], row["findings"]) == ("thin", "Not measured: no ground truth", "0")
     assert "of the input" in text
     assert {alt.split(",")[0] for alt, _ in pictures(text)} == {
         "Input (nearest real slice)",

@@ -87,9 +87,10 @@ def test_long_report_has_all_rows_few_sections_and_a_filter(browser, tmp_path, m
     text = report(
         tmp_path, CONFIG | {"datasets": CONFIG["datasets"] | datasets, "restorations": restorations}
     )
-    assert "A total of 7 stacks (10 x 10 x 40 nm) were reconstructed" in text
+    assert text.count("The stack (10 x 10 x 40 nm) was reconstructed") == 1
+    assert text.index('<table class="overview">') < text.index('<section class="stack"')
     with opened(browser, tmp_path / "report.html") as page:
-        assert page.locator(".viewer").count() == page.locator(".overview a").count() == 2
+        assert page.locator(".viewer").count() == page.locator(".overview th a").count() == 2
         assert page.locator(".thumbnails img").count() == 14
         page.locator(".filter input").fill("STACK5")
         assert page.locator(".overview tbody tr:visible").count() == 1

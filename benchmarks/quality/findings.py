@@ -1,0 +1,53 @@
+"""Findings about intact stacks, and about the same stacks with a blur or more noise.
+
+    python -m benchmarks findings STACK.tif ...
+
+The intact stack is converted as in a project. The defects are added to its first 20 slices; each counts as
+found if there is exactly one finding, and that is about the right slices.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import cv2
+import numpy as np
+import tifffile
+from numpy.typing import NDArray
+
+from benchmarks.support.tables import Table
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.changes import find_changes
+from emdiffuse.stores.record import LazyRecord, MeasuredCells
+from emdiffuse.stores.volume import open_volume
+
+DEFECTS = {
+    "one slice, blur 2": (range(9, 10), 2.0, 5),
+    "one slice, blur 4": (range(9, 10), 4.0, 5),
+    "second half, blur 3": (range(10, 20), 3.0, 5),
+    "one slice, noise 40": (range(9, 10), 0.1, 40),
+}
+"""The slices, the sigma of their blur in pixels, and that of the noise which is added after it."""
+
+
+def is_found(stack: NDArray[Any], slices: range, blur: float, noise: float) -> bool:
+    """Add a defect to a stack, and return whether it is the only finding."""
+    stack = stack[:20, :256, :256].astype(np.float32)
+    for z in slices:
+        stack[z] = np.random.default_rng(z).normal(cv2.GaussianBlur(stack[z], (0, 0), blur), noise)
+    field = tuple(slice(0, side) for side in stack.shape[1:])
+    findings = find_changes(LazyRecord(stack, field, (), MeasuredCells()))
+    return [finding.slices for finding in findings] == [slices]
+
+
+def main(stacks: Sequence[Path]) -> None:
+    table = Table("stack", "slices", "findings as it is", *DEFECTS)
+    for path in stacks:
+        with TemporaryDirectory() as folder:
+            store = Path(folder, "stack.ome.zarr")
+            acquire(path, (10, 10, 10), store, "stack", override=True)
+            findings = open_volume(store).facts.findings or ()
+        stack = tifffile.imread(path)
+        found = ["found" if is_found(stack, *defect) else "missed" for defect in DEFECTS.values()]
+        table.row(path.stem, len(stack), "; ".join(each.statement for each in findings) or "none", *found)

@@ -1,0 +1,155 @@
+"""Find blurred, noisy and much brighter or darker slices in the record of a stack.
+
+* Each measure is followed along z, for whole slices and then for each of their regions.
+* Tissue changes gradually, so an *episode* begins with a jump. It lasts until the measure is halfway back.
+* Only whole slices are also judged against the best of the stack, which reveals a focus that drifts away.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Collection
+from math import ceil, log, prod, sqrt
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.config.slice_numbers import runs_of
+from emdiffuse.imaging.measures import Measures
+from emdiffuse.stores.findings import MAX_BRIDGED, Finding, Region, slices_of
+from emdiffuse.stores.record import PART, Record
+
+Series = NDArray[np.floating[Any]]
+Run = tuple[int, int]
+
+
+class Limits(NamedTuple):
+    """The least jump of a `whole` slice and of a `part` of it, and the least `gradual` change."""
+
+    whole: float
+    part: float
+    gradual: float = np.inf
+
+
+# The intact stacks of `benchmarks findings` jump to 0.73 of their sharpness in one cell, to 2.1 times their
+# grain, and by 1.15 contrasts. A blur with sigma = 2 pixels leaves 0.5 to 0.65 of the sharpness.
+BLUR = Limits(-log(0.72), -log(0.62), -log(0.6))
+NOISE = Limits(log(2.0), log(2.3), log(3.0))
+BRIGHTNESS = Limits(1.25, np.inf)
+SCATTERS = 6.0
+"""A change must also exceed the median difference of adjacent slices so many times, as in small fields."""
+CONTEXT = 5
+"""Number of slices that set the level before a jump, and the fewest that are judged."""
+BEST = 15
+"""Percentile of a measure that stands for the best of a stack."""
+LEAST_TISSUE = 0.3
+"""Fraction of tissue from which a cell is judged."""
+MAX_VALUES = 2**22
+"""Most regions of all slices; cells are pooled to stay below it."""
+
+
+def find_changes(record: Record, explained: Collection[int] = ()) -> list[Finding]:
+    """Return the findings that follow from a record, except in slices whose defect is `explained` already."""
+    with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # of regions without tissue
+        regions = _Regions(record)
+        measures = regions.measures
+        findings = regions.findings("blurred", -np.log(measures.sharpness + 0.01), BLUR, explained)
+        explained = {*explained, *slices_of(each for each in findings if each.region is None)}
+        findings += regions.findings("noisy", np.log(measures.grain), NOISE, explained)
+        brightness = measures.brightness / np.nanmedian(measures.contrast)
+        findings += regions.findings("brighter", brightness, BRIGHTNESS, explained)
+        findings += regions.findings("darker", -brightness, BRIGHTNESS, explained)
+    return findings
+
+
+class _Regions:
+    """The `measures` (z, row, column) of the tissue, in squares of `side` cells."""
+
+    def __init__(self, record: Record) -> None:
+        self.grid = record.grid
+        self.side = ceil(sqrt(prod(record.shape) / MAX_VALUES))
+        slices = range(record.shape[0])
+        slabs = [self._pooled(record.read(slices[z : z + PART[0]])) for z in slices[:: PART[0]]]
+        self.measures = Measures(*np.concatenate(slabs, 1))
+
+    def _pooled(self, cells: Measures) -> Series:
+        values = np.where(cells.tissue >= LEAST_TISSUE, cells, np.nan)
+        rows, columns = (ceil(count / self.side) for count in self.grid.shape)
+        margins = [(0, -count % self.side) for count in self.grid.shape]
+        values = np.pad(values, [(0, 0), (0, 0), *margins], constant_values=np.nan)
+        squares = values.reshape(*values.shape[:2], rows, self.side, columns, self.side)
+        return np.asarray(np.nanmean(squares, (3, 5)))
+
+    def findings(self, kind: str, values: Series, limits: Limits, skipped: Collection[int]) -> list[Finding]:
+        """Return where a measure (z, row, column) is too high."""
+        values = values - np.nanmedian(values, 0)
+        values[list(skipped)] = np.nan
+        whole = _raised(np.nanmedian(values, (1, 2)), limits.whole, limits.gradual)
+        findings = [Finding(kind=kind, first=first, last=last) for first, last in whole]
+        if values[0].size == 1:
+            return findings
+
+        values[list(slices_of(findings))] = np.nan
+        brief, lasting = np.zeros((2, *values.shape), np.bool_)
+        for row, column in np.ndindex(values.shape[1:]):
+            for first, last in _raised(values[:, row, column], limits.part):
+                marked = brief if last - first < MAX_BRIDGED else lasting
+                marked[first : last + 1, row, column] = True
+        for marked in (brief, lasting):
+            for first, last in runs_of(np.flatnonzero(marked.any((1, 2))).tolist()):
+                region = self._around(marked[first : last + 1].any(0))
+                findings.append(Finding(kind=kind, first=first, last=last, region=region))
+        return findings
+
+    def _around(self, marked: NDArray[np.bool_]) -> Region:
+        """Return the pixels around the largest connected group of some regions."""
+        import cv2
+
+        _, groups = cv2.connectedComponents(marked.view(np.uint8))
+        largest = groups == np.bincount(np.extract(marked, groups)).argmax()
+        cells = []
+        for indices, count in zip(np.nonzero(largest), self.grid.shape, strict=True):
+            cells.append(slice(indices.min() * self.side, min((indices.max() + 1) * self.side, count)))
+        y, x = self.grid.pixels(tuple(cells))
+        return y.start, y.stop, x.start, x.stop
+
+
+def _raised(series: Series, jump: float, gradual: float = np.inf) -> list[Run]:
+    """Return the first and last slice of each run in which a series is too high; NaN does not end a run."""
+    zs = np.flatnonzero(np.isfinite(series))
+    if len(zs) < CONTEXT:
+        return []
+    values = series[zs]
+    scatter = SCATTERS * float(np.quantile(np.abs(np.diff(values)), 0.5, method="lower"))
+    is_raised = _in_episodes(values, max(jump, scatter))
+
+    excess = (values - np.percentile(values, BEST)) / max(gradual, scatter)
+    for first, last in runs_of(np.flatnonzero(excess > 1 / 2).tolist()):
+        if np.sum(excess[first : last + 1] > 1) > MAX_BRIDGED:
+            is_raised[first : last + 1] = True
+    return [(int(zs[first]), int(zs[last])) for first, last in runs_of(np.flatnonzero(is_raised).tolist())]
+
+
+def _in_episodes(values: Series, jump: float) -> NDArray[np.bool_]:
+    """Return which values lie in an episode above the level before it.
+
+    Episodes below that level are followed too, or the return from one would count as a rise.
+    """
+    is_raised = np.zeros(len(values), np.bool_)
+    is_usual = np.ones(len(values), np.bool_)
+    initial = np.median(values[:CONTEXT])
+    for start in np.flatnonzero(np.abs(np.diff(values, prepend=initial)) > jump / 2).tolist():
+        before = values[:start][is_usual[:start]][-CONTEXT:]
+        level = np.median(before) if len(before) > 1 else initial
+        change = values[start] - level
+        if abs(change) <= jump or not is_usual[start]:
+            continue
+        is_back = np.sign(change) * (values[start:] - level) < jump / 2
+        episode = slice(start, start + int(np.append(is_back, True).argmax()))
+        is_usual[episode] = False
+        if change > 0:
+            is_raised[episode] = True
+        elif len(values[episode]) >= CONTEXT:
+            is_raised[episode] = _in_episodes(values[episode], jump)
+    return is_raised

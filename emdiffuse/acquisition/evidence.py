@@ -1,0 +1,109 @@
+"""Pictures of findings: the affected slice beside an intact one.
+
+They are taken during the conversion, because a store does not keep what was left out or filled in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import zip_longest
+from math import ceil
+from pathlib import Path
+from typing import Any
+from zipfile import BadZipFile
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.imaging.figures import display_range
+from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.stores.findings import KINDS, Finding, slices_of
+
+FILE = ".findings.npz"
+SIDE = 256
+"""Largest side of a picture, in its pixels."""
+MAX_PICTURED = 40
+"""Most findings of a stack that get a picture."""
+MAX_WINDOW = 4096
+"""Largest side of the region that a picture shows."""
+IN_DETAIL = ("blurred", "noisy", "repeated", "thin cut", "displaced")
+"""Kinds that show only at full resolution."""
+Pictures = dict[str, NDArray[np.uint8]]
+"""Pairs of images (2, y, x) by the `key_of` their finding."""
+
+
+def key_of(finding: Finding) -> str:
+    """Return the name of a finding's picture."""
+    return f"{finding.kind} {finding.first}-{finding.last}"
+
+
+def foremost(findings: Sequence[Finding], count: int = MAX_PICTURED) -> list[Finding]:
+    """Return at most `count` findings; the kinds take turns, so that a frequent one hides no other."""
+    longest_first = sorted(findings, key=lambda finding: -len(finding.slices))
+    by_kind = [[finding for finding in longest_first if finding.kind == kind] for kind in KINDS]
+    chosen = [finding for turn in zip_longest(*by_kind) for finding in turn if finding][:count]
+    return sorted(chosen, key=lambda finding: finding.first)
+
+
+def take_pictures(
+    voxels: Voxels, findings: Sequence[Finding], tissue: Box, missing: Sequence[int] = ()
+) -> Pictures:
+    """Return the pictures of some findings; those of whole slices are centred on a window in the `tissue`."""
+    brief = slices_of(finding for finding in findings if not finding.is_lasting)
+    pictures = {}
+    for finding in foremost(findings):
+        present = [z for z in finding.slices if z not in missing] or [finding.first]
+        affected = present[len(present) // 2]
+        others = set(range(voxels.shape[0])).difference(brief, missing, finding.slices)
+        beside = finding.last + 1 if finding.kind == "unrelated" else finding.first - 1
+        intact = min(others, key=lambda z: abs(z - beside), default=affected)
+        window = _window(finding, voxels.shape[1:], tissue)
+        images = np.stack([_reduced(voxels, z, window) for z in (affected, intact)])
+        black, white = display_range(images[1])
+        margin = (white - black) / 4 or 1.0
+        grey = np.interp(images, (black - margin, white + margin), (0, 255))
+        pictures[key_of(finding)] = grey.astype(np.uint8)
+    return pictures
+
+
+def _window(finding: Finding, size: Sequence[int], tissue: Box) -> Box:
+    """Return the pixels (y, x) that show a finding."""
+    centre = tissue
+    side = MAX_WINDOW
+    if finding.region:
+        centre = (slice(*finding.region[:2]), slice(*finding.region[2:]))
+        side = int(np.clip(2 * max(shape_of(centre)), SIDE, MAX_WINDOW))
+    if finding.kind in IN_DETAIL:
+        side = SIDE
+    window = []
+    for part, length in zip(centre, size, strict=True):
+        start = max(min((part.start + part.stop - side) // 2, length - side), 0)
+        window.append(slice(start, min(start + side, length)))
+    return tuple(window)
+
+
+def _reduced(voxels: Voxels, z: int, window: Box) -> NDArray[np.float32]:
+    from emdiffuse.imaging.warping import binned  # loads OpenCV
+
+    image = voxels[(slice(z, z + 1), *window)][0]
+    return binned(image, min(ceil(max(image.shape) / SIDE), *image.shape))
+
+
+def save_arrays(path: Path, arrays: dict[str, Any]) -> None:
+    """Write named arrays, such as pictures."""
+    with replaced_file(path) as temporary, temporary.open("wb") as file:
+        np.savez(file, **arrays)
+
+
+def load_arrays(path: Path) -> dict[str, NDArray[Any]]:
+    """Return what `save_arrays` wrote; nothing if the file is missing or damaged."""
+    with (
+        suppress(OSError, EOFError, ValueError, BadZipFile),
+        path.open("rb") as file,
+        np.load(file) as arrays,
+    ):
+        return dict(arrays)
+    return {}

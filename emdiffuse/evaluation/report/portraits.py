@@ -1,0 +1,112 @@
+"""The *portrait* of a stack: all that the report takes from its converted store.
+
+It is kept among the excerpts, so that a later report reads no voxel of the store, which may be deleted.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import prod
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.acquisition import evidence
+from emdiffuse.acquisition.changes import find_changes
+from emdiffuse.config import Config, layout
+from emdiffuse.config.settings import Section
+from emdiffuse.evaluation.findings import findings_of, stored_facts
+from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
+from emdiffuse.evaluation.report.side_views import Plane, affordable_columns, side_view
+from emdiffuse.imaging.measures import Measures
+from emdiffuse.imaging.sampling import tissue_field
+from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.provenance import digest
+from emdiffuse.stores.record import record_of
+from emdiffuse.stores.volume import Volume, open_volume
+
+MAX_UNRECORDED = 2**33
+"""Most voxels of an earlier version's store that the report measures itself, which takes some minutes."""
+
+
+class Header(Section):
+    """The shape of a stack, where its side view lies, and the `changes` that its conversion did not seek."""
+
+    made: str
+    shape: tuple[int, ...]
+    row: int
+    columns: tuple[int, int]
+    changes: tuple[Finding, ...]
+
+
+class Portrait(NamedTuple):
+    """A side view (z, x) as acquired, the measures of each slice, and the pictures of the findings."""
+
+    header: Header
+    side: Plane
+    curves: Measures
+    pictures: evidence.Pictures
+
+
+def stacks_of(config: Config) -> list[str]:
+    """Return the restored datasets whose images are consecutive slices."""
+    names = []
+    for item in config.restorations:
+        dataset = config.datasets[item.dataset]
+        if dataset.aligned_by or not (dataset.images or dataset.pairs):
+            names.append(item.dataset)
+    return list(dict.fromkeys(names))
+
+
+def portrait_of(results: Path, dataset: str) -> Portrait | None:
+    """Return the portrait of a stack, and keep it; None if the stores were deleted without one."""
+    path = layout.portrait(results, dataset)
+    stores = (layout.acquired(results, dataset), layout.registered(results, dataset))
+    facts = filter(None, (stored_facts(results, store) for store in stores))
+    made = digest(*facts)
+    kept = _unpacked(evidence.load_arrays(path))
+    if kept and kept.header.made == made:
+        return kept
+    volumes = [open_volume(store) for store in stores if (store / "zarr.json").exists()]
+    if not volumes:
+        return None
+    portrait = _take(volumes[0], volumes[-1], findings_of(results, dataset), made)
+    arrays = {"header": portrait.header.model_dump_json(), "side": portrait.side, "curves": portrait.curves}
+    with suppress(*NOT_WRITABLE):
+        evidence.save_arrays(path, arrays | portrait.pictures)
+    return portrait
+
+
+def _unpacked(arrays: dict[str, NDArray[Any]]) -> Portrait | None:
+    with suppress(KeyError, ValueError, TypeError):
+        header = Header.model_validate_json(arrays.pop("header").item())
+        return Portrait(header, arrays.pop("side"), Measures(*arrays.pop("curves")), arrays)
+    return None
+
+
+def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: str) -> Portrait:
+    array = acquired.array
+    is_examined = acquired.facts.findings is not None
+    curves = Measures(*np.full((len(Measures._fields), array.shape[0]), np.nan, np.float32))
+    changes = []
+    if is_examined or prod(array.shape) <= MAX_UNRECORDED:
+        record = record_of(acquired)
+        curves = record.curves()
+        if not is_examined:
+            changes = find_changes(record)
+
+    tissue = tissue_field(array, evidence.SIDE, acquired.valid)
+    of_alignment = [finding for finding in findings if finding.kind in ("displaced", "unrelated")]
+    pictures = evidence.load_arrays(acquired.path / evidence.FILE)
+    pictures |= evidence.take_pictures(array, changes, tissue)
+    pictures |= evidence.take_pictures(registered.array, of_alignment, tissue)
+
+    row = (tissue[0].start + tissue[0].stop) // 2
+    columns = affordable_columns(array)
+    side = side_view(array, row, columns)
+    side[list(acquired.facts.missing)] = np.nan  # the store has copies of their neighbours
+    limits = (columns.start, columns.stop)
+    header = Header(made=made, shape=array.shape, row=row, columns=limits, changes=changes)
+    return Portrait(header, side, curves, pictures)

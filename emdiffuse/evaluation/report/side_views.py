@@ -1,0 +1,77 @@
+"""Side views of a whole volume: one xz plane through all slices, binned to the size of a picture."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import ceil
+
+import cv2
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import central_slice
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.stores.array import CHUNK, SHARD, Array
+from emdiffuse.stores.volume import Volume
+
+HEIGHT, WIDTH = 1000, 480
+"""Largest size of a side view, in pixels."""
+ACQUIRED_VOXELS, RESTORED_VOXELS = 2**33, 2**29
+"""Most voxels that are decoded for a plane. The first suffices for a teravoxel, which has no pyramid."""
+Plane = NDArray[np.float32]
+
+
+def affordable_columns(array: Array) -> slice:
+    """Return the columns that the side views show: all, or the central ones of a huge volume."""
+    depth, _, width = array.shape
+    return central_slice(width, max(ACQUIRED_VOXELS // (depth * CHUNK[1]), WIDTH))
+
+
+def side_view(array: Array, row: int, columns: slice) -> Plane:
+    """Return a row of every slice, binned along x."""
+    slabs = []
+    for z in range(0, array.shape[0], SHARD[0]):
+        slab = array[z : min(z + SHARD[0], array.shape[0]), row : row + 1, columns][:, 0]
+        slabs.append(fitted(np.nan_to_num(slab.astype(np.float32), posinf=0, neginf=0)))
+    return np.concatenate(slabs)
+
+
+def restored_side_view(volume: Volume, grid: SliceGrid | ImageStack, y: float, xs: Sequence[float]) -> Plane:
+    """Return a side view of a result, in which each measured slice takes the same height.
+
+    `y` and the limits `xs` are fractions of the height and the width of a slice.
+    """
+    level = _affordable_level(volume.array)
+    depth, height, width = level.shape
+    plane = side_view(level, int(y * height), slice(int(xs[0] * width), ceil(xs[1] * width)))
+    count = max(depth, HEIGHT) if depth > grid.slices else depth
+    in_slices = (np.arange(count) + 0.5) * grid.slices / count - 0.5
+    centres = slice_centres(grid)
+    spacing = grid.length / grid.slices
+    knots = [centres[0] - spacing, *centres, centres[-1] + spacing]
+    in_result = np.interp(in_slices, range(-1, grid.slices + 1), knots)
+    rows = ((in_result + 0.5) * depth / grid.length).astype(int)
+    return fitted(plane[rows.clip(0, depth - 1)])
+
+
+def slice_centres(grid: SliceGrid | ImageStack) -> list[float]:
+    """Return the position of each measured slice in the result."""
+    if isinstance(grid, ImageStack):
+        return list(range(grid.slices))
+    return [float(grid.centre(z)) for z in range(grid.slices)]
+
+
+def _affordable_level(level: Array) -> Array:
+    """Return the finest level of a pyramid of which a whole plane can be read quickly."""
+    while level.shape[0] * CHUNK[1] * level.shape[2] > RESTORED_VOXELS:
+        coarser = level.path.with_name(str(int(level.path.name) + 1))
+        if not coarser.exists():
+            break
+        level = Array(coarser)
+    return level
+
+
+def fitted(plane: Plane) -> Plane:
+    """Return a plane that is averaged down to the largest size of a side view."""
+    size = (min(plane.shape[1], WIDTH), min(plane.shape[0], HEIGHT))
+    return np.asarray(cv2.resize(plane, size, interpolation=cv2.INTER_AREA), np.float32)

@@ -1,0 +1,63 @@
+"""The table with a row for each slice of a stack, whose columns are also the curves of the report."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.evaluation.findings import file_name
+from emdiffuse.evaluation.report.tables import as_text
+from emdiffuse.evaluation.tables import as_csv
+from emdiffuse.imaging.measures import Measures
+from emdiffuse.runtime.files.outputs import SLICES_HEADING
+from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.placement import Placement
+from emdiffuse.stores.transforms import unpacked
+
+Columns = dict[str, NDArray[Any]]
+
+
+def measured_columns(curves: Measures, quality: Mapping[str, Any], placement: Placement) -> Columns:
+    """Return the measures of each slice, and what the alignment has found and done.
+
+    `match` is the correlation with the next slice, `shift` the distance to it that remains, and `move` the
+    farthest that the alignment has moved a pixel.
+    """
+    count = len(curves.tissue)
+    match, shift = np.full((2, count), np.nan)
+    for pair in quality.get("pairs", ()):
+        match[pair["slice"]] = pair.get("ncc")
+        shift[pair["slice"]] = np.hypot(pair["y"], pair["x"])
+    move = np.zeros(count)
+    for step in placement.steps:
+        if step.alignment and step.shape[0] == count:
+            transforms = unpacked(step.alignment, step.shape)
+            move += [transforms.largest_move(z) for z in range(count)]
+    return curves._asdict() | {"match": match, "shift": shift, "move": move}
+
+
+def slice_table(
+    facts: VolumeFacts, columns: Columns, findings: Sequence[Finding], centres: Sequence[float]
+) -> str:
+    """Return the table as CSV; `centres` are the positions of the slices in the result."""
+    by_slice = defaultdict(list)
+    for finding in findings:
+        for z in finding.slices:
+            by_slice[z].append(finding)
+    rows = []
+    for z, centre in enumerate(centres):
+        row = {
+            "slice": z,
+            "file": as_text(file_name(facts, z)),
+            "finding": "; ".join(finding.kind for finding in by_slice[z]),
+            "action": "; ".join(finding.action for finding in by_slice[z]),
+            "result_slice": round(centre),
+        }
+        row |= {name: f"{values[z]:.5g}" for name, values in columns.items() if np.isfinite(values[z])}
+        rows.append([row.get(name) for name in SLICES_HEADING.split(",")])
+    return as_csv(SLICES_HEADING, rows)

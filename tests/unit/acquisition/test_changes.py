@@ -1,0 +1,80 @@
+"""Findings that follow from the record: each defect is one, and the tissue's own changes are none."""
+
+import numpy as np
+import pytest
+
+from emdiffuse.acquisition import changes
+from emdiffuse.acquisition.evidence import foremost
+from emdiffuse.acquisition.findings import with_rest
+from emdiffuse.config.reading import Crop
+from emdiffuse.imaging.measures import Measures
+from emdiffuse.stores.findings import Finding, findings_for
+from emdiffuse.stores.record import Record
+
+
+class GivenRecord(Record):
+    """A record of 200 slices with 2 x 8 cells, whose measures scatter by 4 %."""
+
+    def __init__(self):
+        super().__init__(np.empty((200, 0, 0)), (slice(0, 512), slice(0, 2048)), ())
+        self.values = np.random.default_rng(0).normal(1, 0.04, (*self.shape, len(Measures._fields)))
+        self.measures = Measures(*np.moveaxis(self.values, -1, 0))
+
+    def _values(self, box):
+        return self.values[box]
+
+    def found(self):
+        return [(each.kind, each.first, each.last, each.region) for each in changes.find_changes(self)]
+
+
+@pytest.mark.parametrize(
+    ("measure", "place", "factor", "expected"),
+    [
+        ("sharpness", np.s_[0], 0.5, [("blurred", 0, 0, None)]),
+        ("sharpness", np.s_[199], 0.5, [("blurred", 199, 199, None)]),
+        ("sharpness", np.s_[:60], 0.5, [("blurred", 0, 59, None)]),
+        ("sharpness", np.s_[10:], 0.5, [("blurred", 10, 199, None)]),
+        ("sharpness", np.s_[70, 0, 7], 0.5, [("blurred", 70, 70, (0, 256, 1792, 2048))]),
+        ("sharpness", np.s_[70:150, :, :2], 0.5, [("blurred", 70, 149, (0, 512, 0, 512))]),
+        ("grain", np.s_[30, :, 2], 3, [("noisy", 30, 30, (0, 512, 512, 768))]),
+        ("grain", np.s_[30:40], 0.3, []),
+        ("brightness", np.s_[30:40], -1, [("darker", 30, 39, None)]),
+        ("brightness", np.s_[:], np.linspace(1, 9, 200)[:, None, None], []),
+        ("sharpness", np.s_[:, 0, 0], np.linspace(1, 0.3, 200), []),
+    ],
+)
+def test_defect_is_one_finding(measure, place, factor, expected):
+    record = GivenRecord()
+    getattr(record.measures, measure)[place] *= factor
+    assert record.found() == expected
+
+
+def test_focus_that_drifts_away_is_one_finding_despite_a_missing_slice():
+    record = GivenRecord()
+    record.measures.sharpness[50:] *= np.linspace(1, 0.4, 150)[:, None, None]
+    record.values[170] = np.nan
+    ((kind, first, last, _),) = record.found()
+    assert (kind, last) == ("blurred", 199) and 90 < first < 130
+
+
+def test_resin_is_not_out_of_focus():
+    record = GivenRecord()
+    record.measures.sharpness[150:] = record.measures.tissue[150:] = 0.1
+    assert record.found() == []
+
+
+def test_cells_of_a_huge_stack_are_pooled(monkeypatch):
+    monkeypatch.setattr(changes, "MAX_VALUES", 400)
+    record = GivenRecord()
+    record.measures.sharpness[70, :, 6:] /= 2
+    assert record.found() == [("blurred", 70, 70, (0, 512, 1536, 2048))]
+
+
+def test_proposed_crop_is_counted_in_the_source_and_keeps_the_other_axes():
+    finding = with_rest(Finding(kind="blurred", first=30, last=49), 50, Crop(z=(100, 150), x=(5, 90)))
+    assert "`crop: {z: [100, 130], x: [5, 90]}`" in finding.advice([])
+
+
+def test_frequent_kind_hides_no_other():
+    findings = findings_for("blank", range(0, 900, 2)) + findings_for("blurred", [950])
+    assert [finding.kind for finding in foremost(findings, 3)] == ["blank", "blank", "blurred"]
