@@ -304,8 +304,9 @@ def test_report_of_a_new_project_has_the_times_of_grouped_stages_and_names_the_m
     assert "Short jobs are grouped" in output and (tmp_path / "results/report.html").exists(), output
     files = {file.suffix: file.read_text(encoding="utf-8") for file in tmp_path.glob("results/report.*")}
     timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', files[".html"])
-    assert timed == ["Acquire", "Train", "Restore", "Evaluate"]
-    text = files[".html"].replace("results/restored/s0/restorer/", "") + files[".csv"]
+    assert timed == ["Acquire", "Restore", "Evaluate"]
+    text = files[".html"].replace("results/restored/s0/restorer/", "")
+    assert files[".csv"].splitlines()[1].startswith("s0,restorer,")
     assert "restorer" not in text  # the key of the model, which scripts rely on
 
 

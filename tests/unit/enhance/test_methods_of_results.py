@@ -38,9 +38,10 @@ def test_provenance_prints_the_paragraph_of_every_format(run, extension):
     assert "aligned" not in paragraph
 
 
-def test_mrc_gets_the_paragraph_in_the_log_and_none_cut_short(run):
+def test_mrc_gets_the_paragraph_in_the_log_and_whole_in_its_header(run):
     assert "neural network (emdiffuse-n@3)," in run("enhance scan.tif out.mrc --model emdiffuse-n@3")
-    assert "Lu et al" not in run("provenance out.mrc")
+    paragraph = run("provenance out.mrc").splitlines()[1]
+    assert "Lu et al" in paragraph and "checksum of the weights" in paragraph
 
 
 def test_paragraph_states_the_alignment_and_the_version(run, samples):
