@@ -29,14 +29,14 @@ models:
     augmentation: {transposition: false}  # the streaks run along the rows
     training:
       init_from: emdiffuse-n
-      steps: 150
+      steps: 100
       batch: 4
       optimizer: muon
       learning_rate: 1.0e-3
       warmup: 20
       ema: 0.99
       mean_share: 1
-      validate_every: 75
+      validate_every: 100
 
 # The report says whether the training paid.
 restorations:

@@ -63,7 +63,7 @@ models:
     datasets: [islet_pair]
     patches: {size: 48, validation: 0.3}
     augmentation: {transposition: false}
-    training: {<<: *briefly, init_from: emdiffuse-n, steps: 180, learning_rate: 1.0e-3, mean_share: 1, validate_every: 90}
+    training: {<<: *briefly, init_from: emdiffuse-n, steps: 100, learning_rate: 1.0e-3, mean_share: 1, validate_every: 85}
 
 # With `uncertainty`, a model predicts its own error, and the report also shows one of its diffusion samples.
 restorations:

@@ -1,4 +1,4 @@
-"""Run Snakemake with the given arguments, show a line for each stage, and keep its output in a log.
+"""Run Snakemake with the given arguments, show its stages and findings, and keep its output in a log.
 
 The progress comes from the workflow's record of its jobs, which `emdiffuse progress` reads too.
 """
@@ -16,7 +16,9 @@ from pathlib import Path
 
 from tqdm import tqdm
 
+from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.stages import STAGES
+from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
 from emdiffuse.project.running.jobs import Job, JobRecord
 from emdiffuse.runtime.progress import clock
 from emdiffuse.runtime.wording import plural
@@ -41,6 +43,11 @@ def main(arguments: list[str]) -> int:
         print(f"The workflow did not finish; see {LOG}. Start it again to continue.", file=sys.stderr)
     elif not had_jobs:
         print("Nothing to do: all results are up to date.")
+    else:
+        jobs = JobRecord(Path()).read()
+        datasets = [job.name for job in jobs if job.rule == "acquire"]
+        for line in finding_lines(findings_by_dataset(RESULTS, datasets)):
+            print(line)
     return process.returncode
 
 

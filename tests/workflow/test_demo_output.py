@@ -1,10 +1,13 @@
-"""What `make demo` shows of a run: a line for each stage, the errors, or that there is nothing to do."""
+"""What `make demo` shows of a run, and that the configurations for the sample files keep their word."""
 
+import csv
 import re
 import subprocess
 import sys
 
+import yaml
 from helpers import ROOT
+from small_project import Project
 
 from emdiffuse.config.stages import STAGES
 from emdiffuse.project.rules import RULES
@@ -13,6 +16,38 @@ from emdiffuse.project.rules import RULES
 def demo(project):
     command = [sys.executable, ROOT / "resources/run_demo.py", *project.command()[1:]]
     return subprocess.run(command, cwd=project.folder, env=project.commands, capture_output=True, text=True)
+
+
+def run_on_samples(name, folder, samples, commands):
+    (folder / "samples").symlink_to(samples)
+    values = yaml.safe_load((ROOT / "config" / name).read_text(encoding="utf-8"))
+    done = demo(Project.existing(folder, values, commands))
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def psnr_by_method(table):
+    rows = csv.DictReader(table.read_text(encoding="utf-8").splitlines())
+    return {row["method"]: float(row["mean"]) for row in rows if row["measure"] == "psnr"}
+
+
+def test_demo_finds_the_blurred_slice_and_its_training_pays(tmp_path, samples, commands):
+    output = run_on_samples("config.yaml", tmp_path, samples, commands)
+    (finding,) = re.findall(r"(?m)^  (?:block|sections): .*", output)
+    assert "09.tif" in finding and "out of focus" in finding
+    tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/tuned.csv")
+    shipped = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/emdiffuse-n.csv")
+    assert tuned["restored"] > max(shipped.values()) + 0.3
+    assert (tmp_path / "results/exported/block.tif").is_file()
+
+
+def test_all_four_tasks_beat_a_classical_method(tmp_path, samples, commands):
+    run_on_samples("four-tasks.yaml", tmp_path, samples, commands)
+    tables = list(tmp_path.glob("results/evaluation/*/*.csv"))
+    assert len(tables) == 7
+    for table in tables:
+        scores = psnr_by_method(table)
+        assert scores["restored"] > scores["gaussian" if "noisy" in table.parent.name else "cubic"], table
 
 
 def test_every_rule_belongs_to_one_stage():
