@@ -18,6 +18,7 @@ from typing import Annotated, Any
 
 import numpy as np
 import tifffile
+from emdiffuse.acquisition.changes import find_changes
 from numpy.typing import NDArray
 from PIL import Image, ImageDraw, ImageFont
 from scipy.ndimage import gaussian_filter
@@ -33,6 +34,7 @@ from emdiffuse.imaging.annotations import find_annotations
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.data_bar import detect_data_bar
 from emdiffuse.stores.intensity import particles
+from emdiffuse.stores.record import LazyRecord, MeasuredCells
 
 Pixels = NDArray[Any]
 Trial = tuple[str, Pixels, str | None]
@@ -169,6 +171,11 @@ def examine_image(image: Pixels) -> dict[str, bool]:
     }
 
 
+def is_blurred(stack: Pixels) -> bool:
+    record = LazyRecord(stack, ArraySource(stack).valid, (), MeasuredCells())
+    return any(finding.kind == "blurred" for finding in find_changes(record))
+
+
 def examine_stack(stack: Pixels) -> dict[str, bool]:
     odd, doubtful = classify(ArraySource(stack))[0], statistics_of(stack).doubtful()
     return {
@@ -177,7 +184,7 @@ def examine_stack(stack: Pixels) -> dict[str, bool]:
         ),
         "unmatched slices": bool(odd.unmatched),
         "local damage": bool(odd.damaged),
-        "blurred slices": bool(odd.blurred),
+        "blurred slices": is_blurred(stack),
     }
 
 
@@ -186,7 +193,7 @@ def examine_sections(stack: Pixels) -> dict[str, bool]:
     return {
         "narrow fields: inverted slices": bool(odd.inverted),
         "narrow fields: slices left out": bool(odd.unusable),
-        "narrow fields: warnings": bool(odd.unmatched or odd.damaged or odd.blurred),
+        "narrow fields: warnings": bool(odd.unmatched or odd.damaged or is_blurred(stack)),
     }
 
 

@@ -1,8 +1,9 @@
-"""Find damage that affects only one slice of a stack: folds, debris, tears and blur.
+"""Find damage that affects only one slice of a stack: folds, debris and tears.
 
 A region is damaged if it is much darker or brighter than both neighbouring slices, and either lies beyond the
 intensities of all their tissue or forms a long, straight band. An organelle that appears in only one slice
-does neither. Differences are measured in units of the tissue's contrast.
+does neither. A wide region that keeps the detail of the tissue, such as a brighter tile, is intact.
+Differences are measured in units of the tissue's contrast.
 
 Only what lies within the specimen in all three slices is compared: its outline may move from slice to slice,
 against padding or against resin.
@@ -18,9 +19,10 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.fill import fill, without_padding
+from emdiffuse.core.boxes import Box
+from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask, coverage, dilate
-from emdiffuse.imaging.noise import TINY, laplacian_noise_variance
+from emdiffuse.imaging.noise import TINY
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, spectrum_of
 from emdiffuse.imaging.warping import Image, correlation, identity, inside, normalised, smoothed
 
@@ -51,8 +53,10 @@ MIN_SIDE = 48
 """Smaller images are not examined."""
 MIN_IMPROVEMENT = 0.1
 """Gain in correlation for which a neighbouring slice is shifted."""
-BLURRED = 0.7
-"""A slice is blurred if its sharpness is below this fraction of that of both neighbours."""
+TILE_RADIUS = 12
+"""Half the width from which a region may be a stitched tile, rather than a fold, in pixels."""
+SAME_DETAIL, AGREEMENT = (0.6, 2.0), 0.5
+"""Limits of the strength of intact detail, and its least agreement with the neighbours, relative to usual."""
 TEXTURE, PLAIN, NEARLY_ALL = 4.0, 0.2, 0.8
 """Scale of the texture of a thumbnail, in its pixels; the fraction of the strongest texture below which a
 pixel is resin; and the fraction of tissue above which resin is not told from pale tissue."""
@@ -64,12 +68,12 @@ Shift = NDArray[np.int64]
 
 
 class Appearance(NamedTuple):
-    """A slice's smoothed thumbnail, the strength of its texture, its margin and its sharpness."""
+    """A slice's smoothed thumbnail, the strength of its texture, its margin and the thumbnail itself."""
 
     image: Image
     texture: Image
     margin: Mask
-    sharpness: float
+    sharp: Image
 
 
 class Scaled(NamedTuple):
@@ -82,14 +86,15 @@ class Scaled(NamedTuple):
     high: float
 
 
-def appearance_of(thumbnail: Image, centre: Image) -> Appearance:
-    """Describe a slice by its thumbnail and by a part of it at full resolution."""
+def appearance_of(thumbnail: Image) -> Appearance:
+    """Describe a slice by its thumbnail."""
     margin = dilate(_outside(fill(thumbnail)), PADDING_EDGE) | _ground(thumbnail)
     if 0 < coverage(margin) < 1:
         thumbnail = np.where(margin, np.median(thumbnail[~margin]), thumbnail)
-    image = smoothed(_without_spikes(thumbnail), SIGMA)
+    thumbnail = _without_spikes(thumbnail)
+    image = smoothed(thumbnail, SIGMA)
     texture = smoothed(np.abs(image - smoothed(image, TEXTURE / 2)), TEXTURE)
-    return Appearance(image, texture, margin, _sharpness(without_padding(_without_spikes(centre))))
+    return Appearance(image, texture, margin, thumbnail)
 
 
 def _ground(thumbnail: Image) -> Mask:
@@ -143,8 +148,11 @@ def _without_spikes(image: Image) -> Image:
     return np.where(np.abs(bounded - median) > high - low, median, bounded)
 
 
-def damaged_region(slices: Sequence[Appearance]) -> Mask | None:
-    """Return the mask of what is damaged in the thumbnail of the second of three slices; None if intact."""
+def damaged_region(slices: Sequence[Appearance], core: Box = ()) -> Mask | None:
+    """Return the mask of what is damaged in the thumbnail of the second of three slices; None if intact.
+
+    Only regions that reach the `core` count, since too little is seen of the others.
+    """
     tissue, outside = _tissue(slices)
     if min(tissue.shape) < MIN_SIDE or tissue.sum() < MIN_SIDE**2:
         return None
@@ -170,15 +178,57 @@ def damaged_region(slices: Sequence[Appearance]) -> Mask | None:
     covered = [inside(identity(image.shape) + shift[:, None, None], image.shape) for shift in shifts]
     unit = max(usual, USUAL[0])
     neighbours = [np.asarray(other / unit, np.float32) for other in (first, second, *measured)]
-    damaged = _bands(excess * np.all(covered, axis=0) / unit, image / unit, neighbours)  # a margin is no band
+    bands = _bands(excess * np.all(covered, axis=0) / unit, image / unit, neighbours)  # a margin is no band
+    suspects = _pieces(bands)
     for sign, limit in ((1, max(before.high, after.high)), (-1, -min(before.low, after.low))):
         nearby = cv2.dilate(np.maximum(sign * darkest, sign * brightest), np.ones((2 * MOTION + 1,) * 2))
         evidence = np.maximum(sign * image - limit, 0) * (sign * image - nearby > CORE) * compared
         if evidence.sum() >= MIN_EVIDENCE:
             _, labels = cv2.connectedComponents((sign * excess > OUTLINE).view(np.uint8))
-            damaged |= (np.bincount(labels.ravel(), evidence.ravel()) >= MIN_EVIDENCE)[labels]
+            suspects += _pieces((np.bincount(labels.ravel(), evidence.ravel()) >= MIN_EVIDENCE)[labels])
+    suspects = [region for region in suspects if region[core].any()]
+    if not suspects:
+        return None
+    around = [shifted(other.sharp, shift) for other, shift in zip(slices[::2], shifts, strict=True)]
+    damaged = _without_tiles(suspects, slices[1].sharp, around, tissue & compared)
     damaged &= ~outside[1]
     return dilate(damaged, MARGIN) if 0 < damaged.sum() <= MAX_AREA * compared.sum() else None
+
+
+def _pieces(mask: Mask) -> list[Mask]:
+    count, labels = cv2.connectedComponents(mask.view(np.uint8))
+    return [labels == label for label in range(1, count)]
+
+
+def _without_tiles(suspects: Sequence[Mask], image: Image, around: Sequence[Image], tissue: Mask) -> Mask:
+    """Return the union of some regions, without those in which intact tissue only has another brightness."""
+    # Unlike a Gaussian, a median leaves no trace of a tile's edge in the detail.
+    own, first, second = (each - cv2.medianBlur(each, 5) for each in (image, *around))
+    expected = (np.abs(first) + np.abs(second)) / 2
+    agrees = np.sign(own) * np.sign(first + second)
+    offset = image - (around[0] + around[1]) / 2
+
+    def strength(where: Mask) -> float:
+        return float(np.abs(own[where]).mean()) / (float(expected[where].mean()) + TINY)
+
+    least, most = np.multiply(SAME_DETAIL, strength(tissue))
+    damaged = np.zeros_like(tissue)
+    for region in suspects:
+        shown = region & tissue
+        continues = not shown.any() or agrees[shown].mean() >= AGREEMENT * agrees[tissue].mean()
+        if not (continues and least < strength(region) < most and _lies_in_wide_area(region, offset)):
+            damaged |= region
+    return damaged
+
+
+def _lies_in_wide_area(region: Mask, offset: NDArray[Any]) -> bool:
+    """Return whether the offset of a region extends over a tile, which may continue beyond the image."""
+    level = np.median(offset[region])
+    side = 2 * TILE_RADIUS + 1
+    extended = np.pad(offset, side, "edge")
+    is_offset = np.sign(level) * smoothed(extended, SIGMA) > abs(level) / 2
+    is_inside = cv2.blur(is_offset.astype(np.float32), (side, side)) > NEARLY_ALL
+    return bool(dilate(is_inside, TILE_RADIUS)[side:-side, side:-side][region].mean() > 0.5)
 
 
 def _bands(excess: Image, image: Image, neighbours: Sequence[Image]) -> Mask:
@@ -231,23 +281,3 @@ def shifted(image: NDArray[Any], shift: Shift) -> NDArray[Any]:
     return image[
         np.ix_(*(np.clip(np.arange(n) + d, 0, n - 1) for n, d in zip(image.shape, shift, strict=True)))
     ]
-
-
-def is_blurred(before: Appearance, current: Appearance, after: Appearance) -> bool:
-    """Return whether a slice is much less sharp than both of its neighbours."""
-    return bool(current.sharpness < BLURRED * np.min([before.sharpness, after.sharpness]))
-
-
-def _sharpness(image: Image) -> float:
-    """Return the contrast of fine detail relative to that of coarse detail; NaN if noise hides the latter."""
-    if min(image.shape) < MIN_SIDE:
-        return np.nan
-    fine, medium, coarse, broad = (smoothed(image, sigma) for sigma in (1, 2, 3, 6))
-    noise = laplacian_noise_variance(image)
-    detail, structure = (
-        (1.4826 * float(np.median(np.abs(band[::2, ::2])))) ** 2 for band in (fine - medium, coarse - broad)
-    )
-    share = 0.0358  # of the variance of white noise, which the fine band passes
-    if structure <= 2 * share * noise + TINY:
-        return np.nan
-    return float(np.sqrt(max(detail - share * noise, 0) / structure))

@@ -5,8 +5,8 @@ Slices are repaired in the tiles of a fixed grid, so that any region equals the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from functools import lru_cache, partial
+from collections.abc import Iterable
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -14,7 +14,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.damage import MIN_SIDE, matching_shift, shifted
-from emdiffuse.core.boxes import Box, cells_in, expand, intersect, overlaps, relative_to, shape_of
+from emdiffuse.acquisition.damage_search import Damage, DetectedDamage
+from emdiffuse.core.boxes import Box, cells_in, expand, intersect, relative_to
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.warping import Image, smoothed
@@ -34,19 +35,12 @@ SIGMAS = (32.0, 4.0, 1.5)
 
 
 class Repaired(Corrected):
-    """A corrected stack in which the regions of the user's mask and the detected ones are filled in.
+    """A corrected stack in which the regions of the user's mask and the detected ones are filled in."""
 
-    `detect` returns the damage in one of the slices `corrections.repaired`, as a mask of reduced size
-    that covers a `region` (y, x) of it.
-    """
-
-    def __init__(
-        self, source: Source, corrections: Corrections, detect: Callable[[int], Mask | None], region: Box
-    ) -> None:
+    def __init__(self, source: Source, corrections: Corrections, detected: Iterable[Damage] = ()) -> None:
         super().__init__(source, corrections)
         self._mask = source.damage
-        self._detect = lru_cache(64)(detect)
-        self._region = region
+        self._detected = DetectedDamage(source, detected)
         self._tiles: Memo[NDArray[Any]] = Memo(64)
         self.altered += "filled in "
 
@@ -66,18 +60,9 @@ class Repaired(Corrected):
 
     def _damaged(self, z: int, box: Box) -> Mask:
         """Return the mask of the damaged pixels in a box (y, x) of a slice; a data bar has none."""
-        damaged = np.zeros(shape_of(box), np.bool_)
+        damaged = self._detected.pixels(z, box)
         if self._mask is not None:
             damaged |= self._mask.read(z, z + 1, *box)[0]
-        if z in self.corrections.repaired and overlaps(box, self._region):
-            part = intersect(box, self._region)
-            small = self._detect(z)
-            if small is not None:
-                sides = zip(relative_to(part, self._region), small.shape, shape_of(self._region), strict=True)
-                indices = (
-                    np.arange(side.start, side.stop) * count // length for side, count, length in sides
-                )
-                damaged[relative_to(part, box)] |= small[np.ix_(*indices)]
         damaged[max(self.valid[0].stop - box[0].start, 0) :] = False
         return damaged
 

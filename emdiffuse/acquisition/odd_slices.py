@@ -23,6 +23,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.acquisition.damage_search import Damage
 from emdiffuse.acquisition.slice_comparison import (
     MAX_LAG,
     Comparison,
@@ -92,7 +93,7 @@ class OddSlices:
     """Inverted slices, and unusable ones by kind: "blank", "partly empty", "repeated" or "magnified".
 
     `unmatched` slices resemble no neighbour for an unknown reason; they may only need alignment. `damaged`
-    slices have a fold or debris, and `blurred` ones are out of focus; see `damage`. `thin` ones differ very
+    slices have a fold or debris, and `damage` says where. `thin` ones differ very
     little from the slice before, but lie deeper.
     """
 
@@ -100,8 +101,8 @@ class OddSlices:
     unusable: dict[str, Slices] = field(default_factory=dict)
     unmatched: Slices = ()
     damaged: Slices = ()
-    blurred: Slices = ()
     thin: Slices = ()
+    damage: tuple[Damage, ...] = field(default=(), compare=False)
 
 
 def find_odd_slices(

@@ -7,30 +7,28 @@ slices `among` those that it reads (`on_demand`).
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import lru_cache, partial
-from itertools import chain, groupby, islice, pairwise, product, starmap
-from math import ceil, prod, sqrt
-from typing import NamedTuple
+from itertools import chain, groupby, islice, pairwise, starmap
+from math import prod
 
 import numpy as np
 
-from emdiffuse.acquisition.damage import Appearance, appearance_of, damaged_region, is_blurred
 from emdiffuse.acquisition.damage_mask import check_damage_mask, marked_share
+from emdiffuse.acquisition.damage_search import Bounds, Damage, damaged_thumbnails, mask_of, search_blocks
 from emdiffuse.acquisition.findings import warn_of
 from emdiffuse.acquisition.local_repair import REACH, Repaired
 from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
 from emdiffuse.acquisition.slice_comparison import MAX_LAG, Comparer, Comparison, Features, features_of
+from emdiffuse.acquisition.thumbnails import READ_DEPTH, Area
 from emdiffuse.config.reading import Crop
-from emdiffuse.core.boxes import Box, central_box, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.fill import fill
-from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.same_tissue import Cells, change_between, measure_cells
-from emdiffuse.imaging.sampling import central_windows, tissue_field, tissue_region, widened
-from emdiffuse.imaging.warping import Image, binned
+from emdiffuse.imaging.sampling import tissue_field, tissue_region, widened
+from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
@@ -39,10 +37,6 @@ from emdiffuse.stores.findings import Finding, findings_for
 
 MARGIN, FIELD = 12, 2048
 """Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
-THUMBNAIL = 256
-"""Maximum side of a square thumbnail, in pixels; other shapes have at most the same area."""
-READ_DEPTH, READ_SIDE = 64, 512
-"""Slices, and pixels along a side, that are read at once."""
 STRETCH = 32
 """Slices whose comparisons are remembered together."""
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
@@ -52,36 +46,16 @@ NEARLY_FULL_SCALE = (0.08, 0.25)
 FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
 """Within these limits, it is this multiple of the flicker of so many slices on each side."""
 EXPLAINED = 0.2
-"""Fraction of a slice that a mask must mark to explain why it is blurred or unlike its neighbours."""
-Defects = tuple[int, bool, bool]
-"""The number of a slice, whether it is damaged, and whether it is blurred."""
-Compared = tuple[float, Comparison, Defects | None]
+"""Fraction of a slice that a mask must mark to explain why it is unlike its neighbours."""
+Compared = tuple[float, Comparison, dict[int, Bounds]]
+"""The median of a slice, its comparison with the preceding ones, and any damage of the one before it."""
 
 
-class Region(NamedTuple):
-    """The rows and columns in which slices are compared, and a window in the tissue for their sharpness."""
-
-    box: Box
-    centre: Box
-
-    @classmethod
-    def of(cls, source: Source, bounded: bool = False) -> Region:
-        """Choose the region of a stack so that a small specimen fills it; see `FIELD` for a `bounded` one."""
-        voxels = source.voxels
-        if bounded and max(shape_of(source.valid)) > FIELD:
-            box = tissue_field(voxels, FIELD, source.valid)
-        else:
-            box = widened(tissue_region(voxels, source.valid), source.valid)
-        side = THUMBNAIL if box == source.valid else min(THUMBNAIL, min(shape_of(box)) // 2)
-        windows = central_windows(voxels, range(source.shape[0]), side, 3, box)
-        return cls(box, windows[len(windows) // 2][1:] if windows else central_box(shape_of(box), side))
-
-
-class Preview(NamedTuple):
-    """The binned region of a slice that holds the tissue, and a part of it at full resolution."""
-
-    thumbnail: Image
-    centre: Image
+def _region_of(source: Source, bounded: bool = False) -> Area:
+    """Return where slices are compared, so that a small specimen fills it; see `FIELD` if it is `bounded`."""
+    if bounded and max(shape_of(source.valid)) > FIELD:
+        return Area.of(tissue_field(source.voxels, FIELD, source.valid))
+    return Area.of(widened(tissue_region(source.voxels, source.valid), source.valid))
 
 
 def screened(
@@ -95,23 +69,24 @@ def screened(
         check_damage_mask(source, source.damage)
     if source.odd_slices == "keep":
         return source if source.damage is None else _filled(source)
-    region = Region.of(source, bounded=among is not None)
-    corrections = _decide(source, region, aligning, *classify(source, journal, region, among))
+    region = _region_of(source, bounded=among is not None)
+    odd, medians = classify(source, journal, region, among)
+    corrections = _decide(source, region, aligning, odd, medians)
     if corrections.repaired or source.damage is not None:
-        return Repaired(source, corrections, partial(_damage_in, source, region), region.box)
+        return Repaired(source, corrections, odd.damage if source.repair else ())
     return Corrected(source, corrections)
 
 
 def _filled(source: Source) -> Source:
     """Return a stack in which only the regions of the user's mask are changed."""
-    return Repaired(source, Corrections(), lambda z: None, source.valid)
+    return Repaired(source, Corrections())
 
 
 def _decide(
-    source: Source, region: Region, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
+    source: Source, region: Area, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
 ) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
-    remaining = odd if source.damage is None else _not_masked(source, source.damage, region, odd)
+    remaining = odd if source.damage is None else _not_masked(source, source.damage, odd)
     findings = _uncorrected(source, remaining, aligning)
     repaired = odd.damaged if source.repair else ()
     missing = tuple(sorted(set(chain(*remaining.unusable.values()))))
@@ -129,17 +104,19 @@ def _decide(
     return Corrections(missing, inverted, tuple(levels), repaired, tuple(findings))
 
 
-def _not_masked(source: Source, mask: Source, region: Region, odd: OddSlices) -> OddSlices:
+def _not_masked(source: Source, mask: Source, odd: OddSlices) -> OddSlices:
     """Return the odd slices without the defects that the user's mask has dealt with."""
     filled = _filled(source)
-    unmatched, blurred = (
-        tuple(z for z in zs if marked_share(mask, z) < EXPLAINED) for zs in (odd.unmatched, odd.blurred)
-    )
-    damaged = tuple(z for z in odd.damaged if _damage_in(filled, region, z) is not None)
+    unmatched = tuple(z for z in odd.unmatched if marked_share(mask, z) < EXPLAINED)
+    damage = [each for each in odd.damage if mask_of(filled, each) is not None]
     torn = odd.unusable.get("partly empty", ())
     kinds = odd.unusable | {"partly empty": tuple(z for z in torn if not _is_mended(source, mask, z))}
     unusable = {kind: zs for kind, zs in kinds.items() if zs}
-    return replace(odd, unusable=unusable, unmatched=unmatched, blurred=blurred, damaged=damaged)
+    return _with_damage(replace(odd, unusable=unusable, unmatched=unmatched), damage)
+
+
+def _with_damage(odd: OddSlices, damage: Sequence[Damage]) -> OddSlices:
+    return replace(odd, damaged=tuple(sorted({each.z for each in damage})), damage=tuple(damage))
 
 
 def _is_mended(source: Source, mask: Source, z: int) -> bool:
@@ -154,7 +131,12 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
 
 def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding]:
     """Return the findings about slices that stay in the stack."""
-    findings = findings_for("damaged", odd.damaged, "filled in" if source.repair else "kept")
+    findings = []
+    largest = {each.z: each.box for each in sorted(odd.damage, key=lambda each: prod(shape_of(each.box)))}
+    for z in odd.damaged:
+        (finding,) = findings_for("damaged", [z], "filled in" if source.repair else "kept")
+        y, x = largest[z]
+        findings.append(finding.but(region=(y.start, y.stop, x.start, x.stop)))
     findings += findings_for("thin cut", odd.thin)
     if not aligning:
         findings += findings_for("unmatched", odd.unmatched)
@@ -162,7 +144,7 @@ def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding
 
 
 def classify(
-    source: Source, journal: Journal = NO_JOURNAL, region: Region | None = None, among: range | None = None
+    source: Source, journal: Journal = NO_JOURNAL, region: Area | None = None, among: range | None = None
 ) -> tuple[OddSlices, dict[int, float]]:
     """Return the odd slices of a stack or of its part, and the median of each slice that was compared."""
     count = source.shape[0]
@@ -170,7 +152,7 @@ def classify(
     present = sorted(set(zs) - set(source.missing))
     if len(present) < 2:
         return OddSlices(), {}
-    region = region or Region.of(source)
+    region = region or _region_of(source)
     label = f"comparing the slices of {source.name}"
     compare = partial(_compare, source, region, journal)
     if among:
@@ -182,16 +164,19 @@ def classify(
 
     @lru_cache(8)
     def reread(z: int) -> Features:
-        return features_of(_thumbnail(source, region, z))
+        return features_of(region.of_slice(source, z))
 
     cuts = present[:1] * (zs.start > 0) + present[-1:] * (zs.stop < count)
     odd = find_odd_slices(compared, reread, cuts)
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
         odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
     explained = {*odd.inverted, *odd.unmatched, *chain(*odd.unusable.values())}
-    defects = [row[2] for row in rows if row and row[2] and row[2][0] not in explained]
-    damaged, blurred = (tuple(defect[0] for defect in defects if defect[kind]) for kind in (1, 2))
-    return replace(odd, damaged=damaged, blurred=blurred), medians
+    damage = [Damage(z, region, bounds) for row in rows if row for z, bounds in row[2].items()]
+    if among:  # only a repair is worth reading whole slices for a region
+        damage += search_blocks(source, source.valid if source.repair else region.box, zs, None)
+    else:
+        damage += search_blocks(source, region.box, zs, journal)
+    return _with_damage(odd, [each for each in damage if each.z not in explained]), medians
 
 
 def _inverted_runs(usable: Sequence[int], inverted: Sequence[int]) -> Iterator[tuple[list[int], list[int]]]:
@@ -206,7 +191,7 @@ def _inverted_runs(usable: Sequence[int], inverted: Sequence[int]) -> Iterator[t
 
 def _inversion_level(
     source: Source,
-    region: Region,
+    region: Area,
     run: Sequence[int],
     neighbours: Sequence[int],
     medians: Mapping[int, float],
@@ -222,8 +207,8 @@ def _inversion_level(
     contrasts = []
     for neighbour in neighbours:
         end = run[0] if neighbour < run[0] else run[-1]
-        normal = _thumbnail(source, region, neighbour)
-        change = change_between(_cells(normal), _cells(-_thumbnail(source, region, end)))
+        normal = region.of_slice(source, neighbour)
+        change = change_between(_cells(normal), _cells(-region.of_slice(source, end)))
         if change:
             of_tissue.append(change.before - change.after)
         of_medians.append(medians[neighbour] + medians[end])
@@ -243,13 +228,13 @@ def _inversion_level(
     return full_scale if abs(level - full_scale) <= tolerance else float(round(level))
 
 
-def _flicker(source: Source, region: Region, run: Sequence[int], usable: Collection[int]) -> float:
+def _flicker(source: Source, region: Area, run: Sequence[int], usable: Collection[int]) -> float:
     """Return the usual second difference of the brightness beside a run of slices; infinite if unknown."""
     before = range(run[0] - FLICKER_REACH, run[0])
     after = range(run[-1] + 1, run[-1] + 1 + FLICKER_REACH)
     bends = []
     for side in (before, after):
-        cells = [_cells(_thumbnail(source, region, z)) for z in side if z in usable]
+        cells = [_cells(region.of_slice(source, z)) for z in side if z in usable]
         changes = starmap(change_between, pairwise(cells))
         steps = [change.after - change.before if change else np.nan for change in changes]
         bends += np.abs(np.diff(steps)).tolist()
@@ -260,11 +245,7 @@ def _cells(thumbnail: Image) -> Cells:
     return Cells(*measure_cells(thumbnail, fill(thumbnail), 1))
 
 
-def _thumbnail(source: Source, region: Region, z: int) -> Image:
-    return _previews(source, region, range(z, z + 1))[0].thumbnail
-
-
-def _compare(source: Source, region: Region, journal: Journal, zs: range) -> Iterator[Compared | None]:
+def _compare(source: Source, region: Area, journal: Journal, zs: range) -> Iterator[Compared | None]:
     """Yield what `_compare_previews` finds in some slices, or None for a missing one.
 
     They are compared in fixed stretches, so that those which a change leaves alone are recalled.
@@ -284,61 +265,25 @@ def _compare(source: Source, region: Region, journal: Journal, zs: range) -> Ite
 
 
 def _compare_previews(
-    preceding: Sequence[tuple[int, Preview]], previews: Sequence[tuple[int, Preview]]
+    preceding: Sequence[tuple[int, Image]], previews: Sequence[tuple[int, Image]]
 ) -> list[Compared]:
-    """Return each slice's median, its comparison with preceding ones, and the defects of the one before."""
+    """Compare some numbered thumbnails, which follow the `preceding` ones."""
     comparer = Comparer()
-    recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
+    damaged = damaged_thumbnails([*preceding[-2:], *previews])
     rows = []
-    for z, preview in (*preceding, *previews):
-        compared = comparer.compare(z, features_of(preview.thumbnail))
-        recent.append((z, appearance_of(*preview)))
-        if previews and z >= previews[0][0]:
-            numbers, looks = zip(*recent, strict=True)
-            defects = None
-            if len(recent) == 3:
-                defects = numbers[1], damaged_region(looks) is not None, is_blurred(*looks)
-            rows.append((float(np.median(preview.thumbnail)), compared, defects))
-    return rows
+    of_previous: dict[int, Bounds] = {}
+    for z, thumbnail in (*preceding, *previews):
+        compared = comparer.compare(z, features_of(thumbnail))
+        rows.append((float(np.median(thumbnail)), compared, of_previous))
+        of_previous = {z: damaged[z]} if z in damaged else {}
+    return rows[len(preceding) :]
 
 
-def _damage_in(source: Source, region: Region, z: int) -> Mask | None:
-    """Return the mask of what is damaged in the thumbnail of a slice, which has neighbours on both sides."""
-    present = sorted(set(range(source.shape[0])) - set(source.missing))
-    around = present[present.index(z) - 1 :][:3]
-    return damaged_region([appearance_of(*_previews(source, region, range(n, n + 1))[0]) for n in around])
-
-
-def _all_previews(source: Source, region: Region, zs: range) -> Iterator[Preview]:
+def _all_previews(source: Source, region: Area, zs: range) -> Iterator[Image]:
     """Yield the previews of slices, reading ahead in several threads."""
     step = min(source.block[0], READ_DEPTH)
     threads = thread_count(8)
     starts = range(zs.start // step * step, zs.stop, step)
     slabs = [range(max(z, zs.start), min(z + step, zs.stop)) for z in starts]
     with ThreadPoolExecutor(threads) as pool:
-        yield from chain.from_iterable(in_order(pool, partial(_previews, source, region), slabs, threads))
-
-
-def _previews(source: Source, region: Region, zs: range) -> list[Preview]:
-    """Return the previews of slices, which are read tile by tile to bound memory."""
-    height, width = shape_of(region.box)
-    binning = min(ceil(sqrt(height * width) / THUMBNAIL), height, width)
-    thumbnails = np.empty((len(zs), height // binning, width // binning), np.float32)
-    rows, columns = (ceil(max(side, READ_SIDE) / binning) for side in source.block[1:])
-    tops = range(0, height // binning, rows)
-    lefts = range(0, width // binning, columns)
-    centres = list(thumbnails)
-    largest = 0
-    for y, x in product(tops, lefts):
-        tile = thumbnails[:, y : y + rows, x : x + columns]
-        sides = zip(region.box, (y, x), tile.shape[1:], strict=True)
-        box = tuple(slice(side.start + a * binning, side.start + (a + n) * binning) for side, a, n in sides)
-        images = source.read(zs.start, zs.stop, *box)
-        tile[:] = [binned(image, binning) for image in images]
-        if not overlaps(box, region.centre):
-            continue
-        part = intersect(box, region.centre)
-        if prod(shape_of(part)) > largest:
-            largest = prod(shape_of(part))
-            centres = [binned(image[relative_to(part, box)], 1) for image in images]
-    return list(map(Preview, thumbnails, centres))
+        yield from chain.from_iterable(in_order(pool, partial(region.read, source), slabs, threads))

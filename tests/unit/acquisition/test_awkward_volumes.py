@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 from awkward import KINDS, awkward, sections
+from emdiffuse.acquisition.changes import find_changes
 from exhaustive import marked
 from scipy.ndimage import gaussian_filter
 
@@ -14,6 +15,7 @@ from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.acquisition.stripes import find_artefacts
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.stores.record import LazyRecord, MeasuredCells
 
 pytestmark = pytest.mark.slow
 CANVAS, WIDE = (256, 640), (210, 1400)
@@ -51,7 +53,9 @@ def test_inverted_and_blurred_slices_are_found(kind):
     blurred = gaussian_filter(np.where(imaged, volume.clean[5], 128), 2.5) + values[5] - volume.clean[5]
     values[5][imaged] = blurred[imaged]
     values[9] = 255 - values[9]
-    assert classify(ArraySource(values))[0] == OddSlices(inverted=(9,), blurred=(5,))
+    assert classify(ArraySource(values))[0] == OddSlices(inverted=(9,))
+    findings = find_changes(LazyRecord(values, ArraySource(values).valid, (), MeasuredCells()))
+    assert [finding.slices for finding in findings if finding.kind == "blurred"] == [range(5, 6)]
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -59,6 +59,28 @@ def test_repair_fills_in_a_fold_and_keeps_the_rest(intact, folded, jitter):
     np.testing.assert_array_equal(result, folded)
 
 
+@pytest.fixture
+def wide(intact):
+    return np.pad(intact[1:4], ((0, 0), (0, 0), (0, 8192 - intact.shape[2])), "reflect")
+
+
+def test_debris_is_found_in_a_wide_strip_also_between_two_blocks(wide):
+    debris = np.s_[1, 60:100, 7150:7190]
+    stack = wide.copy()
+    stack[debris] //= 5
+    source = screened(open_combined(stack, Reading(), True))
+    (finding,) = source.findings
+    assert finding.region == pytest.approx((60, 100, 7150, 7190), abs=10)
+    assert error(source.read(0, 3)[debris], wide[debris]) < wide.std()
+
+
+@pytest.mark.parametrize(("gain", "offset"), [(1, 70), (1.3, 0), (0.8, -30)])
+def test_intact_tile_of_another_brightness_is_never_repaired(wide, gain, offset):
+    stack = wide[..., :3072].astype(np.float32)
+    stack[1, :, 1050:2200] = gain * stack[1, :, 1050:2200] + offset  # a block sees only a sliver of it
+    np.testing.assert_array_equal(corrected(stack, repair=True), stack)
+
+
 def test_stored_and_lazy_repairs_agree_in_any_region(folded, tmp_path, monkeypatch):
     monkeypatch.setattr(local_repair, "TILE", 90)
     path = saved(tmp_path / "a.tif", folded)

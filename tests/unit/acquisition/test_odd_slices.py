@@ -39,7 +39,7 @@ DEFECTS = {
     ),
     "x-ray hit": (lambda stack: stack[5] + np.pad([[6e4]], (90, 93)), OddSlices()),
     "folded": (lambda stack: stack[5] / (1 + 3 * (np.arange(184) // 16 == 5)), OddSlices(damaged=(5,))),
-    "out of focus": (lambda stack: cv2.GaussianBlur(stack[5], (0, 0), 2.5), OddSlices(blurred=(5,))),
+    "out of focus": (lambda stack: cv2.GaussianBlur(stack[5], (0, 0), 2.5), OddSlices()),
     "rotated": (lambda stack: np.rot90(stack[5]), OddSlices(unmatched=(5,))),
 }
 
