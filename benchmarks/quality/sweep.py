@@ -11,6 +11,8 @@ tenth stack has 300 slices, of which the first, the middle and the last ten are 
 * no bands: the mean of no slice is more than 2.5 grey levels further from the truth than after interpolation.
 * in place: the slices are at most 1 pixel more displaced than after interpolation (root mean square).
 * local: the first slices of a long stack do not change by a bit if its last ones are removed.
+* as its crop: every fourth seed also draws a strip of four stitched tiles, which differ in noise, brightness
+  or flicker. The middle of a tile is at most 0.3 dB worse than when it is cropped out and restored alone.
 
 If slices were displaced, the PSNR is measured after the median displacement of ten slices is undone. The
 baseline is not aligned. The command fails if the laws hold in less than 95 % of the draws.
@@ -23,6 +25,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from logging.handlers import BufferingHandler
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -35,14 +38,16 @@ from numpy.typing import NDArray
 import emdiffuse
 from benchmarks.support.acquisitions import CONTRAST, PIXEL_NM, SHORT, Acquisition, Draw, Image
 from benchmarks.support.data import simulated_volume
+from benchmarks.support.strips import KINDS, Strip
 from benchmarks.support.tables import Table
 
-LAWS = ("quiet", "no harm", "no bands", "in place", "local")
+LAWS = ("quiet", "no harm", "no bands", "in place", "local", "as its crop")
 LARGEST_LOSS, LARGEST_BAND, LARGEST_DISPLACEMENT = 0.3, 2.5, 1.0
 REQUIRED_SHARE = 0.95
 SIGMAS = (0, 0.5, 0.8, 1.2, 1.7)
 BORDER = 20
 """Pixels along the edges that are not scored if slices were displaced."""
+STRIP_EVERY = 4
 REMOVED = 15
 """Number of slices that are removed from the end of a long stack."""
 
@@ -158,13 +163,30 @@ def check(draw: Draw, volume: NDArray[Any]) -> Outcome:
     return Outcome(own.psnr - plain.psnr, violations)
 
 
+def loss_in_strip(draw: Draw, kind: str, volume: NDArray[Any]) -> float:
+    """Return by how many dB a region of a wide strip is worse than its crop, around the middle slice."""
+    strip = Strip(draw, kind, volume)
+    size = (PIXEL_NM * draw.factor, PIXEL_NM, PIXEL_NM)
+    restore = partial(emdiffuse.restore, instrument=draw.instrument, voxel_size=size, align=False)
+    zs = slice(draw.slices // 2 * draw.factor, (draw.slices // 2 + 1) * draw.factor)
+    in_strip = restore(strip.slices)[zs, :, strip.crop]
+    alone = restore(strip.slices[..., strip.crop])[zs]
+    return strip.psnr(alone, zs) - strip.psnr(in_strip, zs)
+
+
 def main(volumes: Sequence[Path] = (), *, first: int = 0, count: int = 40) -> None:
     specimens = [tifffile.imread(path) for path in volumes] or [simulated_volume()]
     outcomes = []
     table = Table("draw", "gain, dB", "violations")
     for seed in range(first, first + count):
         draw = Draw.of(seed)
-        outcome = check(draw, specimens[seed % len(specimens)])
+        specimen = specimens[seed % len(specimens)]
+        outcome = check(draw, specimen)
+        if seed % STRIP_EVERY == 0:
+            kind = KINDS[seed // STRIP_EVERY % len(KINDS)]
+            loss = loss_in_strip(draw, kind, specimen)
+            if not loss <= LARGEST_LOSS:
+                outcome.violations["as its crop"] = f"{loss:.2f} dB less with {kind}"
         table.row(draw, outcome.gain, "; ".join(f"{law}: {why}" for law, why in outcome.violations.items()))
         outcomes.append(outcome)
 

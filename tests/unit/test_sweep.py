@@ -23,6 +23,13 @@ def test_laws_hold(specimen, seed):
     assert not sweep.check(replace(draw, slices=min(draw.slices, 120)), specimen).violations
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["noisy tile", "shading", "flickering tiles"])
+def test_region_of_a_strip_is_as_good_as_its_crop(specimen, kind):
+    draw = Draw(seed=0, instrument="sbf-sem", factor=4, slices=8, side=128, noise=8)
+    assert sweep.loss_in_strip(draw, kind, specimen) < sweep.LARGEST_LOSS
+
+
 def test_bands_and_displaced_slices_are_noticed(specimen, monkeypatch):
     draw = replace(
         Draw.of(0), instrument="sbf-sem", factor=3, noise=3, structure="", defect="", dtype="uint8"
