@@ -28,13 +28,13 @@ def featureless(image: NDArray[Any]) -> NDArray[np.bool_]:
     if min(image.shape) < BIN * SMALLEST:
         return np.zeros(image.shape, np.bool_)
     rows, columns = (side // BIN for side in image.shape)
-    whole_bins = image[: rows * BIN, : columns * BIN].astype(np.float64)
+    whole_bins = image[: rows * BIN, : columns * BIN].astype(np.result_type(image, np.float32), copy=False)
     means = cv2.resize(whole_bins, (columns, rows), interpolation=cv2.INTER_AREA)
-    means = np.nan_to_num(means, posinf=0, neginf=0)
+    means = np.where(np.isfinite(means), means, np.float64(0))
     means = means - means.mean()
     average = partial(cv2.blur, ksize=(SMALLEST, SMALLEST), borderType=cv2.BORDER_REFLECT)
     variance = average(means**2) - average(means) ** 2
-    centres = variance < FLAT * np.quantile(variance, 0.75)
+    centres = variance < FLAT * np.sort(variance, None)[3 * variance.size // 4]
     if not centres.any():
         return np.zeros(image.shape, np.bool_)
     bins = cv2.dilate(centres.view(np.uint8), np.ones((SMALLEST + 2 * RIM,) * 2)) > 0

@@ -11,7 +11,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.noise import BLOCK, Spectra, laplacian_noise_variance, noise_power
+from emdiffuse.imaging.medians import median
+from emdiffuse.imaging.noise import BLOCK, Spectra, noise_power
 from emdiffuse.imaging.polarity import membrane_darkness
 from emdiffuse.imaging.same_tissue import Cells, Change, change_between
 
@@ -30,7 +31,7 @@ LIMIT = 5.0
 """Pixels are clipped to so many contrasts before they are filtered, so that hot ones do not dominate."""
 SHARPNESS_SIDE = 48
 """Side of the smallest cell that has a sharpness, in pixels."""
-PASSED_NOISE = 0.0358
+PASSED_NOISE = 0.0313
 """Fraction of the variance of white noise that lies between Gaussians of 1 and 2 pixels."""
 Values = NDArray[np.float32]
 Mask = NDArray[np.bool_]
@@ -44,7 +45,7 @@ class Measures(NamedTuple):
     * noise: the standard deviation of the fine detail that the adjacent slices do not share.
     * grain: that of all fine detail.
     * sharpness: the contrast of fine structures relative to coarse ones; NaN if noise hides the latter.
-    * darkness: the `membrane_darkness`.
+    * darkness: the `membrane_darkness`; in a wide slice, only some cells have it.
     * low, high: the range of all imaged pixels, without the `RARE` ones at either end.
     * before, after, gain, level_error, gain_error: the `Change` of the same tissue from the preceding slice.
     """
@@ -69,7 +70,9 @@ UNMEASURED = (np.nan,) * len(Measures._fields)
 UNRELATED = (np.nan,) * len(Change._fields)
 
 
-def measure_cell(own: Spectra, preceding: Spectra | None, following: Spectra | None) -> tuple[float, ...]:
+def measure_cell(
+    own: Spectra, preceding: Spectra | None, following: Spectra | None, with_polarity: bool
+) -> tuple[float, ...]:
     """Return the fields of `Measures` of a cell, given the same cell in the adjacent slices."""
     if not own.imaged.any():
         return UNMEASURED
@@ -83,12 +86,13 @@ def measure_cell(own: Spectra, preceding: Spectra | None, following: Spectra | N
     neighbours = [each for each in (preceding, following) if each is not None]
     noise, grain = np.sqrt(noise_power(own, neighbours, blocks))
 
-    image = np.clip((own.image - brightness) / contrast, -LIMIT, LIMIT).astype(np.float32, copy=False)
+    image = own.image - brightness
+    image *= 1 / contrast
+    image = image.clip(-LIMIT, LIMIT, out=image).astype(np.float32, copy=False)
     image[own.padding] = 0
-    pixels = blocks.repeat(BLOCK, 0).repeat(BLOCK, 1)
-    sharpness = _sharpness(image, pixels)
-    rows = _fullest_rows(blocks)  # the polarity is pooled widely, so a part of each cell is enough
-    darkness = membrane_darkness(image[rows], pixels[rows])
+    finest = own.values[..., -COARSE:, -COARSE:][blocks] / contrast
+    sharpness = _sharpness(image, blocks, float(np.mean(finest**2)))
+    darkness = _darkness(image, blocks) if with_polarity else np.nan
     change = preceding and change_between(_statistics(preceding), _statistics(own))
     return (
         structured.mean(),
@@ -118,18 +122,19 @@ def _statistics(spectra: Spectra) -> Cells:
     return Cells(coarse[:, 0], variance, noise)
 
 
-def _fullest_rows(blocks: Mask) -> slice:
-    """Return the pixels of the `PART` consecutive rows that hold most of some blocks."""
+def _darkness(image: Values, blocks: Mask) -> float:
+    """Return the `membrane_darkness` in the `PART` consecutive rows that hold most of some blocks."""
     first = int(np.convolve(blocks.sum(1), np.ones(PART), "valid").argmax())
-    return slice(first * BLOCK, (first + PART) * BLOCK)
+    tissue = blocks[first : first + PART].repeat(BLOCK, 1).repeat(BLOCK, 0)
+    return membrane_darkness(image[first * BLOCK : (first + PART) * BLOCK], tissue)
 
 
 def _structured(spectra: Spectra) -> Mask:
     """Return the blocks that show structure, as most around them do. Stripes have no diagonal detail."""
     import cv2
 
-    coarse = np.mean(spectra.values[..., 1:3, 1:3] ** 2, (2, 3))
-    fine = np.mean(spectra.values[..., 4:8, 4:8] ** 2, (2, 3))
+    bands = (spectra.values[..., 1:3, 1:3], spectra.values[..., 4:8, 4:8])
+    coarse, fine = (np.einsum("rcyx,rcyx->rc", band, band) / band[0, 0].size for band in bands)
     stands_out = spectra.imaged & (coarse > STRUCTURE * fine)
     return np.asarray(spectra.imaged & (cv2.medianBlur(stands_out.view(np.uint8), 3) > 0))
 
@@ -141,25 +146,28 @@ def _brightness_and_contrast(spectra: Spectra, blocks: Mask) -> tuple[float, flo
     variances = np.einsum("bc,bc->b", coefficients[:, 1:], coefficients[:, 1:]) / BLOCK**2
     rows, columns = (np.arange(count) * round(count / PART) // count for count in blocks.shape)
     parts = np.add.outer(rows * len(columns), columns)[blocks]
-    sizes = np.bincount(parts)
-    contrasts = []
-    for part in np.flatnonzero(2 * sizes >= sizes.max()):
-        contrasts.append(np.sqrt(variances[parts == part].mean() + means[parts == part].var()))
-    return float(means.mean()), float(np.median(contrasts))
+    brightness = float(means.mean())
+    means -= brightness
+    sums = np.stack([np.bincount(parts, weights) for weights in (None, means, variances + means**2)])
+    size, total, squares = sums[:, 2 * sums[0] >= sums[0].max()]
+    return brightness, float(median(np.sqrt(squares / size - (total / size) ** 2)))
 
 
-def _sharpness(image: Values, tissue: Mask) -> float:
+def _sharpness(image: Values, blocks: Mask, noise_variance: float) -> float:
     """Return the contrast between Gaussians of 1 and 2 pixels, without the noise, relative to 3 and 6."""
-    from emdiffuse.imaging.warping import smoothed  # loads OpenCV
+    import cv2
 
     if min(image.shape) < SHARPNESS_SIDE:
         return np.nan
-    fine = smoothed(image, 1)[::2, ::2]
-    medium = smoothed(image, 2)[::2, ::2]
-    coarse, broad = (smoothed(medium, np.sqrt(sigma**2 - 2**2) / 2) for sigma in (3, 6))
-    detail = _robust_variance((fine - medium)[tissue[::2, ::2]])
+    # Each level has half the resolution, and each Gaussian adds to the smoothing of the one before.
+    fine = cv2.pyrDown(image)
+    medium = cv2.GaussianBlur(fine, (7, 7), np.sqrt(2**2 - 1**2) / 2)
+    coarse = cv2.GaussianBlur(medium, (7, 7), np.sqrt(3**2 - 2**2) / 2)[::2, ::2]
+    broad = cv2.GaussianBlur(coarse, (9, 9), np.sqrt(6**2 - 3**2) / 4)
+    tissue = blocks.repeat(BLOCK // 2, 1).repeat(BLOCK // 2, 0)
+    detail = _robust_variance((fine - medium)[tissue])
     structure = _robust_variance((coarse - broad)[tissue[::2, ::2]])
-    noise = PASSED_NOISE * laplacian_noise_variance(image, tissue)
+    noise = PASSED_NOISE * noise_variance
     if structure <= 2 * noise:
         return np.nan
     return float(np.sqrt(max(detail - noise, 0) / structure))

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.featureless import featureless
 from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.medians import median
 from emdiffuse.imaging.resampling import block_means
 
 PART = 64
@@ -140,6 +141,8 @@ class Spectra:
 
 def _any_in_blocks(mask: NDArray[np.bool_]) -> NDArray[np.bool_]:
     rows, columns = (side // BLOCK for side in mask.shape)
+    if not mask.any():
+        return np.zeros((rows, columns), np.bool_)
     strips = np.asarray(mask.reshape(rows, BLOCK, columns, BLOCK).any(1))
     return np.asarray(strips.any(2))
 
@@ -163,11 +166,11 @@ def noise_power(
     for other in neighbours:
         both = blocks & other.imaged
         if both.any():
-            powers = np.stack([own.powers, other.powers, _band_powers(own.values - other.values)])
-            first, second, difference = np.median(powers[:, both], 1)
+            powers = (own.powers, other.powers, _band_powers(own.values - other.values))
+            first, second, difference = (median(each[both]) for each in powers)
             covariances.append((first + second - difference) / 2)
     shared = np.min(covariances, 0) if covariances else 0.0
-    power = np.median(own.powers[blocks], 0)
+    power = median(own.powers[blocks])
     return _noisiest_band(power, shared), _noisiest_band(power, 0.0)
 
 
@@ -235,12 +238,9 @@ def _blocks(images: NDArray[Any]) -> NDArray[Any]:
     return grid.swapaxes(2, 3).reshape(len(images), rows * columns, BLOCK, BLOCK)
 
 
-def laplacian_noise_variance(image: NDArray[np.float32], where: NDArray[np.bool_] | None = None) -> float:
+def laplacian_noise_variance(image: NDArray[np.float32]) -> float:
     """Estimate the variance of white noise from the highest frequencies (Immerkaer 1996)."""
-    detail = np.diff(np.diff(image, 2, axis=0), 2, axis=1)
-    if where is not None:
-        detail = detail[where[1:-1, 1:-1]]
-    return float(detail.var()) / 36 + TINY
+    return float(np.diff(np.diff(image, 2, axis=0), 2, axis=1).var()) / 36 + TINY
 
 
 def two_scale_haar_noise(plane: NDArray[Any]) -> float:

@@ -12,6 +12,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.imaging.medians import median
+
 BLOCK, BLOCKS = 4, 4
 """Side of the blocks that are averaged to suppress noise, in pixels, and rows of blocks in a cell."""
 FEWEST_CELLS, SMALLEST_SHARE = 8, 0.5
@@ -123,8 +125,8 @@ def change_between(first: Cells, second: Cells) -> Change | None:
 
 def _rough_gain(first: Cells, second: Cells) -> float:
     """Return the usual ratio of the contrasts, or 1 if the noise shows that the content has changed."""
-    of_contrast = float(np.sqrt(np.median(second.variance / first.variance)))
-    of_noise = float(np.sqrt(np.median(second.noise / first.noise)))
+    of_contrast = float(np.sqrt(median(second.variance / first.variance)))
+    of_noise = float(np.sqrt(median(second.noise / first.noise)))
     if 1 / LIKE_THE_NOISE < of_contrast / of_noise < LIKE_THE_NOISE:
         return of_contrast
     return 1.0
@@ -136,8 +138,8 @@ def _agreeing(first: Cells, second: Cells, gain: float) -> NDArray[np.bool_]:
     contrast = np.sqrt(np.minimum(second.variance, gain**2 * first.variance))
     # The edge of a growing structure has more contrast than tissue, but must not be excused by it.
     of_tissue = np.average(contrast, weights=contrast)
-    deviation = np.abs(difference - np.median(difference)) / np.minimum(contrast, of_tissue)
-    return np.asarray(deviation <= OUTLIER * 1.4826 * np.median(deviation))
+    deviation = np.abs(difference - median(difference)) / np.minimum(contrast, of_tissue)
+    return np.asarray(deviation <= OUTLIER * 1.4826 * median(deviation))
 
 
 def _gain(first: Cells, second: Cells) -> tuple[float, float]:

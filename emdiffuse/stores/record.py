@@ -40,7 +40,7 @@ from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.volume import Volume
 
 FOLDER = ".record"
-METHOD = 2
+METHOD = 3
 """Version of the measures. Raise it when they change, so that stored parts are measured again."""
 PART = (64, 8, 8)
 """Slices, rows and columns of the cells in a part, which takes 230 kB."""
@@ -48,6 +48,8 @@ READ_FROM_STORE, READ_ON_DEMAND = (64, 2, 2), (16, 8, 8)
 """The cells whose pixels are read at once: a shard, or fewer slices of a file that may decode them whole."""
 CACHED_PARTS, CACHED_CELLS = 256, 2**17
 """Parts and single cells that are kept in memory; either takes about 60 MB."""
+POLARITY_EVERY = 7
+"""Of a wide slice, one in so many cells gets a polarity, which is costly and is pooled widely."""
 LEAST_TISSUE = 0.1
 """Fraction of tissue from which a cell counts as showing some."""
 
@@ -93,13 +95,19 @@ class Record(ABC):
         area = self.grid.pixels(box[1:])
         pixels = self.voxels[(slice(zs.start, zs.stop), *area)]
         for row, column in np.ndindex(shape_of(box[1:])):
-            cell = relative_to(self.grid.box(box[1].start + row, box[2].start + column), area)
+            index = (box[1].start + row, box[2].start + column)
+            cell = relative_to(self.grid.box(*index), area)
             images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
             spectra: Memo[Spectra] = Memo(3)
             for n, z in enumerate(range(box[0].start, box[0].stop)):
                 if z in images and (wanted is None or wanted[n, row, column]):
-                    values[n, row, column] = _measure_among(images, spectra, z)
+                    values[n, row, column] = _measure_among(images, spectra, z, self._has_polarity(z, *index))
         return values
+
+    def _has_polarity(self, z: int, row: int, column: int) -> bool:
+        """Return whether it is the turn of a cell, which comes sooner if there are few."""
+        _, rows, columns = self.shape
+        return (z + 2 * row + column) % min(rows * columns, POLARITY_EVERY) == 0
 
 
 def _unmeasured(box: Box) -> Values:
@@ -107,10 +115,12 @@ def _unmeasured(box: Box) -> Values:
 
 
 @np.errstate(all="ignore")  # floating-point images may hold any value
-def _measure_among(images: dict[int, NDArray[Any]], spectra: Memo[Spectra], z: int) -> Values:
+def _measure_among(
+    images: dict[int, NDArray[Any]], spectra: Memo[Spectra], z: int, with_polarity: bool
+) -> Values:
     """Measure one of the images of a cell; the `spectra` of each are computed once."""
     nearby = {n: spectra.get(n, partial(Spectra, images[n])) for n in (z - 1, z, z + 1) if n in images}
-    return np.array(measure_cell(nearby[z], nearby.get(z - 1), nearby.get(z + 1)), np.float32)
+    return np.array(measure_cell(nearby[z], nearby.get(z - 1), nearby.get(z + 1), with_polarity), np.float32)
 
 
 class MeasuredCells:

@@ -204,7 +204,8 @@ def _replaced(plan: Plan, noise: Values) -> Values:
 @np.errstate(invalid="ignore")
 def _inverted(plan: Plan, nearby: Surroundings) -> Values:
     """Return 1 where the membranes are bright, and NaN where there are none."""
-    darkness = np.nansum(nearby.tissue * nearby.darkness, -1) / np.nansum(nearby.tissue, -1)
+    weights = nearby.tissue * np.isfinite(nearby.darkness)
+    darkness = np.nansum(weights * nearby.darkness, -1) / np.nansum(weights, -1)
     # In a small field, one organelle can outweigh the membranes.
     caution = np.interp(sqrt(prod(plan.shape[1:])), SMALL_FIELD, (CAUTION, 1))
     return np.asarray(np.heaviside(caution * BRIGHT - darkness, 0))
