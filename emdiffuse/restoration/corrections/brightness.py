@@ -3,6 +3,7 @@
 A network mistakes drift, jumps and shading between slices for tissue. Each slice is therefore mapped to the
 local mean and contrast midway between the two slices that bound the gap, and the mapping is undone on the
 generated slices, interpolated by position. Differences within the natural variation of tissue are left alone.
+A network that was trained on disturbed slices gains nothing from this, and does not get it.
 
 Local statistics use a Gaussian over cells on a global grid, so all tiles agree. They are measured on the
 host, and interpolated and applied on the network's device. Values are in network units, [-1, 1].

@@ -66,23 +66,14 @@ def result_intensity(plan: Plan, volume: Volume) -> Intensity:
     return intensity
 
 
-def removed_locally(plan: Plan, volume: Volume, z: int, sides: Box) -> LocalFlicker | None:
-    """Return the part of the local flicker around some pixels that a plan removes, if any."""
-    share = np.float32(_removed_share(plan))
-    is_removed = plan.by_cell and share and volume.intensity.matched
-    local = local_flicker(volume, z, sides) if is_removed else None
-    if local is None:
-        return None
-    return local._replace(gain=1 + share * (local.gain - 1), offset=share * local.offset)
-
-
 def without_flicker(plan: Plan, volume: Volume, z: int, sides: Box) -> NDArray[Any]:
     """Return pixels of a slice with the brightness and contrast that the result has there."""
     values: NDArray[Any] = volume.array[(slice(z, z + 1), *sides)][0]
-    if local := removed_locally(plan, volume, z, sides):
+    share = removed_share(plan)
+    if share and (local := local_flicker(plan, volume, z, sides)):
         scaling = volume.intensity.at(z)
         correction = local.correction(to_unit(values, scaling), *(np.r_[side] for side in sides))
-        values = values + correction * (scaling.sign * scaling.span / 2)
+        values = values + correction * (share * scaling.sign * scaling.span / 2)
     if not _removes_flicker(plan, volume.intensity):
         return values
     low, high = volume.intensity.ranges[:, z]
@@ -94,10 +85,10 @@ def without_flicker(plan: Plan, volume: Volume, z: int, sides: Box) -> NDArray[A
 
 
 def _removes_flicker(plan: Plan, intensity: Intensity) -> bool:
-    return intensity.steady is not None and _removed_share(plan) > 0
+    return intensity.steady is not None and removed_share(plan) > 0
 
 
-def _removed_share(plan: Plan) -> float:
+def removed_share(plan: Plan) -> float:
     """Return the share of the flicker that is removed; none if slices must be reproduced as measured.
 
     Cubic voxels keep their flicker, so the share grows with the width of narrow gaps.
@@ -112,11 +103,11 @@ def _removed_share(plan: Plan) -> float:
 
 
 def _steady(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> NDArray[np.float64]:
-    """Return the ranges (2, N) without the `_removed_share` of the flicker."""
+    """Return the ranges (2, N) without the `removed_share` of the flicker."""
     assert intensity.steady is not None
     matched = intensity.ranges[:, slices]
     steady = np.array([side[slices] for side in intensity.steady])
-    return np.asarray(matched + _removed_share(plan) * (steady - matched))
+    return np.asarray(matched + removed_share(plan) * (steady - matched))
 
 
 def cell_means(

@@ -2,7 +2,8 @@
 
 The matched ranges remove what a whole slice has in common (`acquisition.matched_ranges`). The same method
 then finds what is left in each cell, from the record. Gain and offset are interpolated between the centres
-of the cells, and are in network units.
+of the cells, and are in network units. As with whole slices, the network never sees this flicker, and it
+returns to the result as far as slices must stay as they were measured.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from emdiffuse.acquisition.slice_flicker import CONTRAST, FLICKER_REACH, Changes
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import Measures
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.intensity import Scaling, to_unit
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
@@ -34,13 +36,24 @@ class LocalFlicker(NamedTuple):
 
     def correction(self, values: NDArray[Any], rows: NDArray[Any], columns: NDArray[Any]) -> NDArray[Any]:
         """Return what must be added to the values at some rows and columns of the slice."""
-        excess = self.grid.between_centres(self.gain - 1, self.cells, rows, columns)
-        offset = self.grid.between_centres(self.offset, self.cells, rows, columns)
+        excess, offset = self._at(rows, columns)
         return np.asarray(excess * values + offset)
 
+    def inverse(self, rows: NDArray[Any], columns: NDArray[Any]) -> NDArray[np.float32]:
+        """Return a factor and an offset (2, y, x) that give what must be added to undo the correction."""
+        excess, offset = self._at(rows, columns)
+        return np.asarray(np.stack([excess, offset]) / -(1 + excess))
 
-def local_flicker(volume: Volume, z: int, sides: Box) -> LocalFlicker | None:
+    def _at(self, *positions: NDArray[Any]) -> list[NDArray[np.float32]]:
+        return [
+            self.grid.between_centres(each, self.cells, *positions) for each in (self.gain - 1, self.offset)
+        ]
+
+
+def local_flicker(plan: Plan, volume: Volume, z: int, sides: Box) -> LocalFlicker | None:
     """Return the flicker around some pixels, if there is any; the volume has the network's ranges."""
+    if not (plan.by_cell and volume.intensity.matched):
+        return None
     record = record_of(volume)
     cells = record.grid.cells(sides, 1)
     zs = range(max(z - REACH, 0), min(z + REACH + 1, record.shape[0]))

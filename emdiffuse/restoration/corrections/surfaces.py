@@ -3,23 +3,18 @@
 A network that was trained on flickering slices evens out their brightness. Where a specimen begins in resin,
 it takes a part of that change for flicker, and leaves a band. Where the slices around a gap differ by more
 than flicker would, the result therefore gets the coarse brightness of their linear interpolation.
-Such slices are not equalised beforehand either (`brightness`), which would amplify the noise of the resin.
 
 Values are in network units.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-import numpy as np
 import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch, linear_interpolation
 from emdiffuse.core.networks.layers import is_cpu_inference
 from emdiffuse.models.filters import blur
-from emdiffuse.restoration.corrections.brightness import Brightness
 
 BIN = 8
 """Side of the bins in which brightness is measured, in pixels."""
@@ -27,12 +22,6 @@ WIDE, COARSE = 4.0, 1.5
 """Gaussians, in bins, that average out organelles, and that define the brightness which is corrected."""
 SURFACE = (0.15, 0.3)
 """Difference in brightness over which the correction sets in; tissue has a contrast of about 0.4."""
-
-
-def shows_surface(fields: Sequence[Brightness]) -> bool:
-    """Return whether the slices around a gap differ by more than flicker would, anywhere in a tile."""
-    means = [field.cells[0] for field in fields]
-    return bool(np.ptp(means, axis=0).max() > SURFACE[0])
 
 
 def with_measured_brightness(restored: Tensor, gap: Batch) -> Tensor:

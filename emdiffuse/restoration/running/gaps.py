@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+import numpy as np
 import torch
+from numpy.typing import ArrayLike
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.inference import at_strength
 from emdiffuse.restoration.corrections.brightness import BrightnessMatch, match_brightness
+from emdiffuse.restoration.corrections.flicker import removed_share
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
 from emdiffuse.restoration.running.conditions import stand_ins
 from emdiffuse.restoration.running.prediction import ModelInput, batch_of, predict
@@ -143,15 +146,31 @@ def _with_measured_slices(slices: TileSlices, generated: Estimate | None = None)
     for z in grid.restored(gap):
         measured = grid.real(z)
         if measured is not None:
-            pieces.append(_measured_slice(slices, measured))
+            pieces.append(_with_kept_flicker(_measured_slice(slices, measured), slices, [measured], [[1.0]]))
         elif generated and z == grid.generated(gap).start:
-            pieces.append(generated)
+            after = np.clip(grid.positions(gap), 0, 1)
+            pieces.append(_with_kept_flicker(generated, slices, slices.numbers[1:3], [1 - after, after]))
     if len(pieces) == 1:
         return pieces[0]
     values = torch.cat([piece.values for piece in pieces])
     if not slices.source.plan.sampler.has_map:
         return Estimate.certain(values)
     return Estimate(values, torch.cat([piece.deviation for piece in pieces]))
+
+
+def _with_kept_flicker(
+    estimate: Estimate, slices: TileSlices, numbers: Sequence[int], weights: Sequence[ArrayLike]
+) -> Estimate:
+    """Give an estimate the local flicker of some slices back, by their `weights` in each of its slices."""
+    source = slices.source
+    kept = 1 - removed_share(source.plan)
+    values = estimate.values
+    for z, weight in zip(numbers, weights, strict=True):
+        if kept and (local := source.flicker_of(z, slices.origin)):
+            factor, offset = source.upload(local.inverse(*(np.r_[side] for side in slices.sides)))
+            share = source.upload(kept * np.asarray(weight, np.float32))[:, None, None]
+            values = values + share * (factor * estimate.values + offset)
+    return estimate._replace(values=values)
 
 
 def _measured_slice(slices: TileSlices, z: int) -> Estimate:

@@ -42,12 +42,10 @@ from emdiffuse.restoration.corrections.flicker import (
     cell_means,
     flicker,
     reference_slices,
-    removed_locally,
     with_steady_ranges,
 )
-from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
+from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
 from emdiffuse.restoration.corrections.shares import Shares
-from emdiffuse.restoration.corrections.surfaces import shows_surface
 from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
 from emdiffuse.restoration.planning.plan import Plan
@@ -175,7 +173,7 @@ class SliceSource:
     def _read_slice(self, z: int, origin: Origin) -> tuple[Tensor, bool]:
         """Return a slice, and whether it was scanned along its columns."""
         (pixels,) = read_image(self._scaled, z, origin, self.shape, self.plan.scale)
-        if local := self._local_flicker(z, origin):
+        if local := self.flicker_of(z, origin):
             rows, columns = self._sides(origin)
             pixels = pixels + local.correction(pixels, np.r_[rows], np.r_[columns])
         image = self.upload(pixels)
@@ -183,16 +181,15 @@ class SliceSource:
             image = self._without_flicker(image, z, origin)
         return image, is_scanned_along_columns(pixels)
 
-    def _local_flicker(self, z: int, origin: Origin) -> LocalFlicker | None:
+    def flicker_of(self, z: int, origin: Origin) -> LocalFlicker | None:
+        """Return the local flicker that is removed from a slice in and around a tile."""
         sides = expand(self._sides(origin), SURROUNDINGS, self.plan.shape[1:])
-        return self.cache.flicker.get(
-            (z, origin), partial(removed_locally, self.plan, self._scaled, z, sides)
-        )
+        return self.cache.flicker.get((z, origin), partial(local_flicker, self.plan, self._scaled, z, sides))
 
     def _without_flicker(self, image: Tensor, z: int, origin: Origin) -> Tensor:
         means = []
         for n in reference_slices(z, self.plan.slices):
-            measure = partial(cell_means, self._scaled, n, origin, self.shape, self._local_flicker(n, origin))
+            measure = partial(cell_means, self._scaled, n, origin, self.shape, self.flicker_of(n, origin))
             means.append(self.recent.get(("cells", n, origin), measure))
         excess = flicker(self.volume, means)
         if not excess.any():
@@ -201,7 +198,9 @@ class SliceSource:
 
     def _brightness_to_match(self, numbers: Sequence[int], origin: Origin) -> list[Brightness]:
         """Return the brightness of the slices around a gap, or nothing if they are not to be equalised."""
-        if self.plan.images or any(self.verdicts(z, origin).corrects for z in numbers):
+        if self.plan.images or self.model.description.corrects_slices:
+            return []
+        if any(self.verdicts(z, origin).corrects for z in numbers):
             return []
         fields = []
         for z in numbers:
@@ -212,11 +211,9 @@ class SliceSource:
                 origin,
                 self.shape,
                 self.model.working_device,
-                self._local_flicker(z, origin),
+                self.flicker_of(z, origin),
             )
             fields.append(self.recent.get(("brightness", z, origin), measure))
-        if self.model.description.corrects_slices and shows_surface(fields):
-            return []
         return fields
 
     def _noise_bounds(self, numbers: Sequence[int], sides: Box) -> dict[int, NoiseBound | None]:
