@@ -10,6 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Literal
 
+RECORD = ".record"
+"""The folder in an array that holds the record of its slices."""
 RESULTS = Path("results")
 """The results folder, relative to the run's folder."""
 ExportFormat = Literal["tiff", "tiff-slices", "mrc", "hdf5", "ome-zarr", "ome-zarr-0.4", "precomputed"]

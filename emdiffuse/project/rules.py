@@ -45,13 +45,17 @@ class Rule(NamedTuple):
     megabytes: int = 4000
 
 
-CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 16e-9), Rate(1.0, 0.4, 200e-9)
+CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 56e-9), Rate(1.0, 0.4, 200e-9)
 FINISHING = Rate(1.0, voxel=2e-9)
 """The rate of a job that completes what the workers of a dataset have done."""
+MEASURING = Rate(0.0, voxel=25e-9)
+"""The rate at which `plan` measures an input that has no record yet."""
+PER_SHARD = 2e-3 / (64 * 512**2)
+"""Seconds per voxel of a job that looks at each shard; 2 ms are assumed for a network file system."""
 RULES = {
     "convert": Rule(CONVERSION, part_of="acquire"),
     "acquire": Rule(CONVERSION),
-    "keep_every": Rule(Rate(1.0, 0.001, 14e-9)),
+    "keep_every": Rule(Rate(1.0, 0.001, 35e-9)),
     "degrade": Rule(Rate(2.0, 0.01, 150e-9)),
     "motion": Rule(ALIGNMENT, part_of="register"),
     "displacements": Rule(ALIGNMENT, part_of="register"),
@@ -63,10 +67,10 @@ RULES = {
     "train": Rule(Rate(8.0), megabytes=6000),
     "calibrate": Rule(Rate(2.0, voxel=100e-9, max_voxels=SAMPLED_VOXELS)),
     "decide": Rule(Rate(1.0), megabytes=1000),
-    "plan": Rule(Rate(1.0), megabytes=1000),
+    "plan": Rule(Rate(1.0, voxel=PER_SHARD), megabytes=1000),
     "restore": Rule(Rate(3.0, voxel=10e-9)),
     "stitch": Rule(Rate(1.0, voxel=9e-9)),
-    "pyramid": Rule(Rate(1.0)),
+    "pyramid": Rule(Rate(1.0, voxel=PER_SHARD)),
     "export_result": Rule(Rate(1.5, voxel=15e-9)),
     "check": Rule(Rate(9.0)),
     "baselines": Rule(Rate(1.8, voxel=2.9e-6, max_voxels=SAMPLED_VOXELS)),

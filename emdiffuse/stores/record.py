@@ -25,6 +25,7 @@ import numpy as np
 from cachetools import LRUCache
 from numpy.typing import NDArray
 
+from emdiffuse.config.layout import RECORD
 from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import UNMEASURED, Measures, Values, measure_cell
@@ -34,12 +35,12 @@ from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import Check, replaced_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.memory import fingerprint
+from emdiffuse.runtime.progress import progress
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.volume import Volume
 
-FOLDER = ".record"
 METHOD = 3
 """Version of the measures. Raise it when they change, so that stored parts are measured again."""
 PART = (64, 8, 8)
@@ -172,8 +173,7 @@ class StoredRecord(Record):
 
     def write(self, label: str, journal: Journal = NO_JOURNAL, threads: int = 1) -> None:
         """Store all parts; those that a change has left alone come from the array that this one replaces."""
-        whole = (slice(0, self.shape[0]), *self.grid.whole)
-        parts = [part for _, part in cells_in(whole, PART, self.shape)]
+        parts = self._all_parts()
         earlier = self._array.earlier
 
         def write_parts(numbers: range) -> Iterator[None]:
@@ -186,6 +186,18 @@ class StoredRecord(Record):
                 yield None
 
         journal.map("record", write_parts, len(parts), label, "block", threads=threads)
+
+    def complete(self, label: str) -> None:
+        """Measure the parts that are not stored, and show the progress."""
+        if absent := [
+            part for part in self._all_parts() if not (self._array.path / self._name(part)).exists()
+        ]:
+            for part in progress(absent, len(absent), label, "block"):
+                self._values(part)
+
+    def _all_parts(self) -> list[Box]:
+        whole = (slice(0, self.shape[0]), *self.grid.whole)
+        return [part for _, part in cells_in(whole, PART, self.shape)]
 
     def _values(self, box: Box) -> Values:
         values = _unmeasured(box)
@@ -214,7 +226,7 @@ class StoredRecord(Record):
         """Return the path of a part within the array."""
         pixels = [(z, self._digests[z]) for z in self._compared(part[0]) if z not in self.missing]
         key = fingerprint([METHOD, part, self.grid.field, self.voxels.dtype.name, pixels])
-        return Path(FOLDER, f"{key}.npz")
+        return Path(RECORD, f"{key}.npz")
 
 
 def _load(file: Path) -> Values | None:

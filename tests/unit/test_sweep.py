@@ -24,9 +24,12 @@ def test_laws_hold(specimen, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["noisy tile", "shading", "flickering tiles"])
-def test_region_of_a_strip_is_as_good_as_its_crop(specimen, kind):
-    draw = Draw(seed=0, instrument="sbf-sem", factor=4, slices=8, side=128, noise=8)
+@pytest.mark.parametrize(
+    ("kind", "instrument"),
+    [("noisy tile", "fib-sem"), ("shading", "sbf-sem"), ("flickering tiles", "sbf-sem")],
+)
+def test_region_of_a_strip_is_as_good_as_its_crop(specimen, kind, instrument):
+    draw = Draw(seed=0, instrument=instrument, factor=4, slices=8, side=128, noise=8)
     assert sweep.loss_in_strip(draw, kind, specimen) < sweep.LARGEST_LOSS
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from emdiffuse.config import Config, Dataset, Restoration, Training, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.project.rules import FINISHING, RULES
+from emdiffuse.project.rules import FINISHING, MEASURING, RULES
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import slices_per_task
 
@@ -61,7 +61,8 @@ class Workload:
     `voxels` has the size of each dataset, of each restored volume under ``dataset/model``, of a model's
     training data under ``/model``, and of all restored volumes under an empty name. `network_seconds` is the
     time that each restoration spends in the network on one core, and `limits` the most workers by rule.
-    `slices` has the number of slices of the datasets for which it is known.
+    `slices` has the number of slices of the datasets for which it is known, and `unmeasured` the voxels of
+    each input of a restoration that has no record.
     """
 
     voxels: dict[str, int]
@@ -71,6 +72,7 @@ class Workload:
     gpu: bool
     on_cluster: bool
     slices: dict[str, int] = field(default_factory=dict)
+    unmeasured: dict[str, int] = field(default_factory=dict)
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         """Return the estimated time of a job; a restoration's plan has `skipped` a share of its tiles."""
@@ -128,6 +130,8 @@ class Workload:
         seconds = _voxel_seconds(rule, self.voxels[name])
         if rule == "restore":
             seconds += (1 - skipped) * self.network_seconds[name] / (GPU_SPEEDUP if self.gpu else 1)
+        elif rule == "plan":
+            seconds += SLOWER_NODE * MEASURING.of_voxels(self.unmeasured.get(name, 0))
         elif rule == "check":
             seconds += min(5 * self.network_seconds[name], CHECK_SECONDS)
         elif rule in ("register", "split_pairs") and name in self.with_flow:
@@ -167,6 +171,7 @@ def measure(
     voxels = {}
     slices = {}
     network_seconds = {}
+    unmeasured = {}
     for name, dataset in config.datasets.items():
         factor = dataset.keep_every.factor if dataset.keep_every else 1
         slices[name], voxels[name] = (count // factor for count in raw[config.origin(name)])
@@ -177,6 +182,8 @@ def measure(
         z, y, _ = config.voxel_size(item.dataset) or (UNKNOWN_FACTOR, 1, 1)
         scale = config.zoom(config.models[item.model]) or task.scale
         voxels[name] = int(voxels[item.dataset] * (z / y if task.volumetric else scale**2))
+        if task.volumetric and _lacks_record(config, item, folder):
+            unmeasured[name] = voxels[item.dataset]
         key = (item.model, item.sampler.canonical())
         costs[key] = costs.get(key) or _network_cost(config, item)
         network_seconds[name] = voxels[name] * costs[key] * NETWORK_SECONDS
@@ -187,7 +194,21 @@ def measure(
         for name, dataset in config.datasets.items()
         if dataset.pairs is not None or dataset.alignment.method == "warp"
     ]
-    return {"voxels": voxels, "network_seconds": network_seconds, "with_flow": with_flow, "slices": slices}
+    return {
+        "voxels": voxels,
+        "network_seconds": network_seconds,
+        "with_flow": with_flow,
+        "slices": slices,
+        "unmeasured": unmeasured,
+    }
+
+
+def _lacks_record(config: Config, item: Restoration, folder: Path) -> bool:
+    """Return whether the input of a restoration comes from an earlier version, or from no measuring job."""
+    if item.real_slices or config.datasets[item.dataset].alignment.method == "warp":
+        return True
+    stores = (path(folder / layout.RESULTS, item.dataset) for path in (layout.acquired, layout.registered))
+    return any((store / "0").exists() and not (store / "0" / layout.RECORD).exists() for store in stores)
 
 
 def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) -> tuple[int, int]:

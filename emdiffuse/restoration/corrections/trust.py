@@ -36,7 +36,7 @@ from emdiffuse.models.description import Description, read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
 from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.running.conditions import trusted_around
-from emdiffuse.stores.record import LEAST_TISSUE, Record, record_of
+from emdiffuse.stores.record import LEAST_TISSUE, Record, StoredRecord, record_of
 from emdiffuse.stores.volume import Volume
 
 REPLACE = (0.19, 0.33)
@@ -93,6 +93,8 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, sides: Box | None =
     if not (plan.denoising_step or description.corrects_slices):
         return plan
     record = record_of(volume)
+    if isinstance(record, StoredRecord):
+        record.complete(f"measuring the slices of {volume.path.name}")
     volume = replace(plan.scaled(volume), record=record)
     cells = record.grid.cells(sides or volume.valid, 1)
     rows = []

@@ -22,8 +22,8 @@ def helpers(voxels, settings, scatter=1):
     ("voxels", "settings", "scatter", "expected"),
     [
         (9 * 10**8, MOVED, 1, [0, 0, 0]),
-        (10**12, MOVED, 1, [81, 100, 100]),
-        (10**12, {}, 1, [81, 0, 0]),
+        (10**12, MOVED, 1, [100, 100, 100]),
+        (10**12, {}, 1, [100, 0, 0]),
         (10**12, MOVED, 200, [200, 200, 200]),
         (10**6, {"alignment": {"method": "shift", "transforms": "a.json"}}, 3, [3, 0, 3]),
     ],
@@ -45,6 +45,18 @@ def test_time_of_an_evaluation_is_that_of_its_sample(rule):
         requested_minutes(workload.seconds(rule, {"dataset": name})) for name in ("sample", "huge")
     )
     assert sample == huge < 90
+
+
+def test_plan_and_pyramid_request_more_time_for_more_work():
+    voxels = {"small/m": 10**9, "huge/m": 10**13, "old/m": 10**11}
+    workload = Workload(voxels, {}, [], {}, gpu=False, on_cluster=True, unmeasured={"old/m": 10**10})
+
+    def minutes(rule, dataset):
+        return requested_minutes(workload.seconds(rule, {"dataset": dataset, "model": "m"}))
+
+    for rule in ("plan", "pyramid"):
+        assert minutes(rule, "small") == 11 and minutes(rule, "huge") > 120
+    assert minutes("plan", "old") > 3 * minutes("pyramid", "old")
 
 
 def large_workload(slices=2048):

@@ -10,11 +10,12 @@ from awkward import sections
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration
+from emdiffuse.config.layout import RECORD
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.restoration.corrections.shares import Shares
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.record import FOLDER, record_of
+from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import open_volume
 
 WIDTH, SEAM = 1536, 340
@@ -71,7 +72,7 @@ def test_planning_reads_no_pixels(store, tmp_path, monkeypatch):
 @pytest.mark.parametrize("loss", ["earlier version", "damage"])
 def test_lost_record_is_measured_again_and_kept(store, loss):
     expected = record_of(open_volume(store)).read(range(5))
-    (part,) = (store / "0" / FOLDER).iterdir()
+    (part,) = (store / "0" / RECORD).iterdir()
     content = part.read_bytes()
     if loss == "damage":
         part.write_bytes(content[:400] + bytes(40) + content[440:])
