@@ -40,7 +40,7 @@ Mask = NDArray[np.bool_]
 class Measures(NamedTuple):
     """The measures of some cells, as arrays of one shape. They are NaN in padding and in missing slices.
 
-    * tissue: the fraction of the cell in which structure stands out from the noise.
+    * tissue: the fraction of its imaged part in which structure stands out from the noise.
     * brightness, contrast: the mean and the standard deviation, in intensities.
     * noise: the standard deviation of the fine detail that the adjacent slices do not share.
     * grain: that of all fine detail.
@@ -95,7 +95,7 @@ def measure_cell(
     darkness = _darkness(image, blocks) if with_polarity else np.nan
     change = preceding and change_between(_statistics(preceding), _statistics(own))
     return (
-        structured.mean(),
+        structured[own.imaged].mean(),
         brightness,
         contrast,
         noise,
