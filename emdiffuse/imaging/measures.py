@@ -86,9 +86,8 @@ def measure_cell(
     neighbours = [each for each in (preceding, following) if each is not None]
     noise, grain = np.sqrt(noise_power(own, neighbours, blocks))
 
-    image = own.image - brightness
-    image *= 1 / contrast
-    image = image.clip(-LIMIT, LIMIT, out=image).astype(np.float32, copy=False)
+    scaled = (own.image - brightness) / contrast
+    image = scaled.clip(-LIMIT, LIMIT).astype(np.float32, copy=False)
     image[own.padding] = 0
     finest = own.values[..., -COARSE:, -COARSE:][blocks] / contrast
     sharpness = _sharpness(image, blocks, float(np.mean(finest**2)))

@@ -35,7 +35,7 @@ HEAVY = {
 USED: dict[str, set[str]] = {
     "acquire": {"cv2", "scipy"},  # it compares neighbouring slices
     "register": {"cv2", "matplotlib", "scipy"},  # it measures and draws every dataset's alignment
-    "keep-every": set(),
+    "keep-every": {"cv2"},  # for the record of its slices
     "patches": set(),
     "plan": set(),
     "restore": {"torch"},
@@ -48,7 +48,7 @@ USED: dict[str, set[str]] = {
     "evaluate": {"cv2", "scipy", "skimage"},
     "report": {"cv2", "scipy", "skimage"},
 }
-LIGHT = [stage for stage, used in USED.items() if not used or stage == "acquire"]
+LIGHT = [stage for stage, used in USED.items() if not used or stage in ("acquire", "keep-every")]
 
 
 @pytest.fixture(scope="module")
