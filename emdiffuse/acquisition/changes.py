@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.slice_numbers import runs_of
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.measures import Measures
 from emdiffuse.stores.findings import MAX_BRIDGED, Finding, Region, slices_of
 from emdiffuse.stores.record import PART, Record
@@ -38,7 +39,9 @@ BLUR = Limits(-log(0.72), -log(0.62), -log(0.6))
 NOISE = Limits(log(2.0), log(2.3), log(3.0))
 BRIGHTNESS = Limits(1.25, np.inf)
 SCATTERS = 6.0
-"""A change must also exceed the median difference of adjacent slices so many times, as in small fields."""
+"""A change must also exceed the median difference of adjacent slices so many times."""
+SMALL_FIELD = 128**2
+"""Pixels below which the limits grow. Intact fields of 64 x 64 jump to 0.57 of their sharpness."""
 CONTEXT = 5
 """Number of slices that set the level before a jump, and the fewest that are judged."""
 BEST = 15
@@ -83,7 +86,8 @@ class _Regions:
 
     def findings(self, kind: str, values: Series, limits: Limits, skipped: Collection[int]) -> list[Finding]:
         """Return where a measure (z, row, column) is too high."""
-        values = values - np.nanmedian(values, 0)
+        leniency = max(SMALL_FIELD / prod(shape_of(self.grid.field)), 1) ** (1 / 3)
+        values = (values - np.nanmedian(values, 0)) / leniency
         values[list(skipped)] = np.nan
         whole = _raised(np.nanmedian(values, (1, 2)), limits.whole, limits.gradual)
         findings = [Finding(kind=kind, first=first, last=last) for first, last in whole]

@@ -52,8 +52,8 @@ WINDOWS = 12
 """Number of regions in which a slice is left out."""
 IMAGES = (2, 6)
 """Fewest and most regions that are denoised. As many more, with the densest texture, test only its loss."""
-TESTED_SHARE = 1 / 24
-"""Fraction of the pixels in these regions. The networks run five times on each, and small inputs are slow."""
+TESTED_SHARE = 1 / 48
+"""Fraction of the pixels in these regions. A tested pixel costs 20 restored ones, and 40 in a stack."""
 ALIGNED = 0.75
 """Largest displacement of a second scan, in pixels."""
 SIDE = 256
