@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
+
+from emdiffuse.config.slice_numbers import runs_of
 
 BINS = 250
 """Most stretches of a curve along z. Each keeps its extremes, so that a single odd slice stays visible."""
@@ -83,6 +86,13 @@ def _path(xs: NDArray[Any]) -> str:
             steps.append(f"{command}{xs[z]:.0f} {1000 * (z + 0.5) / len(xs):.0f}")
             command = "L"
     return "".join(steps)
+
+
+def depth_bands(slices: Iterable[int], count: int) -> list[tuple[float, float]]:
+    """Return the top and the height, in percent, of the bands that mark some of `count` slices."""
+    bins = min(BINS, count)
+    runs = runs_of({z * bins // count for z in slices})
+    return [(round(100 * first / bins, 1), round(100 * (last + 1 - first) / bins, 1)) for first, last in runs]
 
 
 def depth_ticks(count: int) -> dict[int, float]:

@@ -20,13 +20,13 @@ from emdiffuse.config.settings import Section
 from emdiffuse.evaluation.findings import findings_of, stored_facts
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
 from emdiffuse.evaluation.report.side_views import Plane, affordable_columns, side_view
-from emdiffuse.imaging.measures import Measures
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume, open_volume
 
+MEASURES = ("tissue", "brightness", "contrast", "noise", "sharpness")
 MAX_UNRECORDED = 2**33
 """Most voxels of an earlier version's store that the report measures itself, which takes some minutes."""
 
@@ -46,7 +46,7 @@ class Portrait(NamedTuple):
 
     header: Header
     side: Plane
-    curves: Measures
+    curves: dict[str, NDArray[np.float32]]
     pictures: evidence.Pictures
 
 
@@ -73,27 +73,29 @@ def portrait_of(results: Path, dataset: str) -> Portrait | None:
     if not volumes:
         return None
     portrait = _take(volumes[0], volumes[-1], findings_of(results, dataset), made)
-    arrays = {"header": portrait.header.model_dump_json(), "side": portrait.side, "curves": portrait.curves}
+    arrays = {"header": portrait.header.model_dump_json(), "side": portrait.side}
     with suppress(*NOT_WRITABLE):
-        evidence.save_arrays(path, arrays | portrait.pictures)
+        evidence.save_arrays(path, arrays | portrait.curves | portrait.pictures)
     return portrait
 
 
 def _unpacked(arrays: dict[str, NDArray[Any]]) -> Portrait | None:
-    with suppress(KeyError, ValueError, TypeError):
+    with suppress(KeyError, ValueError):
         header = Header.model_validate_json(arrays.pop("header").item())
-        return Portrait(header, arrays.pop("side"), Measures(*arrays.pop("curves")), arrays)
+        curves = {name: arrays.pop(name) for name in MEASURES}
+        return Portrait(header, arrays.pop("side"), curves, arrays)
     return None
 
 
 def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: str) -> Portrait:
     array = acquired.array
     is_examined = acquired.facts.findings is not None
-    curves = Measures(*np.full((len(Measures._fields), array.shape[0]), np.nan, np.float32))
+    curves = dict.fromkeys(MEASURES, np.full(array.shape[0], np.nan, np.float32))
     changes = []
     if is_examined or prod(array.shape) <= MAX_UNRECORDED:
         record = record_of(acquired)
-        curves = record.curves()
+        measures = record.curves()
+        curves = {name: getattr(measures, name) for name in MEASURES}
         if not is_examined:
             changes = find_changes(record)
 

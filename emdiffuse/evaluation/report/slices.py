@@ -12,7 +12,6 @@ from numpy.typing import NDArray
 from emdiffuse.evaluation.findings import file_name
 from emdiffuse.evaluation.report.tables import as_text
 from emdiffuse.evaluation.tables import as_csv
-from emdiffuse.imaging.measures import Measures
 from emdiffuse.runtime.files.outputs import SLICES_HEADING
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.findings import Finding
@@ -22,13 +21,13 @@ from emdiffuse.stores.transforms import unpacked
 Columns = dict[str, NDArray[Any]]
 
 
-def measured_columns(curves: Measures, quality: Mapping[str, Any], placement: Placement) -> Columns:
+def measured_columns(curves: Columns, quality: Mapping[str, Any], placement: Placement) -> Columns:
     """Return the measures of each slice, and what the alignment has found and done.
 
     `match` is the correlation with the next slice, `shift` the distance to it that remains, and `move` the
     farthest that the alignment has moved a pixel.
     """
-    count = len(curves.tissue)
+    count = len(curves["tissue"])
     match, shift = np.full((2, count), np.nan)
     for pair in quality.get("pairs", ()):
         match[pair["slice"]] = pair.get("ncc")
@@ -38,7 +37,7 @@ def measured_columns(curves: Measures, quality: Mapping[str, Any], placement: Pl
         if step.alignment and step.shape[0] == count:
             transforms = unpacked(step.alignment, step.shape)
             move += [transforms.largest_move(z) for z in range(count)]
-    return curves._asdict() | {"match": match, "shift": shift, "move": move}
+    return curves | {"match": match, "shift": shift, "move": move}
 
 
 def slice_table(

@@ -11,12 +11,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.evidence import foremost, key_of
+from emdiffuse.acquisition.findings import with_rest
 from emdiffuse.config import Config, layout
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.findings import acquisition_facts, findings_of, tally
 from emdiffuse.evaluation.report.captions import nature, restoration_name
-from emdiffuse.evaluation.report.charts import depth_profile, depth_ticks
+from emdiffuse.evaluation.report.charts import depth_bands, depth_profile, depth_ticks
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.pictures import encode_within, picture_bytes, to_gray
@@ -28,14 +29,14 @@ from emdiffuse.imaging.figures import display_range
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.findings import Finding, slices_of
 from emdiffuse.stores.volume import open_volume
 
 SHOWN = 24
 """Most stacks with a section of their own; those with open findings take precedence."""
 BUDGET, MOST_PER_STACK = 3_000_000, 1_200_000
 """Bytes of the pictures of all stacks, and of one."""
-TEXT = 55_000
+TEXT = 80_000
 """Most characters of the curves and the text of one stack."""
 CURVES = {
     "Brightness": ("brightness",),
@@ -56,8 +57,13 @@ def all_findings(config: Config, results: Path) -> Findings:
     """Return the findings of each stack, beginning with the stacks that have open ones."""
     by_dataset = {}
     for name in stacks_of(config):
-        portrait = portrait_of(results, name)
-        by_dataset[name] = findings_of(results, name, portrait.header.changes if portrait else ())
+        changes = []
+        if portrait := portrait_of(results, name):
+            header = portrait.header
+            changes = [
+                with_rest(each, header.shape[0], config.datasets[name].crop) for each in header.changes
+            ]
+        by_dataset[name] = findings_of(results, name, changes)
     ranks = {name: (not any(f.is_open for f in found), not found) for name, found in by_dataset.items()}
     return {name: by_dataset[name] for name in sorted(ranks, key=ranks.__getitem__)}
 
@@ -131,6 +137,7 @@ class Stack:
             section["header"] = self.portrait.header
             section["views"] = encode_within(self._side_views(self.portrait), budget // 3)
             section["ticks"] = depth_ticks(self.grid.slices)
+            section["bands"] = depth_bands(slices_of(self.findings), self.grid.slices)
             section["curves"] = {
                 title: depth_profile([self.columns[key] for key in keys]) for title, keys in CURVES.items()
             }
@@ -160,8 +167,7 @@ class Stack:
                 "treatment": finding.treatment,
                 "advice": finding.advice(self.findings),
                 "is_open": finding.is_open,
-                "top": round(100 * finding.first / self.grid.slices, 2),
-                "height": round(100 * len(finding.slices) / self.grid.slices, 2),
+                "middle": round(50 * (finding.first + finding.last + 1) / self.grid.slices, 2),
                 "pictures": encode_within(list(pictures.get(key_of(finding), ())), budget // len(shown)),
             }
             for finding in shown
