@@ -31,7 +31,7 @@ MAX_UNRECORDED = 2**33
 """Most voxels of an earlier version's store that the report measures itself, which takes some minutes."""
 
 
-class Header(Section):
+class PortraitHeader(Section):
     """The shape of a stack, where its side view lies, and the `changes` that its conversion did not seek."""
 
     made: str
@@ -44,7 +44,7 @@ class Header(Section):
 class Portrait(NamedTuple):
     """A side view (z, x) as acquired, the measures of each slice, and the pictures of the findings."""
 
-    header: Header
+    header: PortraitHeader
     side: Plane
     curves: dict[str, NDArray[np.float32]]
     pictures: evidence.Pictures
@@ -81,7 +81,7 @@ def portrait_of(results: Path, dataset: str) -> Portrait | None:
 
 def _unpacked(arrays: dict[str, NDArray[Any]]) -> Portrait | None:
     with suppress(KeyError, ValueError):
-        header = Header.model_validate_json(arrays.pop("header").item())
+        header = PortraitHeader.model_validate_json(arrays.pop("header").item())
         curves = {name: arrays.pop(name) for name in MEASURES}
         return Portrait(header, arrays.pop("side"), curves, arrays)
     return None
@@ -110,5 +110,5 @@ def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: s
     side = side_view(array, row, columns)
     side[list(acquired.facts.missing)] = np.nan  # the store has copies of their neighbours
     limits = (columns.start, columns.stop)
-    header = Header(made=made, shape=array.shape, row=row, columns=limits, changes=changes)
+    header = PortraitHeader(made=made, shape=array.shape, row=row, columns=limits, changes=changes)
     return Portrait(header, side, curves, pictures)
