@@ -3,7 +3,7 @@
     python pretraining/coarse_grain.py MODEL [raw] [--out stages/coarse-grain]
 
 Block-face images often have no detail at the scale of a pixel, and their grain is as smooth as their tissue.
-After the long run, the network sharpened both. As in `fine_tissue.py`, such examples learn from their truth,
+After the long run, the network sharpened both. Such examples learn from their truth,
 while the usual ones hold the mean and the sampler close to the starting MODEL.
 """
 

@@ -8,7 +8,8 @@ DATA is a folder with the files listed in `config/pretrained/README.md`. The scr
   pixel sizes, because binning removes most of their own grain. Photographs add further textures.
 * ``sections``: cortex with all of its own grain, which a denoiser must learn to keep.
 * ``organelles``: the cleanest finely sampled images, from which the reverse process learns ultrastructure.
-* ``brain``, ``spheres`` and ``scans``: pairs of real scans. ``transplanted``: tissue with their noise.
+* ``slow_brain``: the slow scan of brain, which has the finest pixels. ``coarse``: strongly binned neuropil.
+* ``brain``, ``spheres`` and ``scans``: pairs of real scans.
 * ``validation``: other slices of the training tissue, with noise.
 * ``held_out`` and ``last_look``: images for measuring, on which no model is trained.
 
@@ -27,6 +28,7 @@ import tifffile
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter, map_coordinates, zoom
 from skimage.transform import downscale_local_mean
+from skimage.util import montage
 
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
 from emdiffuse.registration.pairs.raft import Flow
@@ -83,12 +85,12 @@ def write_images(data: Path, raw: Path) -> None:
     brain = registered(noisy[:512], clean[:512], flow)
     tissues = tissues_of(data, raw)
     write_tissues(tissues, raw)
+    write_coarse(tissues, raw)
+    pair(raw / "slow_brain", "0", clean[:512], clean[:512])
     write_cells(more, raw)
     write_organelles(data, raw)
     write_validation(data, raw)
-    plain = [binned(tissues[name]) for name in ("cortex_nw", "medulla_1", "cortex_se", "medulla_2", "liver")]
-    images = [image for stack in plain for image in stack]
-    write_scans(data, raw, images, np.subtract(*brain, dtype=np.float32), flow)
+    write_scans(data, raw, flow)
     pair(raw / "brain", "0", *brain)
     pair(raw / "held_out" / "brain", "0", noisy[528:], clean[528:])
     for series, trained in (("dwell", 9), ("line", 4)):
@@ -167,6 +169,24 @@ def write_tissues(tissues: dict[str, NDArray[np.uint8]], raw: Path) -> None:
                 pair(raw / "tissue", f"{name}{kind}_{number}", image, image)
 
 
+def write_coarse(tissues: dict[str, NDArray[np.uint8]], raw: Path) -> None:
+    """Write neuropil with thin membranes, under correlated noise; four slices together fill a patch."""
+    random = np.random.default_rng(0)
+    for name, size in (
+        ("cortex_nw", 5),
+        ("cortex_se", 4),
+        ("medulla_1", 3),
+        ("medulla_2", 3),
+        ("cortex_ne", 3),
+    ):
+        slices = binned(tissues[name], size)
+        for first in range(0, len(slices), 4):
+            image = montage(slices[first : first + 4])
+            noise = gaussian_filter(random.standard_normal(image.shape), random.uniform(0.4, 0.5))
+            noisy = image + random.uniform(0.18, 0.45) * image.std() * noise / noise.std()
+            pair(raw / "coarse", f"{name}_{first}", np.rint(noisy).clip(0, 255).astype(np.uint8), image)
+
+
 def write_cells(more: Path, raw: Path) -> None:
     """Write granular cytoplasm and nuclei."""
     hela = tifffile.imread(more / "hela_sbfsem_a_5x2000.tif")
@@ -190,7 +210,6 @@ def write_organelles(data: Path, raw: Path) -> None:
     """Write images that resolve vesicles, cristae and double membranes, each as its own target."""
     more = data / "more"
     stacks = {
-        "brain": tifffile.imread(data / "brain22_level07_gt.tif")[None, :512],
         "liver": tifffile.imread(more / "mouse_liver_2x256.tif"),
         "cell": tifffile.imread(more / "neubias_fibsem_slice_517x360.tif")[None],
         "islet": binned(tifffile.imread(more / "mouse_islet_sem_1024.tif")[None, :704]),
@@ -201,10 +220,8 @@ def write_organelles(data: Path, raw: Path) -> None:
             pair(raw / "organelles", f"{name}_{number}", image, image)
 
 
-def write_scans(
-    data: Path, raw: Path, clean: list[NDArray[np.uint8]], brain_noise: NDArray[np.float32], flow: Flow
-) -> None:
-    """Write pairs of scans of one field, and clean images with the noise of scans."""
+def write_scans(data: Path, raw: Path, flow: Flow) -> None:
+    """Write pairs of scans of one field."""
     first, _, second = tifffile.imread(data / "more" / "mouse_cortex_scanned_twice_1008x664.tif")
     for name, scan in (("first", first), ("second", second)):
         write(raw / "held_out" / "cortex_scans" / f"{name}.tif", scan[688:])
@@ -215,8 +232,6 @@ def write_scans(
         for source_scan, target_scan in ("ab", "ba"):
             scans = registered(mussels[f"{name}_{source_scan}"], mussels[f"{name}_{target_scan}"], flow)
             pair(raw / "scans", f"mussel_{name}_{source_scan}", *scans)
-    for name, noise in (("cortex", first[:672].astype(np.float32) - second[:672]), ("brain", brain_noise)):
-        transplant(noise, clean, raw / "transplanted", name)
 
 
 def write_validation(data: Path, raw: Path) -> None:
@@ -235,22 +250,6 @@ def binned(images: NDArray[np.generic], size: int = 2) -> NDArray[np.uint8]:
     depth, height, width = (n // step * step for n, step in zip(images.shape, (1, size, size), strict=True))
     parts = images[:, :height, :width].reshape(depth, height // size, size, width // size, size)
     return np.rint(parts.mean((2, 4))).astype(np.uint8)
-
-
-def transplant(
-    difference: NDArray[np.float32], images: list[NDArray[np.uint8]], folder: Path, name: str
-) -> None:
-    """Write pairs of clean images and the same with real noise, at levels even in their logarithm.
-
-    The difference of two scans of a field is the noise of both.
-    """
-    random = np.random.default_rng(0)
-    noise = (difference - gaussian_filter(difference, 8)) / difference.std()
-    levels = random.permutation(np.geomspace(2, 75, len(images)))
-    for number, (image, level) in enumerate(zip(images, levels, strict=True)):
-        y, x = (random.integers(n - m + 1) for n, m in zip(noise.shape, image.shape, strict=True))
-        noisy = image + level * noise[y : y + image.shape[0], x : x + image.shape[1]]
-        pair(folder, f"{name}{number}", np.clip(np.rint(noisy), 0, 255).astype(np.uint8), image)
 
 
 def split(source: Path, raw: Path, name: str, axis: int, begin: int) -> None:

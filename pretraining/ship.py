@@ -91,7 +91,9 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
     shipped = description.but(**updates)
     network = load_network(source)
     weights = [load_network(folder).state_dict() for folder in rounds]
-    network.load_state_dict({key: sum(each[key] for each in weights) / len(weights) for key in weights[0]})
+    for key, average in network.state_dict().items():
+        values = [each[key] for each in weights if key in each]  # an earlier version may lack some parts
+        average.copy_(sum(values) / len(values))
     save_model(out, network.half(), shipped)
 
 

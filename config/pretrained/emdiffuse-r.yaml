@@ -1,74 +1,67 @@
-# The super-resolution model, from scratch; see README.md.
+# The super-resolution model, in stages from its predecessor; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/emdiffuse-r.yaml
 datasets:
-  medulla_1: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
-  medulla_2: {source: raw/medulla_training2_250.tif, voxel_size: *ten}
-  hemibrain: {source: raw/hemibrain.tif, voxel_size: {z: 8, y: 8, x: 8}}
-  gala: {source: raw/gala.tif, voxel_size: *ten}
-  celegans: {source: raw/celegans.tif, voxel_size: *ten}
-  liver: {source: raw/mouse_liver_2x256.tif, images: true, voxel_size: {z: 8, y: 8, x: 8}}
+  medulla: {source: raw/medulla_training2_250.tif, images: true, voxel_size: &ten {z: 10, y: 10, x: 10}}
+  sharp: {source: raw/gala_sharp.tif, images: true, voxel_size: {z: 30, y: 30, x: 30}}
+  celegans: {source: raw/celegans.tif, images: true, voxel_size: *ten}
   cortex: {source: raw/cortex.tif, images: true, voxel_size: {z: 30, y: 6, x: 6}}
-  axons: {source: raw/axon_sem_rat7_1024.tif, images: true, voxel_size: {z: 130, y: 130, x: 130}}
   hela: {source: raw/hela.tif, images: true, voxel_size: {z: 50, y: 20, x: 20}}
   islet: {source: raw/islet.tif, images: true, voxel_size: {z: 50, y: 5, x: 5}}
+  liver: {source: raw/mouse_liver_2x256.tif, images: true, voxel_size: {z: 8, y: 8, x: 8}}
+  mouse_brain: {source: raw/slow_brain/clean_0.tif, images: true, voxel_size: {z: 50, y: 3.3, x: 3.3}}
 
-  # Pairs whose input is blurred, binned and noisy like a coarse scan. Both images come from the same slice, so they need
-  # no registration.
-  medulla_1_pairs:
+  medulla_pairs:
     degrade: &coarse
-      {dataset: medulla_1, every: 6, bin: 2, blur: [0, 0.7], noise: {electrons: [30, 800], gaussian: [0, 0.06], correlation: [0, 0.3]}}
+      {dataset: medulla, every: 8, bin: 2, blur: [0, 0.7], noise: {electrons: [30, 800], gaussian: [0, 0.06], correlation: [0, 0.3]}}
     alignment: &aligned {method: check, tolerance: 10, least_correlation: 0}
-  medulla_2_pairs: {degrade: {<<: *coarse, dataset: medulla_2}, alignment: *aligned}
-  hemibrain_pairs: {degrade: {<<: *coarse, dataset: hemibrain, every: 2}, alignment: *aligned}
-  gala_pairs: {degrade: {<<: *coarse, dataset: gala, every: 1}, alignment: *aligned}
-  celegans_pairs: {degrade: {<<: *coarse, dataset: celegans, every: 1}, alignment: *aligned}
-  liver_pairs: {degrade: {<<: *coarse, dataset: liver, every: 1}, alignment: *aligned}
+  sharp_pairs: {degrade: {<<: *coarse, dataset: sharp, every: 4}, alignment: *aligned}
+  celegans_pairs: {degrade: {<<: *coarse, dataset: celegans, every: 2}, alignment: *aligned}
   cortex_pairs: {degrade: {<<: *coarse, dataset: cortex, every: 1}, alignment: *aligned}
-  axons_pairs: {degrade: {<<: *coarse, dataset: axons, every: 1}, alignment: *aligned}
   hela_pairs: {degrade: {<<: *coarse, dataset: hela, every: 1}, alignment: *aligned}
   islet_pairs: {degrade: {<<: *coarse, dataset: islet, every: 1}, alignment: *aligned}
+  liver_pairs: {degrade: {<<: *coarse, dataset: liver, every: 1}, alignment: *aligned}
+  brain_pairs: {degrade: {<<: *coarse, dataset: mouse_brain, every: 1}, alignment: *aligned}
 
 models:
-  emdiffuse-r:
+  r-mean: &stage
     task: emdiffuse-r
-    datasets:
-      - medulla_1_pairs
-      - medulla_2_pairs
-      - hemibrain_pairs
-      - gala_pairs
-      - celegans_pairs
-      - liver_pairs
-      - cortex_pairs
-      - axons_pairs
-      - hela_pairs
-      - islet_pairs
+    datasets: [medulla_pairs, sharp_pairs, celegans_pairs, cortex_pairs, hela_pairs, islet_pairs, liver_pairs, brain_pairs]
     examples:
-      simulated:
-        medulla_1_pairs: 11
-        medulla_2_pairs: 11
-        hemibrain_pairs: 8
-        gala_pairs: 10
-        celegans_pairs: 10
-        liver_pairs: 3
-        cortex_pairs: 16
-        axons_pairs: 4
-        hela_pairs: 8
-        islet_pairs: 4
-      recorded: {medulla_1_pairs: 4, medulla_2_pairs: 4, cortex_pairs: 7}
-    # this overlap gives a stride of 22, so the patches meet the network's grid in every phase
-    patches: {size: 64, overlap: 0.66, limit: 30000, validation_datasets: [medulla_2_pairs, cortex_pairs]}
+      simulated: {medulla_pairs: 14, sharp_pairs: 10, celegans_pairs: 8, cortex_pairs: 12, hela_pairs: 6, islet_pairs: 3}
+      recorded: {medulla_pairs: 3, cortex_pairs: 3}
+      heavy: {brain_pairs: 32, cortex_pairs: 9, liver_pairs: 5, islet_pairs: 5, medulla_pairs: 4, hela_pairs: 5}
+      teacher: emdiffuse-r@4
+    patches: {size: 128, overlap: 0.73, limit: 1600, validation_datasets: [cortex_pairs]}
     augmentation: {gain: 0.3, inversion: 0.1}
-    network: {mean: {channels: 32, multipliers: [1, 2, 4], blocks: 2}}
-    training:
-      steps: 12600
-      uncertainty_share: 0.05
-      batch: 12
-      mean_share: 0.83  # ten examples train the mean network, and two the sampler
+    network: {reverse_process: true}
+    training: &training
+      init_from: emdiffuse-r@4
+      steps: 600
+      batch: 5
+      mean_share: 1
       loss: even
       optimizer: muon
-      learning_rate: 1.5e-3
-      warmup: 200
-      weight_decay: 0.2
-      ema: 0.997
-      validate_every: 500
-      patience: null
+      learning_rate: 2.0e-4
+      warmup: 30
+      ema: 0.99
+      validate_every: 100000  # it sees only the first step, so it must not choose an early state
+
+  r-steps:
+    <<: *stage
+    examples:
+      heavy: {brain_pairs: 40, cortex_pairs: 25, liver_pairs: 12, islet_pairs: 8, medulla_pairs: 8, hela_pairs: 7}
+    training:
+      <<: *training
+      init_from: r-mean
+      steps: 3000
+      batch: 3
+      mean_share: 0.01  # no example, so the mean keeps its weights
+      learning_rate: 1.2e-3
+      seed: 2
+
+  emdiffuse-r:
+    <<: *stage
+    examples:
+      simulated: {medulla_pairs: 25, cortex_pairs: 16, hela_pairs: 16, liver_pairs: 12, islet_pairs: 8, brain_pairs: 8}
+      heavy: {brain_pairs: 10, cortex_pairs: 5}
+    training: {init_from: r-steps, steps: 400, batch: 3, mean_share: 1, uncertainty_share: 1}

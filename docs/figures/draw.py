@@ -1,11 +1,11 @@
 """Draw the figures of the documentation with the shipped models.
 
-    python docs/figures/draw.py sections long-stack image neighbours uncertainty
+    python docs/figures/draw.py sections long-stack image neighbours diffusion uncertainty
     python docs/figures/draw.py check report view napari
 
 Each figure is written beside this file. Measured pixels of other people's data are never shown: the figures
-use the files of `emdiffuse samples`, except for `sections`, `long-stack` and `uncertainty`, which
-show only what was computed from real data. For these, set EMDIFFUSE_DATA to the folder of
+use the files of `emdiffuse samples`, except for `sections`, `long-stack`, `diffusion` and `uncertainty`,
+which show only what was computed from real data. For these, set EMDIFFUSE_DATA to the folder of
 `config/pretrained/README.md`.
 `report` needs the result of `make demo`. It and `view` need Chromium and Playwright, and `napari` needs a
 screen, such as that of `xvfb-run`.
@@ -157,6 +157,24 @@ def draw_neighbours() -> None:
     panels([top, side], SAMPLE_PIXEL).savefig(HERE / "neighbours.png")
 
 
+def draw_diffusion() -> None:
+    """Draw the three results for two fields of a fast scan, on which no model was trained."""
+    mosaic = tifffile.imread(DATA / "brain_noisy_mosaic_1600_uint16.tif")
+    model = HERE.parents[1] / "pretraining/stages/emdiffuse-n"
+    rows = []
+    for scan in (mosaic[:256, 896:1152], mosaic[896:1152, :256]):
+        results = {
+            "Fast scan, lightly smoothed": gaussian_filter(scan, 0.7),
+            "Mean (the default)": emdiffuse.restore(scan, model),
+            "--sharpen 0.3": emdiffuse.restore(scan, model, sharpen=0.3),
+            "--texture 1 (a sample)": emdiffuse.restore(scan, model, texture=1),
+        }
+        rows.append({title: np.asarray(image, float) for title, image in results.items()})
+    figure = panels(rows, BRAIN_PIXEL)
+    figure.supxlabel("Mouse brain, SEM. Computed from data of Lu et al. 2024 (MIT).", fontsize=8)
+    figure.savefig(HERE / "diffusion.png")
+
+
 def draw_uncertainty() -> None:
     """Draw a restored crop, its uncertainty, and uncertainty and error averaged over neighbourhoods."""
     crop = np.s_[528:, 384:624]  # no model was trained on these rows
@@ -248,6 +266,7 @@ if __name__ == "__main__":
         "long-stack": draw_long_stack,
         "image": draw_image,
         "neighbours": draw_neighbours,
+        "diffusion": draw_diffusion,
         "uncertainty": draw_uncertainty,
         "check": draw_check,
         "report": draw_report,

@@ -53,19 +53,19 @@ class ReverseProcess(NativeProcess):
         """See `Process`; the target is the difference of a state from the clean image."""
         scan = batch.condition
         device = scan.device
-        is_scan = to_device(draws.first(self.mean_share), device)[:, None, None, None]
-        time = (2 * LAST_TIME) ** draws.uniform(1, 1, 1).to(device)
-        time = time.masked_fill(is_scan, 1.0)
+        is_scan = draws.first(self.mean_share)
+        # early times are drawn more often, since they decide on the structure
+        time = (2 * LAST_TIME) ** (draws.uniform(1, 1, 1).to(device) ** 1.5)
 
         noise = (scan - target).nan_to_num(0.0)
         sigma = noise.square().mean((1, 2, 3), keepdim=True).sqrt()
         is_fresh = draws.uniform(1, 1, 1).to(device) < FRESH_SHARE
         fresh = _refreshed(noise, sigma * draws.normal(*scan.shape[1:]).to(device))
         state = scan - noise + time * torch.where(is_fresh, fresh, noise)
-        state = torch.where(is_scan, scan, state)
+        state = torch.where(to_device(is_scan, device)[:, None, None, None], scan, state)
 
         level = time * sigma * (SIGMA_ERROR * draws.normal(1, 1, 1).to(device)).exp()
-        return (state, time.flatten(), level.expand_as(state)), (state - target) / self.scale
+        return (state, time.flatten(), level.expand_as(state), is_scan), (state - target) / self.scale
 
     def mean(self, network: nn.Module, batch: Batch) -> Tensor:
         """Return the posterior mean (N, 1, H, W), which is the estimate of the first step."""

@@ -49,6 +49,7 @@ class NativeSpec(Record):
     uncertainty: bool = added_field(False)
     sees_removed: bool = added_field(False)
     reverse_process: bool = added_field(False)
+    adapter_rank: int = added_field(0, ge=0, le=1024)
 
     @model_validator(mode="after")
     def _ordered(self) -> NativeSpec:
@@ -56,6 +57,8 @@ class NativeSpec(Record):
             raise ValueError("`mean` is for networks that see one whole image")
         if self.reverse_process and not (self.mean and self.uncertainty):
             raise ValueError("`reverse_process` needs `mean` and `uncertainty`")
+        if self.adapter_rank and not self.reverse_process:
+            raise ValueError("`adapter_rank` needs `reverse_process`")
         if self.sees_removed and not (self.architecture == "native" and self.fits(volumetric=True)):
             raise ValueError("`sees_removed` is for native networks that fill gaps")
         if self.uncertainty and (self.architecture != "native" or self.blind_spot):

@@ -42,7 +42,7 @@ from emdiffuse.training.parallel import Ranks, process_group
 from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
 from emdiffuse.training.result import finish
 from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps
-from emdiffuse.training.state import TrainingState, began_with_whole_slices, new_state, resume, save
+from emdiffuse.training.state import TrainingState, new_state, resume, save, saved_weight_names
 from emdiffuse.training.validation import batch_picture, validate
 
 if TYPE_CHECKING:  # only installed for training
@@ -76,8 +76,7 @@ def open_run(
         ranks.require_divides(model.training.batch)
         rounds = round_links(model, name, patches_link, experiment)
         identities = [link.hash for link in rounds]
-        whole_slices = model.network.kind.whole_gaps and began_with_whole_slices(folder, identities)
-        state = new_state(model, patches, ranks.device, whole_slices)
+        state = new_state(model, patches, ranks.device, saved_weight_names(folder, identities))
         run = Run(state, model, patches, folder, rounds, ranks, stop)
         run.resume()
         with _open_board(folder, state) if ranks.first else nullcontext() as run.board:

@@ -10,7 +10,7 @@ Conventions
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -26,6 +26,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Reach
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
+from emdiffuse.core.networks.reverse import ADAPTER_RANK
 from emdiffuse.core.process import Process
 from emdiffuse.models.description import REVISION
 from emdiffuse.models.inference import RestorationModel
@@ -54,6 +55,9 @@ from emdiffuse.training.optimizers import new_optimizer
 
 PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history", "round_starts", "revision")
 STATEFUL = ("network", "average", "optimizer", "scaler")
+OF_THE_MEAN = ("mean.", "timing.", "adapters.")
+LAST_WITH_SAMPLER = {"emdiffuse-n": "emdiffuse-n@8", "emdiffuse-r": "emdiffuse-r@4"}
+"""They provide the native network that a starting model with a reverse process lacks, as for a blind spot."""
 
 
 @dataclass
@@ -86,9 +90,9 @@ class TrainingState:
 
 
 def new_state(
-    model: Model, patches: PatchStore, device: torch.device, whole_slices: bool = False
+    model: Model, patches: PatchStore, device: torch.device, saved_weights: Collection[str] = ()
 ) -> TrainingState:
-    """Build the network, its moving average and the optimizer; see `began_with_whole_slices`."""
+    """Build the network, its moving average and the optimizer; see `_as_begun` for the `saved_weights`."""
     training = model.training
     import_plugins(model.plugins)
     torch.manual_seed(training.seed)
@@ -102,7 +106,7 @@ def new_state(
         start = RestorationModel.load(model_folder(training.init_from), str(device))
     initial = start.description.network if start else None
     if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):
-        initial = initial.but(uncertainty=False, reverse_process=False)  # both are those of another zoom
+        initial = initial.but(uncertainty=False, reverse_process=False, adapter_rank=0)  # of another zoom
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
     for message in self_supervision_summary(patches, training).values():
@@ -115,7 +119,7 @@ def new_state(
         )
     if patches.facts.noisy and model.network.reverse_process:
         raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
-    spec = _published_spec(model) if whole_slices else network_spec(model, scale, initial, spot)
+    spec = _as_begun(network_spec(model, scale, initial, spot), model, saved_weights)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start:
         _load_initial_weights(network, spec, start)
@@ -152,9 +156,12 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
             "key to fine-tune it",
             name,
         )
+    if initial.reverse_process and not spec.reverse_process:
+        predecessor = RestorationModel.load(model_folder(LAST_WITH_SAMPLER[start.description.task]))
+        _copy_fitting_weights(predecessor.network, network, with_mean=False)
     shape = {"conditions", "channels", "multipliers"}
     if spec.reverse_process or initial.reverse_process:
-        _copy_shared_parts(start.network, network, with_mean=new == old)
+        _copy_fitting_weights(start.network, network, with_mean=new == old)
     elif (
         spec.model_dump(include=shape) == initial.model_dump(include=shape) and initial.blocks != spec.blocks
     ):
@@ -171,11 +178,14 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
         load_weights(start.directory, network, tuple(fresh))
 
 
-def _copy_shared_parts(start: nn.Module, network: nn.Module, with_mean: bool) -> None:
-    """Copy the weights that both networks have, where at least one of them has no separate sampler."""
-    weights = start.state_dict()
+def _copy_fitting_weights(start: nn.Module, network: nn.Module, with_mean: bool) -> None:
+    """Copy the weights that both networks have, with the same name and shape."""
+    shapes = {name: tensor.shape for name, tensor in network.state_dict().items()}
+    weights = {
+        name: tensor for name, tensor in start.state_dict().items() if shapes.get(name) == tensor.shape
+    }
     if not with_mean:
-        weights = {name: tensor for name, tensor in weights.items() if name.startswith(UNCERTAINTY)}
+        weights = {name: tensor for name, tensor in weights.items() if not name.startswith(OF_THE_MEAN)}
     network.load_state_dict(weights, strict=False)
 
 
@@ -244,6 +254,7 @@ def _native_spec(
         uncertainty=blind_spot is None and has_uncertainty,
         sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
         reverse_process=reverse_process,
+        adapter_rank=ADAPTER_RANK if reverse_process else 0,
         **optional,
     )
     return spec if start is None else _match_depth(spec, start)
@@ -311,14 +322,24 @@ def save(run: Path, identity: str, state: TrainingState) -> None:
     checkpoints.write(run / "state.pt", numbered("training", {"identity": identity, **content, **parts}))
 
 
-def began_with_whole_slices(run: Path, identities: Sequence[str]) -> bool:
-    """Return whether a saved training is that of a 3-D U-Net without a residual, as which it must go on."""
+def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
+    """Return the names of the weights of a saved training, if it has one of the `identities`."""
     for path in (run / "state.pt", run / "round-0" / "state.pt"):
         identity = checkpoints.identity_of(path)
         if identity is not None and identity in identities:
             saved = checkpoints.read(path, identity) or {}
-            return "cond_embed.0.weight" in saved.get("network", ())
-    return False
+            weights = saved.get("network")
+            return set(weights) if isinstance(weights, dict) else ()
+    return ()
+
+
+def _as_begun(spec: NetworkSpec, model: Model, saved_weights: Collection[str]) -> NetworkSpec:
+    """Return the network with which a saved training must go on, if an earlier version began it."""
+    if model.network.kind.whole_gaps and "cond_embed.0.weight" in saved_weights:
+        return _published_spec(model)  # without a residual
+    if isinstance(spec, NativeSpec) and saved_weights and "adapters.0.filters" not in saved_weights:
+        return spec.but(adapter_rank=0)
+    return spec
 
 
 def resume(run: Path, identity: str, state: TrainingState) -> None:

@@ -7,7 +7,6 @@ import sys
 from functools import partial
 from pathlib import Path
 
-import numpy as np
 import pytest
 import tifffile
 import torch
@@ -79,26 +78,9 @@ def test_coarse_grain_changes_the_volume_model(load, specimen, monkeypatch):
     assert_trained(weights_of("model"), weights_of(model_folder("vemdiffuse@4")))
 
 
-def test_fine_tissue_changes_the_denoiser(load, specimen, monkeypatch):
-    fine_tissue = load("fine_tissue")
-    monkeypatch.setattr(fine_tissue, "STEPS", 1)
-    images = np.tile(specimen[:4, :128, :128], (1, 5, 5))  # large enough for a patch after binning by 8
-    names = {name for name, _ in fine_tissue.FINE | fine_tissue.GRAINY}
-    monkeypatch.setattr(fine_tissue, "tissues_of", lambda data, raw: dict.fromkeys(names, images))
-    files = dict.fromkeys(["data/more/hela_sbfsem_a_5x2000", "raw/islet", "raw/fibroblast"], images)
-    for folder in fine_tissue.SIMULATED | fine_tissue.RECORDED:
-        files |= {f"raw/{folder}/noisy_0": specimen[0], f"raw/{folder}/clean_0": specimen[1]}
-    for name, values in files.items():
-        Path(name).parent.mkdir(parents=True, exist_ok=True)
-        tifffile.imwrite(f"{name}.tif", values, photometric="minisblack")
-
-    run(fine_tissue, "data", "--out", "model")
-    assert_trained(weights_of("model"), weights_of(model_folder(fine_tissue.TEACHER)))
-
-
 @pytest.mark.exhaustive
-def test_prepared_data_serve_the_recipes_and_the_tuning_of_the_denoiser(real_data, load, monkeypatch):
-    prepare, fine_tissue = load("prepare"), load("fine_tissue")
+def test_prepared_data_serve_the_recipes(real_data, load, monkeypatch):
+    prepare = load("prepare")
     # Registering the pairs and bending large volumes would take ten minutes.
     monkeypatch.setattr(prepare, "Flow", lambda: None)
     monkeypatch.setattr(prepare, "registered", lambda noisy, clean, flow: (noisy, clean))
@@ -107,10 +89,7 @@ def test_prepared_data_serve_the_recipes_and_the_tuning_of_the_denoiser(real_dat
     for recipe in (ROOT / "config/pretrained").glob("*.yaml"):
         for dataset in yaml.safe_load(recipe.read_text())["datasets"].values():
             assert "source" not in dataset or list(Path().glob(dataset["source"])), recipe
-
-    monkeypatch.setattr(fine_tissue, "STEPS", 1)
-    run(fine_tissue, real_data, "--out", "model")
-    assert_trained(weights_of("model"), weights_of(model_folder(fine_tissue.TEACHER)))
+            assert "pairs" not in dataset or Path(dataset["pairs"]["folder"]).is_dir(), recipe
 
 
 @pytest.mark.parametrize("name", ["noise", "refiner", "student_noise", "student.tuning"])

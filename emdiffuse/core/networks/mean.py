@@ -21,8 +21,9 @@ The fit is made on a grid of `CELL` pixels, as tiles are, and reaches about 3 `C
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
+from typing import cast
 
 import torch
 import torch.nn.functional as F
@@ -33,6 +34,8 @@ from emdiffuse.core.networks.periodic import periodic_part
 
 Modulation = tuple[Tensor, Tensor]
 """The scale and the shift of the features within a block."""
+Kernels = Callable[[nn.Module], Tensor]
+"""Returns the kernel that a convolution is to use."""
 
 INITIAL_GAIN = 0.1
 """Size of the output of a new block, relative to its input."""
@@ -47,6 +50,11 @@ TINY = 1e-12
 """Keeps divisions and solutions finite on flat images."""
 
 
+def own_kernel(layer: nn.Module) -> Tensor:
+    """Return the weights of a convolution."""
+    return cast(Tensor, layer.weight)
+
+
 class PlainBlock(nn.Module):
     """Two 3 x 3 convolutions without biases or norms, added to their input."""
 
@@ -58,13 +66,16 @@ class PlainBlock(nn.Module):
         nn.init.kaiming_normal_(self.conv1.weight, nonlinearity="relu")
         nn.init.normal_(self.conv2.weight, std=INITIAL_GAIN / (9 * channels) ** 0.5)
 
-    def forward(self, x: Tensor, modulation: Modulation | None = None) -> Tensor:
+    def forward(
+        self, x: Tensor, modulation: Modulation | None = None, kernel: Kernels = own_kernel
+    ) -> Tensor:
         """Map x (N, C, H, W) to the same shape."""
-        h = self.conv1(x)
+        h = F.conv2d(x, kernel(self.conv1), padding=1)
         if modulation is not None:
             scale, shift = modulation
             h = torch.addcmul(shift, h, scale)
-        return add(self.conv2(F.relu(h, inplace=not torch.is_grad_enabled())), x)
+        h = F.relu(h, inplace=not torch.is_grad_enabled())
+        return add(F.conv2d(h, kernel(self.conv2), padding=1), x)
 
 
 class MeanNetwork(nn.Module):
@@ -111,26 +122,28 @@ class MeanNetwork(nn.Module):
             noise = noise - faint_part(image, noise)
         return image - noise + periodic_part(noise) if self.keep_periodic else image - noise
 
-    def residual(self, image: Tensor, modulations: Iterable[Modulation] = ()) -> Tensor:
+    def residual(
+        self, image: Tensor, modulations: Iterable[Modulation] = (), kernel: Kernels = own_kernel
+    ) -> Tensor:
         """Map images (N, inputs, H, W) to what is to be subtracted (N, 1, H, W)."""
         remaining = iter(modulations)
-        kernel = self.entry.weight
-        kernel = kernel - kernel.mean((1, 2, 3), keepdim=True)
+        entry = kernel(self.entry)
+        entry = entry - entry.mean((1, 2, 3), keepdim=True)
         # zero padding would look like an edge
-        h = F.conv2d(F.pad(space_to_depth(image), (1, 1, 1, 1), mode="replicate"), kernel)
+        h = F.conv2d(F.pad(space_to_depth(image), (1, 1, 1, 1), mode="replicate"), entry)
         skips = []
         for level, blocks in enumerate(self.down):
             for block in blocks.children():
-                h = block(h, next(remaining, None))
+                h = block(h, next(remaining, None), kernel)
             if level < len(self.narrow):
                 skips.append(h)
-                h = self.narrow[level](h)
+                h = F.conv2d(h, kernel(self.narrow[level]), stride=2)
         for level in reversed(range(len(self.up))):
             for block in self.up[level].children():
-                h = block(h, next(remaining, None))
+                h = block(h, next(remaining, None), kernel)
             if level:
-                h = add(self.widen[level - 1](h), skips.pop())
-        return depth_to_space(self.exit(h))
+                h = add(F.conv_transpose2d(h, kernel(self.widen[level - 1]), stride=2), skips.pop())
+        return depth_to_space(F.conv2d(h, kernel(self.exit), padding=1))
 
 
 def faint_part(images: Tensor, noise: Tensor) -> Tensor:

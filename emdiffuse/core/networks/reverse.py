@@ -5,7 +5,9 @@ Conventions
 * The first step sees the scan alone, so it is the plain `MeanNetwork`, at the same cost.
 * In later steps, each block scales its features by a function of the time, and shifts them in proportion to
   the noise that is left. The network thus stays equivariant to brightness and contrast.
-* Both start at zero, so a trained mean network is a useful starting point for every step.
+* Later steps also add a correction of low rank to each kernel (Hu et al. 2021, arXiv 2106.09685), and train
+  only that. They can thus learn to draw membranes, while the mean stays as cautious as it was.
+* All of these start at zero, so a trained mean network is a useful starting point for every step.
 """
 
 from __future__ import annotations
@@ -18,21 +20,41 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from emdiffuse.core.networks.layers import zeroed
-from emdiffuse.core.networks.mean import MeanNetwork, Modulation
+from emdiffuse.core.networks.mean import MeanNetwork, Modulation, own_kernel
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 
 TIME_FEATURES = 3
 FEATURE_GAIN = 4.0
 """Size of the features of the time, so that their few weights keep up at the low rates of fine-tuning."""
+ADAPTER_RANK = 32
+"""Rank of the adapters of a new network: full at its finest level, and about a third more weights in all."""
+
+
+class Adapter(nn.Module):
+    """A correction of low rank to a kernel; its factors have four axes, so that Muon trains them."""
+
+    def __init__(self, kernel: Tensor, rank: int) -> None:
+        super().__init__()
+        rank = min(rank, len(kernel))
+        self.filters = nn.Parameter(torch.zeros(rank, *kernel.shape[1:]))
+        self.mixture = nn.Parameter(torch.empty(len(kernel), rank, 1, 1))
+        if not kernel.is_meta:
+            nn.init.orthogonal_(self.mixture)
+
+    def forward(self, kernel: Tensor) -> Tensor:
+        """Return the corrected kernel, through which no gradient reaches the original."""
+        correction = self.mixture.flatten(1) @ self.filters.flatten(1)
+        return kernel.detach() + correction.view(kernel.shape)
 
 
 class ReverseNetwork(nn.Module):
     """A `MeanNetwork` with the arguments `mean`, which takes every step of `core.reverse`.
 
-    It carries a variance head, which `forward` does not use.
+    With an `adapter_rank` of 0, all steps use and train the same kernels. The network carries a variance
+    head, which `forward` does not use.
     """
 
-    def __init__(self, mean: Mapping[str, Any], residual_scale: float) -> None:
+    def __init__(self, mean: Mapping[str, Any], residual_scale: float, adapter_rank: int) -> None:
         super().__init__()
         self.mean = MeanNetwork(**mean)
         self.residual_scale = residual_scale
@@ -41,26 +63,46 @@ class ReverseNetwork(nn.Module):
             zeroed(nn.Linear(TIME_FEATURES, 2 * width, bias=False)) for _, width in self.mean.block_sizes
         )
         self.uncertainty = UncertaintyNetwork(images=False)
+        layers = [layer for layer in self.mean.modules() if isinstance(layer, nn.Conv2d | nn.ConvTranspose2d)]
+        self.adapter_of: dict[nn.Module, nn.Module] = {}
+        if adapter_rank:
+            self.adapter_of = {layer: Adapter(layer.weight, adapter_rank) for layer in layers}
+        self.adapters = nn.ModuleList(self.adapter_of.values())
 
     def forward(self, state: Tensor, *progress: Tensor) -> Tensor:
         """Return the difference of states (N, 1, H, W) from the clean images, in units of `residual_scale`.
 
-        `progress` holds the arguments of `modulations`. Without it, the states are scans, and the filters of
-        the mean apply.
+        `progress` holds the further arguments of `removed`. Without it, the states are scans, and the filters
+        of the mean apply.
         """
-        if progress:
-            removed = self.mean.residual(state, self.modulations(*progress))
-        else:
-            removed = state - self.mean(state)
+        removed = self.removed(state, *progress) if progress else state - self.mean(state)
         return removed / self.residual_scale
 
+    def removed(self, state: Tensor, time: Tensor, noise: Tensor, is_scan: Tensor | None = None) -> Tensor:
+        """Return the noise of states; see `modulations`.
+
+        A batch of the training begins with scans. `is_scan` (N,) marks them, and is on the CPU.
+        """
+        scans = 0 if is_scan is None else int(is_scan.sum())
+        parts = []
+        if scans:
+            parts.append(self.mean.residual(state[:scans]))
+        if scans < len(state):
+            modulations = self.modulations(time[scans:], noise[scans:])
+            parts.append(self.mean.residual(state[scans:], modulations, self.later_kernel))
+        return torch.cat(parts)
+
+    def later_kernel(self, layer: nn.Module) -> Tensor:
+        """Return the kernel of a convolution in the steps after the first."""
+        kernel = own_kernel(layer)
+        return self.adapter_of[layer](kernel) if self.adapter_of else kernel
+
     def modulations(self, time: Tensor, noise: Tensor) -> Iterator[Modulation]:
-        """Yield the scale and shift of each block; at time 1, they change nothing.
+        """Yield the scale and shift of each block in a later step.
 
         `time` is (N,), and `noise` (N, 1, H, W) is the standard deviation of the noise that is left.
         """
-        features = torch.stack([torch.ones_like(time), time, time.log2() / 4], 1)
-        features = FEATURE_GAIN * features * (time < 1)[:, None]
+        features = FEATURE_GAIN * torch.stack([torch.ones_like(time), time, time.log2() / 4], 1)
         for layer, (stride, _) in zip(self.timing, self.mean.block_sizes, strict=True):
             scale, shift = layer(features)[:, None, None].chunk(2, dim=3)
             shift = shift * F.avg_pool2d(noise, stride)[:, 0, :, :, None]  # channels last, like the features

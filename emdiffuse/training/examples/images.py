@@ -73,21 +73,21 @@ class Scans:
         The mean learns light noise from `draw`, whereas the later steps of a reverse process learn it here.
         """
         # Enlarged tissue has no fine grain, which the mean must keep.
-        magnified_share = 0.25 if for_mean else 0.7
-        clean = self.magnified() if self.chance(magnified_share) else self.clean
-        lightest = 0.7 if for_mean else 0.2
-        level = self.random.uniform(lightest, 2) * max(clean.std(), LEAST_CONTRAST)
+        is_magnified = not for_mean and self.chance(0.8)
+        clean = self.magnified() if is_magnified else self.clean
+        low, high = (0.8, 2.8) if for_mean else (0.5, 2)
+        level = self.random.uniform(low, high) * max(clean.std(), LEAST_CONTRAST)
         return self.in_network_units(self.fast_scan(clean, level))
 
     def fast_scan(self, clean: Image, level: float) -> Pair:
-        """Add noise, which is weaker the more it is correlated, as behind a slow detector."""
-        amplitude = self.noise_filter(0.7)
+        """Add noise, which is mostly white. Behind a slow detector, it is correlated and weaker."""
+        amplitude = self.noise_filter(0.7) if self.chance(0.4) else np.ones_like(self.fx)
         return self.scan(clean, level * amplitude / np.sqrt(amplitude[0, 0]))
 
     def magnified(self) -> Image:
-        """Return the patch rotated by any angle, and enlarged up to twice."""
+        """Return the patch rotated by any angle, and mostly enlarged a little."""
         centre = (self.side - MARGIN) / 2
-        zoom = 0.9 + 1.1 * self.random.random() ** 2
+        zoom = 0.95 + 0.85 * self.random.random() ** 3
         matrix = cv2.getRotationMatrix2D((centre, centre), self.random.uniform(0, 360), zoom)
         size = (self.side, self.side)
         rotated = cv2.warpAffine(
@@ -293,12 +293,23 @@ class CoarseScans(Scans):
         That blurs tissue and noise alike. A network that has not seen it assumes sharp tissue under
         correlated noise, and so weakens the membranes and keeps the noise.
         """
-        coarse = block_means(gaussian_filter(clean, self.random.uniform(0, 1.4)), 2)
-        scan = coarse + level * self.between(0.15, 0.7) * self.random.standard_normal(coarse.shape)
-        if self.chance(0.7):
-            for axis, weight in enumerate(self.random.uniform(0, 0.22, 2)):
-                scan = convolve1d(scan, [weight, 1 - 2 * weight, weight], axis)
+        interpolations = choose(self.random, {0: 35, 1: 10, 2: 55})
+        beam = self.random.uniform(1, 2.2) if interpolations else self.random.uniform(0, 0.8)
+        coarse = block_means(gaussian_filter(clean, beam), 2)
+        scan: Image = coarse + level * self.between(0.2, 0.5) * self.random.standard_normal(coarse.shape)
+        for _ in range(interpolations):
+            scan = self.interpolated(scan)
         return enlarge(scan, 2), clean
+
+    def interpolated(self, scan: Image) -> Image:
+        """Blur a scan as linear interpolation does, by an amount that varies with the local displacement."""
+        for axis in (0, 1):
+            displacement = self.random.random() + 0.2 * self.smooth_field(20)[::2, ::2]
+            fraction = displacement % 1
+            # This kernel is centred, and passes as much of the finest period as the interpolation does.
+            weight = np.minimum(fraction, 1 - fraction) / 2
+            scan = scan + weight * convolve1d(scan, [1, -2, 1], axis)
+        return scan
 
 
 def choose(random: np.random.Generator, shares: Mapping[Option, float]) -> Option:

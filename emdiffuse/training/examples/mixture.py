@@ -28,8 +28,8 @@ from emdiffuse.training.examples.images import CoarseScans, Pair, Scans, choose
 Example = tuple[Cut, float, float]
 """A patch, with its anisotropy factor and slice thickness."""
 SCANS = {1: Scans, 2: CoarseScans}
-TEACHER_WEIGHT = 0.85
-"""Share of the teacher's result in a target, close to that which `pretraining/fine_tissue.py` needed."""
+TEACHER_WEIGHT = 0.75
+"""Share of the teacher's result in a target; without the truth, a network only loses to its teacher."""
 
 
 def draw_examples(

@@ -34,10 +34,11 @@ def pairs(path, images, scale=1):
 
 @pytest.mark.parametrize("name", ["emdiffuse-n", "emdiffuse-r", "vemdiffuse"])
 def test_recipe_draws_examples_that_depend_only_on_seed_step_and_slot(name, specimen, tmp_path):
-    recipe = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models[name]
+    stages = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models
+    recipe = stages[name]
     training, task = recipe.training, TASKS[recipe.task]
-    assert recipe.task == SHIPPED[name] and training.init_from is None
-    assert 0 < round(training.mean_share * training.batch) < training.batch, "the sampler is not trained"
+    assert recipe.task == SHIPPED[name]
+    assert any(stage.training.trains_sampler for stage in stages.values()), "the sampler is not trained"
     model = changed(recipe, patches={"size": 16, "overlap": 0, "validation": 0.3, "limit": 160})
     if task.volumetric:
         store = write_volume(tmp_path / "a", np.tile(specimen[:55, :16, :16], (2, 1, 1)), (10, 10, 10))

@@ -4,9 +4,11 @@ import numpy as np
 import pytest
 import simulated
 import torch
-from helpers import ROOT, write_pairs
+from helpers import ROOT, write_pairs, write_volume
 
 import emdiffuse
+from benchmarks.quality.diffusion import scores_of, with_noise
+from benchmarks.quality.faithfulness import read
 from emdiffuse.config import Config, Model, Sampler
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
@@ -56,9 +58,11 @@ def patches_for(model, specimen, folder, scale=1):
 @pytest.fixture
 def network():
     torch.manual_seed(0)
-    network = ReverseNetwork(SMALL, 0.2).requires_grad_(False)
+    network = ReverseNetwork(SMALL, 0.2, 4).requires_grad_(False)
     for layer in (network.mean.exit, *network.timing):
         layer.weight.normal_(std=0.1)
+    for adapter in network.adapters:
+        adapter.filters.normal_(std=0.02)
     return network
 
 
@@ -66,8 +70,8 @@ def test_states_have_the_noise_that_the_network_is_told():
     clean = noise(64, 1, 32, 32)
     scan = clean + 0.5 * noise(64, 1, 32, 32, seed=1)
     process = ReverseProcess(0.2, mean_share=0.25)
-    (state, time, told), wanted = process.example(Batch.of_images(scan), clean, Draws(0, 64))
-    assert torch.equal(state[:16], scan[:16]) and (time[16:] < 1).all()
+    (state, _, told, is_scan), wanted = process.example(Batch.of_images(scan), clean, Draws(0, 64))
+    assert torch.equal(state[:16], scan[:16]) and is_scan.sum() == 16
     torch.testing.assert_close(state - 0.2 * wanted, clean)
     ratios = (state - clean).std((1, 2, 3)) / told[:, 0, 0, 0]
     assert ratios[16:].mean() == pytest.approx(1, abs=0.1)
@@ -75,10 +79,20 @@ def test_states_have_the_noise_that_the_network_is_told():
 
 def test_first_step_is_the_mean_and_later_ones_follow_the_contrast(network):
     image, one, level = noise(1, 1, 32, 32), torch.ones(1), torch.full((1, 1, 32, 32), 0.3)
-    torch.testing.assert_close(network(image, one, level), network(image))
+    torch.testing.assert_close(network(image, one, level, one.bool()), network(image))
     later = network(image, one / 2, level)
     assert not torch.allclose(later, network(image), atol=0.01)
     torch.testing.assert_close(network(3 * image + 1, one / 2, 3 * level), 3 * later, atol=1e-3, rtol=0)
+
+
+def test_later_steps_train_no_weight_of_the_mean(network):
+    network.requires_grad_()
+    images, time, level = noise(2, 1, 32, 32), torch.full((2,), 0.5), torch.full((2, 1, 32, 32), 0.3)
+    for row, expected in enumerate([{"mean"}, {"timing", "adapters"}]):
+        network.zero_grad()
+        network(images, time, level, torch.tensor([True, False]))[row].square().sum().backward()
+        gradients = {name: each.grad for name, each in network.named_parameters() if each.grad is not None}
+        assert {name.split(".")[0] for name, gradient in gradients.items() if gradient.any()} == expected
 
 
 @pytest.mark.parametrize("options", [{}, *OPTIONS, {"sharpen": 1, "samples": 2, "steps": 2, "name": "heun"}])
@@ -123,7 +137,7 @@ def test_tiles_leave_no_seam_and_a_region_equals_the_whole(specimen, options, sl
 def test_recipe_trains_one_network_whose_samples_match_its_error(specimen, tmp_path):
     keys = recipe("emdiffuse-n", None, "cpu")
     keys["network"]["mean"] = SMALL
-    keys["training"] |= {"steps": 120, "uncertainty_share": 0.2}
+    keys["training"] |= {"steps": 200, "uncertainty_share": 0.2}
     model = denoiser(**keys | {"patches": {"size": 32}})
     train(patches_for(model, specimen, tmp_path).path, model, "mine", tmp_path, "cpu")
     best = tmp_path / "best"
@@ -146,15 +160,50 @@ def test_fine_tuning_keeps_the_weights_and_the_process_of_its_start(start, keys,
     assert isinstance(state.process, ReverseProcess)
     before = state.start.network.state_dict()
     for name, weights in state.network.state_dict().items():
-        assert torch.equal(weights, before.get(name, 0 * weights))
+        if name in before or not name.endswith("mixture"):
+            assert torch.equal(weights, before.get(name, 0 * weights))
+
+
+@pytest.mark.slow
+def test_learning_from_noisy_images_starts_from_trained_weights(specimen, tmp_path):
+    model = denoiser(training={"init_from": str(STAGE)})
+    store = write_volume(tmp_path / "a", simulated.with_noise(specimen[:8, :64, :64], 25), (10, 10, 10))
+    cut_patches([store], model, tmp_path / "patches.zarr")
+    state = new_state(model, PatchStore(tmp_path / "patches.zarr"), torch.device("cpu"))
+    trained = RestorationModel.load(model_folder("emdiffuse-n@8")).network.state_dict()
+    assert all(torch.equal(weights, trained[name]) for name, weights in state.network.state_dict().items())
+
+
+@pytest.mark.slow
+def test_training_that_began_without_adapters_goes_on_without_them(specimen, tmp_path, monkeypatch):
+    training = {"steps": 4, "batch": 2, "uncertainty_share": 0.25}
+    model = denoiser(network={"reverse_process": True, "mean": SMALL}, training=training)
+    store = patches_for(model, specimen, tmp_path).path
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr("emdiffuse.training.state.ADAPTER_RANK", 0)
+        train(store, model, "mine", tmp_path, "cpu")
+    train(store, model.but(training=model.training.but(extra_steps=2)), "mine", tmp_path, "cpu")
+    assert read_description(tmp_path / "best").network.adapter_rank == 0
+    assert np.isfinite(restored(specimen[0, :32, :32], tmp_path / "best", sharpen=0.3)).all()
+
+
+@pytest.mark.slow
+def test_stage_of_the_denoiser_restores_structure_in_heavy_noise(real_data):
+    truth = read(real_data / "brain22_level07_gt.tif")[528:, :240]
+    scores = scores_of(with_noise(truth, 1.4), truth, str(STAGE))
+    psnr, fsim, power = (
+        dict(zip(scores, column, strict=True)) for column in np.transpose([*scores.values()])
+    )
+    assert psnr["mean"] > psnr["Gaussian"]
+    assert psnr["sharpened"] > psnr["mean"] - 0.9 and 0.55 < power["sharpened"] < 1.3
+    assert fsim["sharpened"] > fsim["control of sharpened"] + 0.008
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "scale"), [("emdiffuse-n", 1), ("emdiffuse-r", 2)])
 def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, specimen, tmp_path):
-    model = parse(Config, (ROOT / f"config/pretrained/{name}-reverse.yaml").read_text()).models[name]
-    assert read_description(ROOT / model.training.init_from).has_reverse_process
-    model = model.but(patches=denoiser().patches)
+    model, *_ = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models.values()
+    model = model.but(patches=denoiser().patches, training=model.training.but(batch=16, mean_share=0.6))
     patches = patches_for(model, specimen, tmp_path, scale)
     slots = np.arange(model.training.batch)
     _, taught = draw_examples(patches, model, 0, slots)
@@ -184,7 +233,7 @@ def test_impossible_settings_are_refused(keys, message):
 def test_interference_that_the_mean_removed_does_not_return():
     wave = torch.sin(torch.arange(128) * 1.2).expand(1, 1, 128, 128)
     scan = wave + 0.3 * noise(1, 1, 128, 128)
-    untrained = ReverseNetwork(SMALL, 0.2).requires_grad_(False)
+    untrained = ReverseNetwork(SMALL, 0.2, 4).requires_grad_(False)
     sampler = Sampler(sharpen=0.3, steps=2)
     sharpened = ReverseProcess(0.2).go_on(untrained, scan, 0 * scan, 0 * scan + 0.1, sampler, None)
     assert (sharpened * wave).mean() / wave.square().mean() < 0.1
