@@ -13,6 +13,7 @@ from restoring import cut, flip
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.acquisition.degradation import degrade
 from emdiffuse.config import Alignment, Degrade, Model
+from emdiffuse.config.layout import RECORD
 from emdiffuse.evaluation.comparison import read
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.registration.register import register
@@ -141,6 +142,7 @@ def test_verify_detects_every_lost_file(made, tmp_path, kind, damage, caplog):
     assert "intact" in caplog.text
     # hidden files record the provenance; the store is readable without them
     files = [path for path in sorted(store.rglob("*")) if path.is_file() and path.name[0] != "."]
+    files = [path for path in files if path.parent.name != RECORD]  # which is measured again if it is damaged
     assert len(files) > 3
     for file in files:
         content = file.read_bytes()
