@@ -312,7 +312,7 @@ def test_forced_import_or_worker_writes_its_result_again(done, rule, file):
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", ["stitch", "pyramid"])
 def test_forced_rule_builds_the_coarser_levels_again(new, volumes, rule):
-    wide = np.pad(volumes[0][:, :24], [(0, 0), (0, 0), (0, 1100)], "symmetric")  # too narrow to be checked
+    wide = np.pad(volumes[0], [(0, 0), (0, 0), (0, 1100)], "symmetric")
     tifffile.imwrite(new.path / "raw.tif", wide, photometric="minisblack")
     new.write()
     new.run()

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.config import Alignment
-from emdiffuse.core.boxes import shape_of
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.sampling import tissue_field, tissue_region
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
@@ -38,9 +38,9 @@ from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 
 CHECKED_VOXELS, HINT_VOXELS = 2**30, 2**27
-"""Most voxels that one job checks, and that are read for a mere hint. Of more, the centre is taken."""
+"""Most voxels that one job checks, and that are read for a mere hint. Of more, some fields are taken."""
 MIN_SIDE = 256
-"""Smallest side of that centre, in pixels."""
+"""Smallest side of such a field, in pixels."""
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
 
@@ -73,16 +73,37 @@ def check_stack(
     source: Source, spacing: float, tolerance: float = 1.0, voxels: int = CHECKED_VOXELS
 ) -> Quality:
     """Return the quality of a stack as it lies; the slice `spacing` and the `tolerance` are in pixels."""
-    field = tissue_region(source.voxels)
-    side = max(isqrt(voxels // source.shape[0]), MIN_SIDE, int(smallest_field(spacing)) + 1)
-    is_partial = prod(shape_of(field)) > side**2
-    if is_partial:
-        field = tissue_field(source.voxels, side)
     settings = Settings(spacing, tolerance=tolerance)
-    quality = judge(*measure_and_solve(source, field, settings), settings, field, is_applied=False)
-    if is_partial:
-        quality["conclusion"] += f" Only the central {side} pixels were checked; an alignment measures all."
+    tissue = tissue_region(source.voxels)
+    fields = _checked_fields(source, tissue, voxels // source.shape[0], spacing)
+    qualities = [
+        judge(*measure_and_solve(source, field, settings), settings, field, is_applied=False)
+        for field in fields
+    ]
+    quality = min(qualities, key=lambda each: each["aligned"])
+    if fields != [tissue]:
+        share = sum(prod(shape_of(field)) for field in fields) / prod(shape_of(tissue))
+        places = "the centre and in corners" if len(fields) > 1 else "the centre"
+        quality["conclusion"] += (
+            f" Only {100 * share:.2f} % of the field was checked, in {places}; an alignment measures all."
+        )
     return quality
+
+
+def _checked_fields(source: Source, tissue: Box, pixels: int, spacing: float) -> list[Box]:
+    """Return the box of the tissue, or else its centre and as many corners as fit into a number of pixels.
+
+    Rotation, compression and displaced tiles show most in the corners.
+    """
+    side = max(isqrt(pixels // 5), MIN_SIDE, int(smallest_field(spacing)) + 1)
+    if prod(shape_of(tissue)) <= max(pixels, side**2):
+        return [tissue]
+    top, left = (slice(axis.start, min(axis.start + side, axis.stop)) for axis in tissue)
+    bottom, right = (slice(max(axis.stop - side, axis.start), axis.stop) for axis in tissue)
+    fields = [tissue_field(source.voxels, side), (top, left), (bottom, right)]
+    if top != bottom and left != right:
+        fields += [(top, right), (bottom, left)]
+    return fields[: max(pixels // side**2, 1)]
 
 
 def is_displaced(source: Source, spacing: float) -> bool:

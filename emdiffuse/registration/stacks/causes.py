@@ -32,14 +32,15 @@ MAX_CAUSES = 16
 class Cause:
     """A kind of motion, with its `paths` (slices, n) and their `steps` (links, n).
 
-    Of an `event`, each path is a cause of its own. The variance stays within the `limits`.
+    An event has a `width`: any so many paths in a row are a cause of their own.
+    The variance stays within the `limits`.
     """
 
     name: str
     paths: Values
     steps: Values
     price: float = 0.0
-    is_event: bool = False
+    width: int = 0
     limits: tuple[float, float] = (1e-8, 1e8)
 
     @cached_property
@@ -80,8 +81,10 @@ class _Model:
         observed = np.mean((cause.steps.T @ self.weighted) ** 2, axis=1)
         expected = np.sum(cause.steps * (self.precision @ cause.steps), axis=0) + 1e-12
         needed = 1.0
-        if cause.is_event:
-            best = [np.argmax(observed / expected)]
+        if cause.width:
+            run = np.ones(min(cause.width, len(observed)))
+            first = np.argmax(np.convolve(observed / expected, run, "valid"))
+            best = slice(first, first + cause.width)
             cause = replace(cause, paths=cause.paths[:, best], steps=cause.steps[:, best])
             observed, expected = observed[best], expected[best]
             needed += cause.price / self.steps.shape[1] / 2

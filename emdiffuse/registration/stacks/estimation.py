@@ -157,6 +157,6 @@ def _notes(transforms: Transforms, links: Measurements) -> list[str]:
             notes.append(f"slice {stored} was {' and '.join(changes)}")
         if stored == z + 1:
             notes.append(f"slices {z} and {z + 1} were in the wrong order")
-        if stored in bridged:
+        if stored in bridged and stored not in links.source.missing:
             notes.append(f"slice {stored} matches none of its neighbours and was bridged")
     return notes

@@ -31,23 +31,14 @@ def judge(
     links: Measurements, solution: Solution, settings: Settings, field: Box, is_applied: bool
 ) -> Quality:
     """Return the quality of the slices in a `field` (y, x), as they lie or after the solution is applied."""
-    spacing = max(settings.spacing, 1.0)
-    # Between unequal gaps, oblique tissue is not midway between its neighbours.
-    bending = spacing**0.5 + (0 if links.source.evenly_spaced else spacing / 2)
-    limits = {"drift": settings.tolerance * spacing, "jitter": settings.tolerance * bending}
-    pairs = []
-    for link in links:
-        if link.matches:
-            y, x = (solution.steps[link.z] if is_applied else link.matches.shift) / (link.z - link.earlier)
-            pairs.append(
-                {"slice": link.earlier, "y": float(y), "x": float(x), "ncc": link.matches.similarity}
-            )
+    limits = _limits(settings, links.source.evenly_spaced)
+    pairs = _pairs(links, solution, is_applied)
     steps = np.array([(pair["y"], pair["x"]) for pair in pairs] or [(0.0, 0.0)])
     correlations = [pair["ncc"] for pair in pairs] or [0.0]
     drift = np.median(steps, axis=0)
     offsets = solution.survey.residuals if is_applied else solution.survey.offsets
     sizes = offsets.max((1, 2))
-    is_large = bool(np.sqrt(np.prod(links.size)) >= smallest_field(spacing))
+    is_large = bool(np.sqrt(np.prod(links.size)) >= smallest_field(settings.spacing))
     quality: Quality = {
         "conclusive": is_large and bool(pairs),
         "tolerance": settings.tolerance,
@@ -69,20 +60,45 @@ def judge(
         },
     }
     reason = _describe_excess(quality)
-    if not is_large:
-        needed = smallest_field(spacing)
-        verdict = (
-            f"assumed to be aligned: {links.size[0]} x {links.size[1]} pixels are too few to judge; "
-            f"{needed:.0f} x {needed:.0f} are needed at this slice spacing"
-        )
-    elif not pairs:
-        verdict = "assumed to be aligned: they have too little structure in common to judge"
-    elif reason:
-        verdict = f"not aligned: {reason}"
-    else:
-        verdict = f"aligned: no region is more than {limits['jitter']:.1f} pixels off its neighbours"
+    verdict = _verdict(quality, reason) if is_large else _too_small(links.size, settings.spacing)
     is_aligned = not (quality["conclusive"] and reason)
     return {"aligned": is_aligned, "conclusion": f"The slices are {verdict}.", "reason": reason, **quality}
+
+
+def _limits(settings: Settings, is_evenly_spaced: bool) -> dict[str, float]:
+    spacing = max(settings.spacing, 1.0)
+    bending = spacing**0.5
+    if not is_evenly_spaced:  # oblique tissue is then not midway between its neighbours
+        bending += spacing / 2
+    return {"drift": settings.tolerance * spacing, "jitter": settings.tolerance * bending}
+
+
+def _pairs(links: Measurements, solution: Solution, is_applied: bool) -> list[dict[str, float]]:
+    """Return the step per slice and the correlation of each link."""
+    pairs = []
+    for link in links:
+        if link.matches is None:
+            continue
+        step = solution.steps[link.z] if is_applied else link.matches.shift + link.refinement
+        y, x = (step / (link.z - link.earlier)).tolist()
+        pairs.append({"slice": link.earlier, "y": y, "x": x, "ncc": link.matches.similarity})
+    return pairs
+
+
+def _verdict(quality: Quality, reason: str) -> str:
+    if not quality["pairs"]:
+        return "assumed to be aligned: they have too little structure in common to judge"
+    if reason:
+        return f"not aligned: {reason}"
+    return f"aligned: no region is more than {quality['limits']['jitter']:.1f} pixels off its neighbours"
+
+
+def _too_small(size: tuple[int, int], spacing: float) -> str:
+    needed = smallest_field(spacing)
+    return (
+        f"assumed to be aligned: {size[0]} x {size[1]} pixels are too few to judge; "
+        f"{needed:.0f} x {needed:.0f} are needed at this slice spacing"
+    )
 
 
 def _slices(pairs: list[dict[str, float]]) -> list[dict[str, float]]:

@@ -11,7 +11,7 @@ read region by region, for all slices together, because these share chunks.
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
@@ -23,6 +23,7 @@ import numpy as np
 from emdiffuse.core.boxes import Box, cells_in, expand, intersect, relative_to, shape_of
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source
+from emdiffuse.registration.stacks.fine_shift import detail_of, refinement
 from emdiffuse.registration.stacks.patches import (
     CONTRAST_WINDOW,
     RADIUS,
@@ -44,6 +45,8 @@ FINEST, RATIO = 2, 4
 """Binning of the finest level, and its ratio between levels."""
 OVERVIEW = 2**20
 """Most pixels of an overview."""
+SMALL_FIELD = 2**19
+"""Most pixels of a slice whose shift is refined. In a larger one, the motion of tissue cancels anyway."""
 REGION = 1024
 """Side of the regions in which a chunked volume is read, in pixels."""
 REACH = 4
@@ -64,7 +67,8 @@ STRUCTURE = 0.65
 class Link:
     """The `matches` of the patches of an `earlier` slice in slice `z`; None if it matches no slice.
 
-    A slice that `is_swapped` belongs before its predecessor. One without an image `is_blank`.
+    A slice that `is_swapped` belongs before its predecessor. One without an image `is_blank`. The
+    `refinement` (y, x) is added to the shift of the whole field; see `fine_shift`.
     """
 
     z: int
@@ -73,6 +77,7 @@ class Link:
     is_blank: bool = False
     has_tissue: bool = True
     is_swapped: bool = False
+    refinement: Sequence[float] = (0.0, 0.0)
 
     def packed(self) -> dict[str, Any]:
         """Return the link as a record for a journal."""
@@ -148,6 +153,8 @@ def measure_stretch(source: Source, zs: range, needed: list[int]) -> list[dict[s
         links = [found.get(z, Link(z, z - 1, is_blank=True, has_tissue=False)) for z in zs]
         for grid in stretch.finer_levels:
             links = stretch.refined(links, grid)
+        if shorter * longer <= SMALL_FIELD:
+            links = list(map(stretch.with_fine_shift, links))
     return [link.packed() for link in links]
 
 
@@ -281,6 +288,16 @@ class _Stretch:
             return False
         exchanged = zip(map(self._match, (z - 2, z - 1), (z, z + 1)), (before, after), strict=True)
         return all(matches and matches.similarity > SWAP_GAIN * stored for matches, stored in exchanged)
+
+    def _detail(self, z: int) -> Image:
+        return self._textures.get((z, 1), lambda: detail_of(self._read(z, 1, self._whole(1))))
+
+    def with_fine_shift(self, link: Link) -> Link:
+        """Return a link with the refinement of its shift."""
+        if link.matches is None:
+            return link
+        change = refinement(self._detail(link.earlier), self._detail(link.z), link.matches)
+        return replace(link, refinement=change.tolist())
 
     def refined(self, links: list[Link], grid: PatchGrid) -> list[Link]:
         """Repeat the matches on a level that is too large for the memory; very noisy slices keep theirs."""

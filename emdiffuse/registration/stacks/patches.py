@@ -113,6 +113,11 @@ class Spread(NamedTuple):
     scatter: float
     independent: float
 
+    @property
+    def error(self) -> float:
+        """The standard error of their common step."""
+        return float(self.scatter / np.sqrt(self.independent))
+
 
 @dataclass(frozen=True)
 class Matches:
@@ -217,7 +222,7 @@ class Search:
         areas = _search_areas(second, centres.reshape(-1, 2), self.guess.linear)
         cuts = range(BATCH, len(areas), BATCH)
         surfaces = map(correlate, np.split(patches.reshape(-1, SIDE, SIDE), cuts), np.split(areas, cuts))
-        shifts, heights = _summits(np.concatenate(list(surfaces)))
+        shifts, heights = summits(np.concatenate(list(surfaces)))
         slid_away = np.abs(shifts).max(1) == RADIUS
         heights[slid_away] = np.minimum(heights[slid_away], CHANCE / 2)
         self.found[region] += (grid.binning * shifts @ self.guess.linear.T).reshape(centres.shape)
@@ -237,7 +242,7 @@ class Search:
         return Matches(self.grid, linear, self.guess.shift + fitted[2], residuals, self.correlations)
 
 
-def _summits(surfaces: Image) -> tuple[Values, Values]:
+def summits(surfaces: Image) -> tuple[Values, Values]:
     """Return the `peaks` of surfaces. On the ridge of an oblique membrane, the two axes are coupled."""
     shifts, heights = peaks(surfaces)
     nearest = np.rint(shifts).astype(int).clip(1 - RADIUS, RADIUS - 1)

@@ -21,12 +21,12 @@ from typing import Any, NamedTuple
 import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
-from scipy.ndimage import gaussian_filter, maximum_filter1d, uniform_filter
+from scipy.ndimage import convolve1d, gaussian_filter, uniform_filter
 
 from emdiffuse.imaging.warping import about_centre, smoothed
 from emdiffuse.registration.stacks.measuring import STRETCH, Measurements
 from emdiffuse.registration.stacks.patches import CHANCE, Matches, Values
-from emdiffuse.registration.stacks.trajectory import Chain, Path, fading_windows
+from emdiffuse.registration.stacks.trajectory import Chain, Path, Trajectory, fading_windows
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.transforms import BEND_STEP, Transforms
 
@@ -36,16 +36,20 @@ BLOCK = 8
 """Number of nodes by which the blocks of a mesh advance."""
 WAVELENGTHS = (20, 10, 6.5, 4.5, 3)
 """Borders between the bands of a mesh, in nodes."""
-STRAIN_CAUTION, MESH_CAUTION = 2, 3
-"""Factors on the prices of deformations. With a factor of 1, a mesh bent aligned medulla by 3 pixels."""
-NODE_SIGMA, NODE_ERROR = 0.6, 0.4
+CAUTION = 2
+"""Factor on the prices of deformations. With a factor of 1, a mesh bent aligned medulla by 3 pixels."""
+NODE_SIGMA, NODE_ERROR = 0.5, 0.4
 """Width in patches of the mean that a node takes, and its standard error relative to that of one patch."""
-NODE_VARIANCE = 7.0
+NODE_VARIANCE = 3.0
 """Most variance of erratic tissue at a node, in squared standard errors. Without it, warps hide in tissue."""
 MIN_ERROR = 0.02
 """Smallest standard error of a step, in pixels."""
-CERTAINTY = 6.0
-"""Standard errors by which a slice must move in a field that is too small to judge."""
+CERTAINTY = 8.0
+"""Standard errors by which the offsets of a region must exceed the tolerance, summed along z.
+
+They are not squared, since single links have errors of up to 5. In fields of 112 to 250 pixels at factors of
+up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more.
+"""
 TISSUE_SCATTER = 0.3
 """Scatter of the patches of aligned medulla, in pixels per pixel of spacing."""
 PRECISION = 1 / 8
@@ -72,7 +76,7 @@ class Survey(NamedTuple):
     """What the measurements say about each region (z, rows, columns) of the slices, in pixels.
 
     * moves: how far the transforms move it.
-    * offsets: how far they move it relative to the middle between its neighbours, less a standard error.
+    * offsets: how far they move it relative to the middle between its neighbours.
     * residuals: how far it lies from that middle afterwards, beyond what tissue explains.
     * matches: its correlation with the earlier slice.
     """
@@ -102,12 +106,9 @@ def solve(links: Measurements, settings: Settings, journal: Journal) -> Solution
     windows = fading_windows(links.depth)
 
     def affine_paths() -> list[Path]:
-        paths: list[Path] = []
-        previous: tuple[Path | None, Path | None] = (None, None)
-        for zs, _ in windows:
-            path, previous = _Window(links, frame, zs, settings).affine(*previous)
-            paths.append(path)
-        return paths
+        angles = Trajectory(settings.tolerance)
+        shifts = Trajectory(settings.tolerance, removes_drift=settings.drift == "remove")
+        return [_Window(links, frame, zs, settings).affine(angles, shifts) for zs, _ in windows]
 
     paths = journal.once("affine", affine_paths)
 
@@ -176,23 +177,23 @@ class _Window:
         self.mirrored = frame.mirrored[zs]
         self.turns = frame.turns[zs]
         self.matches: list[Matches] = []
+        self.refinements = []
         pairs = []
         for z in range(zs.start, zs.stop):
             link = links[z]
             if link.matches and link.earlier >= zs.start:
                 self.matches.append(link.matches)
+                self.refinements.append(link.refinement)
                 pairs.append((link.earlier - zs.start, z - zs.start))
         self.pairs = pairs
-        spreads = [matches.spread for matches in self.matches]
-        self.errors = np.hypot([each.scatter / np.sqrt(each.independent) for each in spreads], MIN_ERROR)
+        self.errors = np.hypot([matches.spread.error for matches in self.matches], MIN_ERROR)
         self.chain = Chain(pairs, self.ranks, settings.spacing)
 
-    def affine(self, turning: Path | None, shifting: Path | None) -> tuple[Path, tuple[Path, Path]]:
-        """Return the path of all parameters, and those of the angle and the shift for the next window."""
+    def affine(self, angles: Trajectory, shifts: Trajectory) -> Path:
+        """Return the path of all parameters, by which the trajectories are extended."""
         chain = self.chain
         settings = self.settings
         parameters = np.zeros((len(self.ranks), STRAIN.stop))
-        anchor = min(chain.later, key=lambda z: abs(z - STRETCH // 2), default=0) % STRETCH
         half = np.divide(self.size, 2)
         spreads = [matches.spread for matches in self.matches]
         errors = self.errors
@@ -201,7 +202,7 @@ class _Window:
 
         steps = half.max() * self.turns[chain.later, None]
         turn_errors = errors * half.max() / np.hypot(*levers.T)
-        turning = chain.lasting(steps, tissue(turn_errors), settings.tolerance, False).after(turning, anchor)
+        turning = angles.extend(chain, steps, tissue(turn_errors))
         parameters[:, ANGLE] = turning.total
         if settings.method == "shift":
             parameters[np.abs(parameters) < LARGE_ANGLE * half.max()] = 0
@@ -213,21 +214,22 @@ class _Window:
             between = np.reshape([matches.linear for matches in self.matches], (-1, 2, 2))
             change = np.linalg.solve(linears[chain.later], between @ linears[chain.earlier]) - np.eye(2)
             strains = (change - change @ change / 2) * half  # the logarithm
-            candidates = chain.candidates(STRAIN_CAUTION, "jitter", "displaced", "jump")
+            candidates = chain.candidates(CAUTION, "jitter", "displaced", "jump")
             for n, (row, column) in enumerate(np.ndindex(2, 2), STRAIN.start):
                 causes = tissue(errors * half[column] / levers[:, column])
                 parameters[:, [n]] = chain.fleeting(strains[:, row, [column]], causes, candidates)
 
         inverses = np.linalg.inv(_linears(self.size, self.mirrored, parameters))
         steps = np.zeros((len(self.pairs), 2))
-        for step, (earlier, later), matches in zip(steps, self.pairs, self.matches, strict=True):
-            centre = matches.spread.centre
-            step[:] = inverses[later] @ matches.affine(centre) - inverses[earlier] @ centre
-        path = chain.lasting(steps, tissue(errors), settings.tolerance, settings.drift == "remove")
-        shifting = path.after(shifting, anchor)
+        for n, (earlier, later) in enumerate(self.pairs):
+            centre = spreads[n].centre
+            found = self.matches[n].affine(centre) + self.refinements[n]
+            steps[n] = inverses[later] @ found - inverses[earlier] @ centre
+        slope = chain.slope(float(np.median(errors)) if self.pairs else MIN_ERROR)
+        shifting = shifts.extend(chain, steps, [*tissue(errors), slope])
         parameters[:, SHIFT] = shifting.total
         resting[:, SHIFT] = shifting.resting
-        return Path(parameters, resting, turning.wanders or shifting.wanders), (turning, shifting)
+        return Path(parameters, resting, turning.wanders or shifting.wanders)
 
     def finished(self, path: Path) -> tuple[str, Values, Values, Values]:
         """Return the packed meshes, and the parameters, survey and remaining step of each slice."""
@@ -246,31 +248,42 @@ class _Window:
             common = self._mean_steps(steps, correlations)[:, None, None]
             mesh = self._mesh(common + (steps - common) * (3 * nearby - 0.3).clip(0, 1))
 
-        # Slices stay at rest unless some part of one nearby would move by more than the tolerance.
+        # Slices stay at rest unless a region nearby is off by more than the tolerance, beyond doubt.
         moves = origins + mesh - self._origins(path.resting, nodes)
-        distances = np.maximum(_lengths(moves), _lengths(self._zigzag(self.chain.steps_of(moves))))
-        error = float(np.median(self.errors)) if self.pairs else 0.0
-        doubt = CERTAINTY * error
-        is_displaced = distances.max((1, 2)) > self.settings.tolerance
-        if np.prod(self.size) < smallest_field(self.settings.spacing) ** 2:
-            # The standard error is that of the whole field, and its corners are less certain.
-            is_displaced &= distances.mean((1, 2)) > doubt
-        rests = ~maximum_filter1d(is_displaced, STRETCH + 1)
-        rests &= not path.wanders
+        errors = self._regional_errors(has_tissue)
+        excess = (self._offsets(moves, has_tissue) - self.settings.tolerance).clip(0) / errors
+        evidence = convolve1d(excess, np.ones(STRETCH + 1), axis=0, mode="constant").max((1, 2))
+        rests = (evidence < CERTAINTY) & (not path.wanders)
         parameters = np.where(rests[:, None], path.resting, path.total)
         steps += self.chain.steps_of(moves * rests[:, None, None, None] - mesh)
         mesh[rests] = 0
 
         moves = self._origins(parameters, nodes) + mesh - nodes
-        offsets = _regional_means(self._zigzag(self.chain.steps_of(moves)), has_tissue)
-        offsets = (_lengths(offsets) - error).clip(0)
-        residuals = (self._residuals(steps, is_matched) - doubt / 2).clip(0)
+        offsets = self._offsets(moves, has_tissue)
+        residuals = (self._residuals(steps, is_matched) - 2 * errors).clip(0)
         survey = [_pooled(np.maximum, each) for each in (_lengths(moves), offsets, residuals)]
         survey.append(_pooled(np.add, correlations) / _pooled(np.add, 1.0 * (correlations != 0)).clip(1))
         remaining = np.zeros((len(self.ranks), 2))
         remaining[self.chain.later] = self._mean_steps(steps, correlations)
         packed = zlib.compress(np.moveaxis(mesh, -1, 1).astype(np.float16).tobytes(), 1)
         return base64.b64encode(packed).decode(), parameters, np.stack(survey, 1), remaining
+
+    def _regional_errors(self, has_tissue: NDArray[np.bool_]) -> Values:
+        """Return the standard errors (slices, 1, 1) of the offset of one region, from each slice's worst link."""
+        regions = max(has_tissue.sum() / (REGION + 1) ** 2, 1)
+        errors = np.full((len(self.ranks), 1, 1), MIN_ERROR)
+        for pair, matches in zip(self.pairs, self.matches, strict=True):
+            np.maximum.at(errors, list(pair), matches.spread.error * np.sqrt(regions))
+        return errors
+
+    def _offsets(self, moves: Values, has_tissue: NDArray[np.bool_]) -> Values:
+        """Return how far (RMS) the tissue around each node moves, relative to the neighbouring slices."""
+        # The outer nodes lie on the very edge, where they exaggerate a rotation or a strain.
+        inner = gaussian_filter(moves, 0.7, axes=(1, 2))
+        squares = has_tissue * _lengths(self._zigzag(self.chain.steps_of(inner))) ** 2
+        sums = uniform_filter(squares, REGION, axes=(1, 2)).clip(0)
+        shares = uniform_filter(1.0 * has_tissue, REGION).clip(1e-6)
+        return np.asarray(has_tissue * np.sqrt(sums / shares))
 
     def _residuals(self, steps: Values, is_matched: NDArray[np.bool_]) -> Values:
         """Return how far the region around each node zigzags, beyond what its tissue would."""
@@ -309,7 +322,7 @@ class _Window:
         steepest = float(chain.spacing / np.median(errors)) ** 2
         tissue = chain.tissue(errors, BLOCK**2 * steepest, NODE_VARIANCE * self.matches[0].grid.overlap)
         mesh = np.zeros((len(self.ranks), *steps.shape[1:]))
-        candidates = chain.candidates(MESH_CAUTION, "jitter", "displaced")
+        candidates = chain.candidates(CAUTION, "jitter", "displaced")
         blocks = product(*(fading_windows(n, BLOCK) for n in steps.shape[1:3]))
         for (rows, along_y), (columns, along_x) in blocks:
             waves = scipy.fft.dctn(steps[:, rows, columns], axes=(1, 2), norm="ortho")
@@ -346,17 +359,6 @@ def _regions(nodes: tuple[int, ...]) -> list[NDArray[np.int64]]:
     """Return the first node of each region, along y and along x."""
     counts = np.clip(np.array(nodes) // REGION, 1, MAX_REGIONS)
     return [np.arange(count) * n // count for n, count in zip(nodes, counts, strict=True)]
-
-
-def _regional_means(motions: Values, has_tissue: NDArray[np.bool_]) -> Values:
-    """Average motions (slices, rows, columns, 2) over the tissue around each node; 0 outside the tissue.
-
-    A corner node alone exaggerates: in aligned medulla, it zigzags by up to 4 pixels.
-    """
-    weights = has_tissue[None, ..., None].astype(np.float64)
-    sums = uniform_filter(motions * weights, REGION, axes=(1, 2))
-    shares = uniform_filter(weights, REGION, axes=(1, 2))
-    return np.asarray(weights * sums / shares.clip(1e-6))
 
 
 def _pooled(combine: np.ufunc, values: Values) -> Values:

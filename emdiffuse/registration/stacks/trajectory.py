@@ -4,11 +4,13 @@ Motion on which the whole field agrees is the microscope's. Tissue moves each pa
 scatter of the patches limits how much of a common step it can explain. See `causes` for the division.
 
 Windows begin at fixed slice numbers and fade into each other. One passes on only a position in whole pixels
-to the next, so replacing or appending a slice leaves distant ones exactly as they were.
+to the next, and the small moves of a wandering field are forgotten again. Their errors therefore do not add
+up, and replacing or appending a slice leaves distant ones exactly as they were.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -20,25 +22,50 @@ from emdiffuse.registration.stacks.causes import Cause, explain
 from emdiffuse.registration.stacks.measuring import STRETCH
 from emdiffuse.registration.stacks.patches import Values
 
-PRICES = {"jitter": 2.0, "drift": 3.0, "turn": 6.0, "walk": 10.0, "displaced": 9.0, "jump": 11.0}
+PRICES = {
+    "jitter": 2.0,
+    "drift": 3.0,
+    "turn": 6.0,
+    "walk": 10.0,
+    "displaced": 9.0,
+    "jump": 11.0,
+    "burst": 11.0,
+}
 """Log-likelihood that a cause must gain. Those that last cost most, because their errors never end."""
-QUIET_WALK = 0.25
-"""Steps of a random walk that is left alone, in pixels. Aligned medulla has up to 0.2, a real run 0.44."""
+WIDTHS = {"turn": 1, "displaced": 1, "jump": 1, "burst": 9}
+"""Numbers of paths that make one event; a burst is the jitter of some slices in a row."""
+QUIET_WALK = 0.3
+"""Steps of a random walk that is left alone, in pixels. Aligned medulla has up to 0.28, a real run 0.44."""
 SETTLING_TIMES = (4, 12, 36)
 """Numbers of slices within which a field settles after a disturbance."""
+SETTLING = (0.2, 1.0)
+"""Range of the variance of each such creep, in squares of its jump. A real run crept after 15 of 19 jumps."""
 PERSISTENCE = 25.0
 """Distance along z over which tissue keeps its direction, in pixels."""
-ERRATIC, STEADY = (0.5, 1.5), 8.0
-"""Range of the variance of erratic tissue, and the least of steady tissue, in squared standard errors."""
+ERRATIC, STEADY = (0.4, 1.5), (2.0, 8.0)
+"""Ranges of the variances of erratic and of steady tissue, in squared standard errors.
+
+Side views of medulla, which no microscope has displaced, have 0.2 to 1 and 0.5 to 3. A large field may have
+more steady motion; see `COHERENT`.
+"""
 COHERENT = 0.3
 """Largest share of the variance among patches that the whole field can have in common.
 
 The constants of tissue were chosen on three volumes of medulla, still and displaced, at factors of 1 to 10.
 """
+OBLIQUE, STEEPEST = 12.0, 0.5
+"""Typical slope of oblique tissue in standard errors, and its limit in pixels per pixel of spacing.
+
+Aligned medulla has up to 6 standard errors. With 12, less than 5 % of such a slope is taken for jitter.
+"""
+CERTAIN = 6.0
+"""Standard errors of a step from which a jump lasts, and a drift can be too fast for tissue."""
 WIDE_JITTER = 12.0
 """Jitter in pixels above which windows differ so much in their mean that fading would shear the tissue."""
 ORIGIN_STEP = 8
 """Precision in pixels of the position at which a wandering stack begins."""
+LASTING_MOVE, MEMORY = 8, (1, 1, 1, 2 / 3, 1 / 3)
+"""Pixels from which the wandering of a window lasts, and the share of a smaller one in the next windows."""
 
 
 def fading_windows(length: int, step: int = STRETCH) -> list[tuple[slice, Values]]:
@@ -66,18 +93,8 @@ class Path(NamedTuple):
     resting: Values
     wanders: bool = False
 
-    def after(self, previous: Path | None, anchor: int) -> Path:
-        """Return the path that continues that of the previous window at the slice `anchor` of this one."""
-        if previous is None and self.wanders:
-            offset = np.rint(self.total[0] / ORIGIN_STEP) * ORIGIN_STEP - self.total[0]
-        elif previous is None:
-            offset = np.zeros_like(self.total[0])
-        elif self.wanders:
-            offset = np.rint(previous.total[STRETCH + anchor]) - self.total[anchor]
-        elif previous.wanders:
-            offset = np.rint(previous.total[STRETCH + anchor] - self.total[anchor])
-        else:
-            offset = previous.resting[STRETCH + anchor] - self.resting[anchor]
+    def moved(self, offset: Values) -> Path:
+        """Return the path with the same offset added to all slices."""
         return Path(self.total + offset, self.resting + offset, self.wanders)
 
 
@@ -99,15 +116,15 @@ class Chain:
             "walk": onwards,
             "displaced": np.hstack([1.0 * ((since >= 0) & (since < run)) for run in (1, 2, 3)]),
             "jump": onwards,
+            "burst": 1.0 * (since == 0),
         }
         self.causes = {}
         for name, each in paths.items():
-            is_event = name in ("turn", "displaced", "jump")
-            self.causes[name] = Cause(name, each, self.steps_of(each), PRICES[name], is_event)
+            self.causes[name] = Cause(name, each, self.steps_of(each), PRICES[name], WIDTHS.get(name, 0))
         self.causes["turn"] = replace(self.causes["turn"], limits=(0, 2 * self.spacing**2))
         distances = np.abs(zs[:, None] - zs) * self.spacing / PERSISTENCE
         directions = np.linalg.cholesky((1 + distances) * np.exp(-distances))  # a Matérn process
-        self._courses = self.steps_of(onwards) @ directions / np.abs(self.gaps)
+        self._courses = self.steps_of(onwards) @ directions
 
     def candidates(self, caution: float, *names: str) -> list[Cause]:
         """Return some causes at a multiple of their price, and the drift and the turns of tissue."""
@@ -124,9 +141,22 @@ class Chain:
         Up to `coherence` patches may move as one, and `erratic` limits the variance from slice to slice.
         """
         none = np.zeros(0)
-        limits = (STEADY, max(STEADY, COHERENT * coherence))
-        steady = Cause("tissue", none, errors[:, None] * self._courses, limits=limits)
+        limits = (STEADY[0], max(STEADY[1], COHERENT * coherence))
+        # The patches of a link across a gap scatter more, but their tissue is as fast as elsewhere.
+        speeds = np.maximum(errors / np.abs(self.gaps[:, 0]), errors.min(initial=np.inf))
+        steady = Cause("tissue", none, speeds[:, None] * self._courses, limits=limits)
         return [Cause("tissue", none, np.diag(errors), limits=(ERRATIC[0], erratic)), steady]
+
+    def slope(self, error: float) -> Cause:
+        """Return the straight course of oblique tissue, given the standard error of a step."""
+        variance = min(OBLIQUE * error, STEEPEST * self.spacing) ** 2
+        return Cause("tissue", np.zeros(0), self.gaps, limits=(variance, variance))
+
+    def settling(self, jumps: dict[int, float], price: float) -> Cause:
+        """Return the creep, back or onwards, after jumps of some sizes at some ranks."""
+        since = (self.ranks[:, None] - list(jumps)).clip(0)
+        paths = np.hstack([np.exp(-since / time) * list(jumps.values()) for time in SETTLING_TIMES])
+        return Cause("settling", paths - paths[0], self.steps_of(paths), price, limits=SETTLING)
 
     def fleeting(self, steps: Values, tissue: list[Cause], candidates: list[Cause]) -> Values:
         """Return the displacements (slices, series) of a deformation, which ends with the window."""
@@ -134,42 +164,101 @@ class Chain:
         removed = [share for name, share in shares.items() if name not in ("drift", "turn")]
         return sum(removed, np.zeros((len(self.ranks), steps.shape[1])))
 
-    def lasting(self, steps: Values, tissue: list[Cause], tolerance: float, removes_drift: bool) -> Path:
-        """Return the path of a shift or a rotation. A drift is kept, unless it is too fast for tissue."""
-        shares = self._shares(steps, tissue)
-        has_drift = "drift" in shares
-        still = np.zeros((len(self.ranks), steps.shape[1]))
-        jitter, displaced, jumps = (shares.get(name, still) for name in ("jitter", "displaced", "jump"))
-        wandering = shares.get("walk", still) + shares.get("settling", still)
-        remaining = steps - self.steps_of(jitter + displaced + jumps + wandering)
-        drift = remaining.sum(0) / max(self.gaps.sum(), 1)
-        if removes_drift or (has_drift and np.linalg.norm(drift) > tolerance * self.spacing):
-            wandering = wandering + np.outer(self.ranks, drift)
-        wanders = bool(np.abs(wandering - wandering.mean(0)).max() > tolerance or jitter.std() > WIDE_JITTER)
-        # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
-        resting = np.rint(jumps) * (np.linalg.norm(jumps, axis=1).max() > tolerance)
-        total = jitter + displaced + jumps + wandering
-        return Path(total, resting, wanders)
 
-    def _shares(self, steps: Values, tissue: list[Cause]) -> dict[str, Values]:
-        """Explain steps. Smooth motion may be the microscope's only where abrupt motion has given it away."""
-        candidates = list(self.causes.values())
-        shares = explain(steps, tissue, candidates)
+class Trajectory:
+    """The path of a shift or a rotation, which lasts from one window to the next.
+
+    A drift is kept, unless it is too fast for tissue or the trajectory `removes_drift`.
+    """
+
+    def __init__(self, tolerance: float, removes_drift: bool = False) -> None:
+        self.tolerance = tolerance
+        self.removes_drift = removes_drift
+        self._previous: Path | None = None
+        self._walked = False
+        self._jumps: dict[int, float] = {}
+        self._origin = np.zeros(1)
+        self._recent_moves: deque[Values] = deque(maxlen=len(MEMORY))
+
+    def extend(self, chain: Chain, steps: Values, tissue: list[Cause]) -> Path:
+        """Return the path of the next window, given the steps (links, series) of its chain."""
+        still = np.zeros((len(chain.ranks), steps.shape[1]))
+        errors = tissue[0].steps.diagonal()
+        error = float(np.median(errors)) if errors.size else 0.0
+        shares = defaultdict(lambda: still, self._shares(chain, steps, tissue, error))
+        jumps = shares["jump"]
+        fleeting = shares["jitter"] + shares["burst"] + shares["displaced"]
+        wandering = shares["walk"] + shares["settling"]
+
+        weights = (error / errors.clip(error)) ** 2  # a doubtful step must not tilt the stack
+        remaining = steps - chain.steps_of(fleeting + jumps + wandering)
+        drift = weights @ remaining / (weights @ chain.gaps).clip(1)
+        fastest = max(self.tolerance * chain.spacing, CERTAIN * error)
+        drifts = self.removes_drift or np.linalg.norm(drift) > fastest
+        if drifts:
+            wandering = wandering + np.outer(chain.ranks, drift)
+        is_scattered = shares["jitter"].std() > WIDE_JITTER
+        wanders = bool(is_scattered or np.abs(wandering - wandering.mean(0)).max() > self.tolerance)
+        # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
+        resting = np.rint(jumps) * (np.linalg.norm(jumps, axis=1).max() > self.tolerance + CERTAIN * error)
+        path = Path(fleeting + jumps + wandering, resting, wanders)
+        return self._continued(path, chain, must_last=bool(drifts or is_scattered))
+
+    def _shares(self, chain: Chain, steps: Values, tissue: list[Cause], error: float) -> dict[str, Values]:
+        """Explain steps. Smooth motion may be the microscope's only where abrupt motion has given it away.
+
+        That may have happened in the previous window, but a window passes on only what it has found itself.
+        """
+        erratic, steady, *_ = tissue
+        calm = [erratic, replace(steady, limits=(STEADY[0], STEADY[0]))]
+        shares = explain(steps, tissue, list(chain.causes.values()))
+        if "jitter" in shares and shares["jitter"].std() > WIDE_JITTER:
+            # The chance trend of such offsets is far steeper than tissue, and must not be kept as its slope.
+            tissue = calm
+            shares = explain(steps, tissue, list(chain.causes.values()))
+        walked = self._walked
+        jumps = {rank - STRETCH: size for rank, size in self._jumps.items() if rank <= STRETCH}
         walk = shares.pop("walk", None)
-        erratic, steady = tissue
-        quiet = np.maximum(QUIET_WALK * np.sqrt(self.spacing), 2 * erratic.steps.diagonal())
-        walks = walk is not None and self.steps_of(walk).std() > np.median(quiet)
-        if walks:
-            candidates.remove(self.causes["turn"])
-            tissue = [erratic, replace(steady, limits=(STEADY / 2, STEADY / 2))]
-        elif "jump" not in shares:
-            return shares
-        else:
-            candidates.remove(self.causes["walk"])
+        quiet = max(QUIET_WALK * np.sqrt(chain.spacing), CERTAIN / 2 * error)
+        self._walked = walk is not None and chain.steps_of(walk).std() > quiet
+        self._jumps = {}
         if "jump" in shares:
-            sizes = np.linalg.norm(self.steps_of(shares["jump"]), axis=1)
-            since = (self.ranks[:, None] - self.ranks[self.later[sizes > 0]]).clip(0)
-            paths = np.hstack([sizes[sizes > 0] * np.expm1(-since / time) for time in SETTLING_TIMES])
-            price = 0 if walks else PRICES["jump"]
-            candidates.append(Cause("settling", paths, self.steps_of(paths), price, limits=(1e-3, 1)))
+            sizes = np.linalg.norm(chain.steps_of(shares["jump"]), axis=1)
+            self._jumps = dict(zip(chain.ranks[chain.later[sizes > 0]], sizes[sizes > 0], strict=True))
+        jumps |= self._jumps
+
+        if walked or self._walked:
+            tissue = calm
+            candidates = [chain.causes[name] for name in ("jitter", "drift", "displaced", "jump")]
+            candidates.append(replace(chain.causes["walk"], price=0))
+            price = 0.0
+        elif jumps:
+            candidates = [cause for name, cause in chain.causes.items() if name != "walk"]
+            price = PRICES["jump"]
+        else:
+            return shares
+        if jumps:
+            candidates.append(chain.settling(jumps, price))
         return explain(steps, tissue, candidates)
+
+    def _continued(self, path: Path, chain: Chain, must_last: bool) -> Path:
+        """Move a path so that it continues the previous one, in the middle of their overlap."""
+        anchor = min(chain.later, key=lambda z: abs(z - STRETCH // 2), default=0) % STRETCH
+        previous = self._previous
+        if path.wanders:
+            start, precision = (path.total[anchor], 1) if previous else (path.total[0], ORIGIN_STEP)
+            path = path.moved(np.rint(start / precision) * precision - start)
+        self._previous = path
+        if previous is None:
+            return path
+
+        if path.wanders or previous.wanders:
+            move = np.rint(previous.total[STRETCH + anchor] - path.total[anchor])
+            lasts = must_last or np.linalg.norm(move) > LASTING_MOVE
+        else:
+            move = previous.resting[STRETCH + anchor] - path.resting[anchor]
+            lasts = True
+        self._origin = self._origin + move * lasts
+        self._recent_moves.appendleft(move * (not lasts))
+        remembered = np.dot(MEMORY[: len(self._recent_moves)], self._recent_moves)
+        return path.moved(self._origin + np.rint(remembered))

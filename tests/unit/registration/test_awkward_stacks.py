@@ -32,7 +32,7 @@ def test_check_and_spacing_are_those_of_the_tissue(kind):
     moved = ArraySource(awkward(kind, displaced(sections()), canvas=WIDE).values)
     moved.odd_slices = "keep"
     quality = check_stack(moved, SPACING)
-    assert quality["reason"].startswith("slice 6 by ")
+    assert quality["reason"].startswith("slice 6 by 5")
     (offset,) = ((entry["y"], entry["x"]) for entry in quality["slices"] if entry["slice"] == 6)
     np.testing.assert_allclose(offset, (4, -4), atol=0.7)
 

@@ -35,6 +35,20 @@ def test_shift_is_found_at_any_distance_and_brightness(scale, move):
     np.testing.assert_allclose(links_of(image, shift(image, move))[1].matches.shift, move, atol=0.1)
 
 
+def test_finest_detail_drifts_less_with_oblique_tissue(real_medulla):
+    links = links_of(*real_medulla[:60].reshape(10, 6, 184, 184).mean(1, np.float32))[1:]
+    of_patches = sum(link.matches.shift for link in links)
+    refined = of_patches + np.sum([link.refinement for link in links], axis=0)
+    assert np.hypot(*refined) < 0.9 * np.hypot(*of_patches)
+
+
+def test_fixed_pattern_of_a_camera_does_not_capture_the_shift():
+    image = texture(160, 160)
+    pattern = np.random.default_rng(1).normal(0, image.std() / 4, image.shape).astype(np.float32)
+    link = links_of(image + pattern, np.roll(image, 2, 1) + pattern)[1]
+    np.testing.assert_allclose(link.matches.shift + link.refinement, (0, 2), atol=0.3)
+
+
 def test_slice_that_is_read_in_regions_matches_like_a_whole_one(monkeypatch):
     image = texture(301, 722)
     pair = image, np.roll(image, (7, -90), (0, 1))

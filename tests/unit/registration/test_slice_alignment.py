@@ -91,6 +91,18 @@ def test_aligned_stack_stays_bit_identical(tmp_path, specimen):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("spacing", "count"), [(4, 33), (6, 12), (8, 16)])
+def test_aligned_real_tissue_stays_where_it_is(real_data, spacing, count):
+    values = tifffile.imread(real_data / "medulla_training2_250.tif")[121::spacing][:count]
+    assert not aligned(ArraySource(values), spacing)[1].transforms.moved
+
+
+def test_aligned_strip_of_repeated_tissue_is_not_refused(specimen):
+    strip = np.pad(specimen[:24:6, :64, :64], [(0, 0), (0, 0), (0, 1100)], "symmetric")
+    assert check_stack(ArraySource(strip), 6)["aligned"]
+
+
+@pytest.mark.slow
 def test_oblique_tissue_in_a_small_field_is_not_straightened(real_data):
     values = tifffile.imread(real_data / "medulla_training2_250.tif", key=range(0, 37, 3))[:, :96, :96]
     transforms = aligned(ArraySource(values), 1.5)[1].transforms

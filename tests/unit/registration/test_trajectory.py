@@ -6,22 +6,19 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter1d
 
-from emdiffuse.registration.stacks.measuring import STRETCH
-from emdiffuse.registration.stacks.trajectory import Chain, fading_windows
+from emdiffuse.registration.stacks.trajectory import Chain, Trajectory, fading_windows
 
 
 def solved(path, error=0.05, spacing=3, missing=(), removes_drift=False):
     """Return the displacements that are found in noisy measurements of a path (z, 2)."""
     measured = path + np.random.default_rng(9).normal(0, error, path.shape).cumsum(0)
     result = np.zeros(path.shape)
-    found = None
+    trajectory = Trajectory(1, removes_drift)
     for zs, weights in fading_windows(len(path)):
         ranks = np.arange(zs.start, zs.stop)
         chain = Chain(list(pairwise(np.flatnonzero(~np.isin(ranks, missing)))), ranks, spacing)
         tissue = chain.tissue(np.full(len(chain.later), error), coherence=100)
-        found = chain.lasting(chain.steps_of(measured[zs]), tissue, 1, removes_drift).after(
-            found, STRETCH // 2
-        )
+        found = trajectory.extend(chain, chain.steps_of(measured[zs]), [*tissue, chain.slope(error)])
         result[zs] += weights[:, None] * found.total
     return result
 
@@ -73,9 +70,12 @@ def test_jump_across_many_missing_slices_is_removed():
 
 
 def test_jitter_of_a_short_stack_leaves_no_false_jump():
-    for seed in range(40):
-        jitter = np.random.default_rng(seed).normal(0, 2.5, (9, 2))
-        assert rms(solved(jitter) - jitter) < 1
+    chain = Chain(list(pairwise(range(9))), np.arange(9), 3)
+    tissue = [*chain.tissue(np.full(8, 0.1), coherence=100), chain.slope(0.1)]
+    for jitter in np.random.default_rng(0).normal(0, 2.5, (100, 9, 2)):
+        path = Trajectory(1).extend(chain, chain.steps_of(jitter), tissue)
+        assert not path.resting.any() and not path.wanders
+        assert rms(np.diff(path.total - jitter, 2, axis=0)) < 0.1
 
 
 @pytest.mark.parametrize("onwards", [-1, 1])
@@ -85,7 +85,8 @@ def test_field_that_wanders_jumps_and_creeps_is_followed(onwards):
     assert rms(solved(path, error=0.02, spacing=1) - path) < 1
 
 
-@pytest.mark.parametrize(("depth", "slope"), [(12, -2.5), (500, -2.5), (500, 0.3)])
+@pytest.mark.parametrize("depth", [12, 500])
+@pytest.mark.parametrize("slope", [0.3, -2.5])
 def test_oblique_tissue_keeps_its_slope(depth, slope):
     z = np.arange(depth)
     jitter = np.random.default_rng(0).normal(0, 2, (depth, 2))
@@ -106,15 +107,15 @@ def test_displaced_slices_are_put_back_and_move_no_others(run):
     np.testing.assert_allclose(solved(path), path, atol=0.5)
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_burst_of_jitter_moves_the_rest_of_the_stack_by_a_pixel_at_most(seed):
-    path = np.zeros((150, 2))
+@pytest.mark.parametrize("seed", range(5))
+def test_burst_of_jitter_does_not_move_the_rest_of_the_stack(seed):
+    path = np.zeros((120, 2))
     path[50:59] = np.random.default_rng(seed).normal(0, 15, (9, 2))
-    assert np.abs(solved(path)[96:]).max() <= 1
+    assert np.abs(solved(path)[70:]).max() < 0.5
 
 
 @pytest.mark.parametrize("missing", [[], [11], [10, 11]])
-@pytest.mark.parametrize("size", [0, 7])
+@pytest.mark.parametrize("size", [0, -4, 7])
 def test_jump_across_a_gap_is_removed_but_a_turn_is_kept(size, missing):
     z = np.arange(24)[:, None]
     jump = (z > 11) * np.array([size, -size])
@@ -132,3 +133,33 @@ def test_distant_slices_stay_exactly_the_same_after_a_local_change(jitter, walk)
     path[150] += 17.3
     changed = np.flatnonzero((solved(path, 0.02) != before).any(1))
     assert 96 <= changed.min() <= 150 <= changed.max() < 192
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_changed_step_of_a_wandering_field_is_forgotten(seed):
+    """The two steps through a replaced slice never add up to quite the same as before."""
+    path = np.random.default_rng(seed).normal(0, 0.44, (352, 2)).cumsum(0)
+    before = solved(path, spacing=1)
+    path[40:] += 1
+    changed = np.flatnonzero(np.abs(solved(path, spacing=1) - before).max(1) > 1e-6)
+    assert changed.max() < 288
+
+
+def test_sections_at_any_angle_follow_each_other():
+    path = np.random.default_rng(0).uniform(-300, 300, (200, 1))
+    assert np.ptp(solved(path, error=0.1) - path) < 4
+
+
+def test_doubtful_step_tilts_no_short_stack():
+    chain = Chain(list(pairwise(range(12))), np.arange(12), 3)
+    steps, errors = np.zeros((11, 2)), np.full(11, 0.1)
+    steps[2], errors[2] = 200, 100
+    path = Trajectory(1).extend(chain, steps, chain.tissue(errors, coherence=100))
+    assert np.abs(path.total).max() < 0.5
+
+
+@pytest.mark.parametrize("missing", [[4], [4, 5], [2, 4]])
+def test_slices_on_the_two_sides_of_a_gap_are_brought_together(missing):
+    jitter = np.random.default_rng(0).normal(0, 3, (10, 10, 2))
+    errors = np.hstack([solved(path, missing=missing) - path for path in jitter])
+    assert (errors[missing[-1] + 1] - errors[3]).std() < 0.5 * jitter.std()

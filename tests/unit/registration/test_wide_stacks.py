@@ -17,7 +17,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(
-    ("name", "limit"), [("still-2048", 0), ("compressed-8192", 0.5), ("warped-4096", 0.7)]
+    ("name", "limit"),
+    [("still-2048", 0), ("compressed-8192", 0.5), ("warped-4096", 0.7), ("tiles-4096", 0.7)],
 )
 def test_rows_of_the_benchmark(specimen, name, limit):
     row = replace(ROWS[name], shape=(6, *ROWS[name].shape[1:]))
@@ -29,6 +30,8 @@ def test_displaced_outer_tile_is_named_until_it_is_aligned(specimen):
     slices, _ = recorded([specimen], Row((7, 256, 3072), spacing=2), seed=0)
     slices[3, :, :600] = np.roll(slices[3, :, :600], 5, axis=0)
     source = ArraySource(slices)
+    sampled = check_stack(source, 2, voxels=slices.size // 3)
+    assert sampled["reason"].startswith("slice 3 by ") and "in corners" in sampled["conclusion"]
     for quality in (check_stack(source, 2), estimate(source, 2, "shift").quality):
         assert not quality["aligned"]
         assert quality["reason"].startswith("slice 3 by ") and "near x = " in quality["reason"]
