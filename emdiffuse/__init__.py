@@ -110,10 +110,10 @@ def restore(
     **settings
         The keywords of `open`, and the keys of a sampler, such as `steps`, `texture` and `seed`. With
         `uncertainty=True`, a model with a variance head gives the `uncertainty` without samples. `thickness`,
-        `repair`, `device`, `precision` and `tile` work like the options of ``emdiffuse enhance``. `memory`
-        limits the cache of computed tiles, in bytes. `tissue_mask` is a path or an array in any resolution
-        that covers the source; where it is 0, the result is only interpolated or copied. `place` is the
-        position (z, y, x) of an array's first voxel in nanometres.
+        `repair`, `drift`, `device`, `precision` and `tile` work like the options of ``emdiffuse enhance``.
+        `memory` limits the cache of computed tiles, in bytes. `tissue_mask` is a path or an array in any
+        resolution that covers the source; where it is 0, the result is only interpolated or copied.
+        `place` is the position (z, y, x) of an array's first voxel in nanometres.
 
     Returns
     -------

@@ -9,7 +9,7 @@ from emdiffuse.cli.app import DEVICES, source_option
 from emdiffuse.cli.groups import Key, parse_options, section_options, warn_if_given, was_given, with_options
 from emdiffuse.cli.values import parse_factor
 from emdiffuse.config import Sampler, Tiling
-from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.instruments import Drift, Instrument
 from emdiffuse.config.notation import parse_crop, parse_raw
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.restorations import Precision
@@ -161,6 +161,9 @@ Align = Annotated[
         help="First align the slices of a volume; by default --instrument decides.", show_default=False
     ),
 ]
+SteadyDrift = Annotated[
+    Drift, typer.Option(help="What to do with a steady drift of the slices, which looks like oblique tissue.")
+]
 Frames = Annotated[bool, typer.Option("--frames", help=Reading.model_fields["frames"].description)]
 Override = Annotated[
     bool,
@@ -256,6 +259,7 @@ def enhancement_options(
     fields: InputFields,
     even: Even = False,
     align: Align = False,
+    drift: SteadyDrift = Drift.keep,
     frames: Frames = False,
     tile: Tile = 256,
     precision: NetworkPrecision = Precision.auto,
@@ -269,6 +273,7 @@ def enhancement_options(
         frames,
         sampler=sampler,
         align=align,
+        drift=str(drift),
         denoiser=denoiser,
         tiling=tiling,
         precision=str(precision),
@@ -289,6 +294,7 @@ def viewing_options(
     ] = False,
     even: Even = True,
     align: Align = False,
+    drift: SteadyDrift = Drift.keep,
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
@@ -307,6 +313,7 @@ def viewing_options(
         even_if_thin=is_open,
         sampler=sampler,
         align=align,
+        drift=str(drift),
         denoiser=denoiser,
         **fields,
     )
@@ -326,6 +333,6 @@ def _enhancement(
     """Return a request in which only the options that were typed override those of the instrument."""
     from emdiffuse.enhance.settings import Enhancement, with_settings
 
-    typed = {key: fields.pop(key) for key in ("instrument", "thickness", "align") if was_given(context, key)}
+    typed = {key: fields.pop(key) for key in ("instrument", "thickness", "align", "drift") if was_given(context, key)}
     settings = Enhancement(model, model_named=was_given(context, "model"), **fields)
     return with_settings(settings, typed | {"even": even, "frames": frames})

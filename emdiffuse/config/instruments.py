@@ -14,6 +14,13 @@ IF_NEEDED: Final = "if-needed"
 """The method of alignment that leaves a stack alone if a sample of its slices is aligned."""
 
 
+class Drift(StrEnum):
+    """What an alignment does with a steady drift, which looks like oblique tissue."""
+
+    keep = "keep"
+    remove = "remove"
+
+
 class Instrument(StrEnum):
     """How the slices of a volume were acquired."""
 

@@ -50,6 +50,7 @@ class Request:
     * tiling: tiles and blocks; by default of the size that suits the image (`planning.tile_size`).
     * memory: memory for tiles that are computed on demand, in bytes.
     * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed".
+    * drift: whether that alignment is to "keep" or "remove" a steady drift.
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
     * tissue_mask: path of a mask outside which nothing is restored, or an `ArrayName`.
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
@@ -79,6 +80,7 @@ class Request:
     instrument: Instrument | None = None
     denoiser: ModelRef | Path | None = None
     even_if_thin: bool = False
+    drift: str = "keep"
 
     def __post_init__(self) -> None:
         # A folder that a program gives stays a path, since it may read it back. An empty one means no model.

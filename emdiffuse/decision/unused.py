@@ -46,6 +46,7 @@ def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
         yield from _given(no_volume, repair=request.repair, odd_slices=reading.odd_slices == "correct")
     if not decision.alignment:
         yield from _given(no_volume, align=request.align not in (False, default_align))
+        yield from _given("the slices are not aligned", drift=request.drift == "remove")
     if not decision.images:
         yield from _given("it applies only to separate images", particles=reading.particles == "restore")
 

@@ -17,7 +17,7 @@ from emdiffuse.enhance.results import beside
 from emdiffuse.enhance.settings import Enhancement, defaults_of
 from emdiffuse.runtime.system import shell_command
 
-OF_THE_INPUT = ("factor", "voxel_size", "override", "thickness", "repair", "align", "tissue_mask")
+OF_THE_INPUT = ("factor", "voxel_size", "override", "thickness", "repair", "align", "drift", "tissue_mask")
 """Fields of `Enhancement` that describe the input, and have an option of the same name."""
 
 

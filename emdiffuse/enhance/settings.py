@@ -13,7 +13,7 @@ from fractions import Fraction
 from typing import Any
 
 from emdiffuse.config import Restoration, Sampler, Tiling
-from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.instruments import Drift, Instrument
 from emdiffuse.config.reading import ArrayName, Reading
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
@@ -81,6 +81,7 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "place": lambda value: (0.0, *_numbers("place", value, 2, 3))[-3:],
     "precision": lambda value: str(_choice("precision", Precision, value)),
     "instrument": lambda value: _choice("instrument", Instrument, value),
+    "drift": lambda value: str(_choice("drift", Drift, value)),
     "tissue_mask": _mask,
     "tile": lambda value: parse(Tiling, {"tile": value}, "settings"),
     "thickness": _thickness,
@@ -104,6 +105,8 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
     if "instrument" in updates:
         defaults = defaults_of(updates["instrument"])
         updates = {"thickness": defaults.thickness, "align": defaults.align} | updates
+    if updates.get("drift") == Drift.remove and not settings.align:
+        updates.setdefault("align", True)
     if updates.get("instrument", settings.instrument) and not settings.model_named:
         updates["model"] = None
     if "tile" in updates:

@@ -150,7 +150,7 @@ def describe_drift(quality: Quality, pixel_size: float | None) -> str:
     distance, unit = (total * pixel_size, "nm") if pixel_size else (total, "pixels")
     return (
         f"The content drifts by {distance:.0f} {unit} ({distance / len(pairs):.2f} per slice), as oblique "
-        "tissue would too; if the microscope has drifted, use `emdiffuse align --drift remove`, or "
+        "tissue would too; if the microscope has drifted, add `--drift remove`, or set "
         "`alignment.drift` in a project."
     )
 

@@ -5,9 +5,13 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+import tifffile
 from scipy.ndimage import gaussian_filter
+from typer.testing import CliRunner
 
+import emdiffuse
 from benchmarks.registration.wide_stacks import ROWS, Row, errors, ours, recorded
+from emdiffuse.cli import app
 from emdiffuse.imaging.warping import identity, warp
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks.alignment_check import check_stack
@@ -68,3 +72,13 @@ def test_steady_drift_is_stated_in_nanometers_or_removed(specimen):
     removed = estimate(source, 2, drift="remove")
     np.testing.assert_allclose(np.diff(removed.transforms.matrices[:, 1, 2]), -1, atol=0.05)
     assert "drift" not in removed.sentence and "none was bent" in removed.sentence
+
+
+def test_restoration_removes_a_drift_on_request(specimen, tmp_path):
+    raw, out = tmp_path / "raw.tif", tmp_path / "out.tif"
+    tifffile.imwrite(raw, np.stack([specimen[0, z : z + 128] for z in range(9)]))
+    options = ["--model", "linear", "--factor", "2", "--drift", "remove"]
+    assert CliRunner().invoke(app, ["enhance", str(raw), str(out), *options]).exit_code == 0
+    restored = tifffile.imread(out)
+    assert np.abs(restored[0] - restored[-1].astype(float))[20:-20].mean() < 2
+    np.testing.assert_array_equal(emdiffuse.restore(raw, "linear", factor=2, drift="remove"), restored)
