@@ -333,6 +333,10 @@ def _enhancement(
     """Return a request in which only the options that were typed override those of the instrument."""
     from emdiffuse.enhance.settings import Enhancement, with_settings
 
-    typed = {key: fields.pop(key) for key in ("instrument", "thickness", "align", "drift") if was_given(context, key)}
+    typed = {
+        key: fields.pop(key)
+        for key in ("instrument", "thickness", "align", "drift")
+        if was_given(context, key)
+    }
     settings = Enhancement(model, model_named=was_given(context, "model"), **fields)
     return with_settings(settings, typed | {"even": even, "frames": frames})

@@ -131,7 +131,9 @@ class OpenedInput:
             if not (self.lazy and is_screened_in_parts(source)):
                 source = screened(source, method != IF_NEEDED, journal)
         z, _, x = self.source_size
-        stack, alignment = aligned(source, z / x, method, journal=journal, saved=saved, drift=self.settings.drift)
+        stack, alignment = aligned(
+            source, z / x, method, journal=journal, saved=saved, drift=self.settings.drift
+        )
         announce("%s: %s", source.name, alignment.sentence)
         return stack
 
@@ -212,7 +214,9 @@ def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
     given, override = (stated.nanometers, stated.override) if stated else (None, False)
     z, _, x = size = agreed_voxel_size(source, given, override, False, not dataset.square_pixels)
     journal, saved = alignment_records(work, source, size, dataset.reading, share)
-    stack, alignment = aligned(source, z / x, dataset.aligned_by, journal=journal, saved=saved, drift=dataset.alignment.drift)
+    stack, alignment = aligned(
+        source, z / x, dataset.aligned_by, journal=journal, saved=saved, drift=dataset.alignment.drift
+    )
     announce("%s: %s", source.name, alignment.sentence)
     return stack
 

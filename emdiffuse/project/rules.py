@@ -45,7 +45,11 @@ class Rule(NamedTuple):
     megabytes: int = 4000
 
 
-CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 56e-9), Rate(1.0, 0.4, 200e-9)
+CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 56e-9), Rate(1.0, 0.04, 200e-9)
+MOTION = Rate(1.0, 0.02, 100e-9)
+"""The part of an alignment that measures; see the `wide_stacks` benchmark."""
+CHECKING = MOTION._replace(max_voxels=2**30)
+"""The rate of a mere check of the alignment; see `alignment_check`, which is slow to import."""
 FINISHING = Rate(1.0, voxel=2e-9)
 """The rate of a job that completes what the workers of a dataset have done."""
 MEASURING = Rate(0.0, voxel=25e-9)
@@ -57,11 +61,11 @@ RULES = {
     "acquire": Rule(CONVERSION),
     "keep_every": Rule(Rate(1.0, 0.001, 35e-9)),
     "degrade": Rule(Rate(2.0, 0.01, 150e-9)),
-    "motion": Rule(ALIGNMENT, part_of="register"),
-    "displacements": Rule(ALIGNMENT, part_of="register"),
+    "motion": Rule(MOTION, part_of="register"),
+    "displacements": Rule(MOTION, part_of="register"),
     "align": Rule(ALIGNMENT, part_of="register"),
     "register": Rule(Rate(2.5, 0.05, ALIGNMENT.voxel)),  # it may have to align
-    "split_pairs": Rule(ALIGNMENT),
+    "split_pairs": Rule(Rate(1.0, 0.4, ALIGNMENT.voxel)),
     "import_weights": Rule(Rate(2.7), minutes=30),
     "patches": Rule(Rate(1.5, 0.01, 1e-6), minutes=240),
     "train": Rule(Rate(8.0), megabytes=6000),

@@ -16,7 +16,7 @@ from pathlib import Path
 from emdiffuse.config import Config, Dataset, Restoration, Training, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.project.rules import FINISHING, MEASURING, RULES
+from emdiffuse.project.rules import CHECKING, FINISHING, MEASURING, RULES
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import slices_per_task
 
@@ -122,8 +122,10 @@ class Workload:
             "displacements": self.helpers("motion", name, dataset) or alignment.transforms,
             "register": is_stack and (self.helpers("align", name, dataset) or alignment.method in NO_MOVES),
         }
-        seconds = START_SECONDS + SLOWER_NODE * FINISHING.of_voxels(self.voxels[name])
-        return seconds if finishes.get(rule) else None
+        seconds = FINISHING.of_voxels(self.voxels[name])
+        if rule == "register" and alignment.method in NO_MOVES:
+            seconds = max(seconds, CHECKING.of_voxels(self.voxels[name]))
+        return START_SECONDS + SLOWER_NODE * seconds if finishes.get(rule) else None
 
     def _total_seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         name = f"{wildcards.get('dataset', '')}/{wildcards.get('model', '')}".removesuffix("/")

@@ -1,8 +1,8 @@
 """Refine the common shift of two small slices by their finest detail.
 
 A small field has too few patches for the motion of its tissue to cancel. But a membrane that is cut
-obliquely, and so moves from slice to slice, looks broad, whereas an upright one is sharp and stays. In aligned
-medulla, the finest detail wanders about a third less than the patches do.
+obliquely, and so moves from slice to slice, looks broad, whereas an upright one is sharp and stays. In
+aligned medulla, the finest detail wanders about a third less than the patches do.
 """
 
 from __future__ import annotations

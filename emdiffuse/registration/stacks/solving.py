@@ -269,12 +269,12 @@ class _Window:
         return base64.b64encode(packed).decode(), parameters, np.stack(survey, 1), remaining
 
     def _regional_errors(self, has_tissue: NDArray[np.bool_]) -> Values:
-        """Return the standard errors (slices, 1, 1) of the offset of one region, from each slice's worst link."""
+        """Return the standard errors (slices, 1, 1) of a region's offset, from each slice's worst link."""
         regions = max(has_tissue.sum() / (REGION + 1) ** 2, 1)
         errors = np.full((len(self.ranks), 1, 1), MIN_ERROR)
         for pair, matches in zip(self.pairs, self.matches, strict=True):
             np.maximum.at(errors, list(pair), matches.spread.error * np.sqrt(regions))
-        return errors
+        return errors.clip(np.median(errors))  # the patches of a single link may agree by chance
 
     def _offsets(self, moves: Values, has_tissue: NDArray[np.bool_]) -> Values:
         """Return how far (RMS) the tissue around each node moves, relative to the neighbouring slices."""
