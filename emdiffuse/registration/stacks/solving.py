@@ -50,6 +50,8 @@ CERTAINTY = 8.0
 They are not squared, since single links have errors of up to 5. In fields of 112 to 250 pixels at factors of
 up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more.
 """
+UNDERSTATED = 1.5
+"""Factor on the errors in a field that is too small to judge. Medulla at a factor of 10 needs 1.4."""
 TISSUE_SCATTER = 0.3
 """Scatter of the patches of aligned medulla, in pixels per pixel of spacing."""
 PRECISION = 1 / 8
@@ -274,7 +276,9 @@ class _Window:
         errors = np.full((len(self.ranks), 1, 1), MIN_ERROR)
         for pair, matches in zip(self.pairs, self.matches, strict=True):
             np.maximum.at(errors, list(pair), matches.spread.error * np.sqrt(regions))
-        return errors.clip(np.median(errors))  # the patches of a single link may agree by chance
+        if np.prod(self.size) < smallest_field(self.settings.spacing) ** 2:
+            return UNDERSTATED * errors
+        return errors
 
     def _offsets(self, moves: Values, has_tissue: NDArray[np.bool_]) -> Values:
         """Return how far (RMS) the tissue around each node moves, relative to the neighbouring slices."""
