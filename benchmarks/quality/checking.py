@@ -125,7 +125,7 @@ def denoising_row(truth: Images, sigma: float) -> tuple[str, ...]:
     result = emdiffuse.check(restored)
     widths = product((0, 0.4, 0.6, 0.8, 1.1, 1.5), (0.3, 0.4, 0.5, 0.6, 0.8, 1.1, 1.5, 2))
     best = max(psnr(gaussian_filter(scan.astype(float), (z, xy, xy)), truth) for z, xy in widths)
-    error, contrast = [f"{gain.amount} ({gain.interval})" for gain in result.comparisons] or ["", ""]
+    error, contrast = [f"{gain.amount} ({gain.interval})" for gain in result.estimates] or ["", ""]
     return result.outcome, error, f"{psnr(np.asarray(restored), truth) - best:+.2f}", contrast
 
 
