@@ -247,6 +247,7 @@ plan <thin.ome.zarr> <gaps> <run/plan.json> --settings @<restoration.yaml>
 restore <run/plan.json>
 stitch <run/plan.json>
 pyramid <run/plan.json>
+export-result <run/restored.ome.zarr> <delivered.tif> --format tiff --done <exported.done>
 verify <run/restored.ome.zarr>
 provenance <run/restored.ome.zarr>
 calibrate <run/restored.ome.zarr> <thin.ome.zarr> <a.ome.zarr> <scale.json> --settings @<calibration.yaml>
