@@ -152,6 +152,13 @@ class Chain:
         variance = min(OBLIQUE * error, STEEPEST * self.spacing) ** 2
         return Cause("tissue", np.zeros(0), self.gaps, limits=(variance, variance))
 
+    def jumps_among(self, shares: dict[str, Values]) -> dict[int, float]:
+        """Return the size of each jump, by the rank of the slice after it."""
+        if "jump" not in shares:
+            return {}
+        sizes = np.linalg.norm(self.steps_of(shares["jump"]), axis=1)
+        return dict(zip(self.ranks[self.later[sizes > 0]], sizes[sizes > 0], strict=True))
+
     def settling(self, jumps: dict[int, float], price: float) -> Cause:
         """Return the creep, back or onwards, after jumps of some sizes at some ranks."""
         since = (self.ranks[:, None] - list(jumps)).clip(0)
@@ -181,7 +188,10 @@ class Trajectory:
         self._recent_moves: deque[Values] = deque(maxlen=len(MEMORY))
 
     def extend(self, chain: Chain, steps: Values, tissue: list[Cause]) -> Path:
-        """Return the path of the next window, given the steps (links, series) of its chain."""
+        """Return the path of the next window, given the steps (links, series) of its chain.
+
+        The `tissue` begins with the two causes of `Chain.tissue`.
+        """
         still = np.zeros((len(chain.ranks), steps.shape[1]))
         errors = tissue[0].steps.diagonal()
         error = float(np.median(errors)) if errors.size else 0.0
@@ -221,10 +231,7 @@ class Trajectory:
         walk = shares.pop("walk", None)
         quiet = max(QUIET_WALK * np.sqrt(chain.spacing), CERTAIN / 2 * error)
         self._walked = walk is not None and chain.steps_of(walk).std() > quiet
-        self._jumps = {}
-        if "jump" in shares:
-            sizes = np.linalg.norm(chain.steps_of(shares["jump"]), axis=1)
-            self._jumps = dict(zip(chain.ranks[chain.later[sizes > 0]], sizes[sizes > 0], strict=True))
+        self._jumps = chain.jumps_among(shares)
         jumps |= self._jumps
 
         if walked or self._walked:
