@@ -18,13 +18,13 @@ from typing import Annotated, Any
 
 import numpy as np
 import tifffile
-from emdiffuse.acquisition.changes import find_changes
 from numpy.typing import NDArray
 from PIL import Image, ImageDraw, ImageFont
 from scipy.ndimage import gaussian_filter
 
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
+from emdiffuse.acquisition.changes import find_changes
 from emdiffuse.acquisition.frames.averaging import average_frames
 from emdiffuse.acquisition.ranges import ENDS
 from emdiffuse.acquisition.screening import classify

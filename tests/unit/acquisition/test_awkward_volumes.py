@@ -3,11 +3,11 @@
 import numpy as np
 import pytest
 from awkward import KINDS, awkward, sections
-from emdiffuse.acquisition.changes import find_changes
 from exhaustive import marked
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.brightness import Evened
+from emdiffuse.acquisition.changes import find_changes
 from emdiffuse.acquisition.frames.combined import FusedDetectors
 from emdiffuse.acquisition.odd_slices import OddSlices
 from emdiffuse.acquisition.screening import classify, screened
