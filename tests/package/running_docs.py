@@ -21,6 +21,7 @@ from typing import Any
 import yaml
 
 from emdiffuse.config import Dataset, Model, Restoration
+from emdiffuse.config.entries import Entries
 from emdiffuse.config.settings import parse
 
 SHOWN = {
@@ -94,7 +95,9 @@ def check_part(text: str) -> None:
     """Check each entry of a part of a configuration separately."""
     kinds: dict[str, Any] = {"datasets": Dataset, "models": Model, "restorations": Restoration}
     values = yaml.safe_load(text)
-    assert values.keys() <= kinds.keys(), text
     for section, entries in values.items():
+        if section not in kinds:
+            parse(Entries, {section: entries})
+            continue
         for entry in entries if isinstance(entries, list) else entries.values():
             parse(kinds[section], entry, section)
