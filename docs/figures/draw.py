@@ -198,18 +198,13 @@ def draw_check() -> None:
 
 
 def draw_report() -> None:
-    """Take a screenshot of the demo's report, without the measured pixels of the islet."""
+    """Take a screenshot of the top of the demo's report, which shows only simulated tissue."""
     from playwright.sync_api import sync_playwright
 
-    hide = """images => images.forEach(image => {
-        image.style.visibility = "hidden";
-        image.nextElementSibling.textContent += " (left out of this figure)";
-    })"""
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
-        page = browser.new_page(viewport={"width": 1280, "height": 1128})
+        page = browser.new_page(viewport={"width": 1280, "height": 1300})
         page.goto((HERE.parents[1] / "results" / "report.html").as_uri())
-        page.locator("img.truth[alt^=islet]").evaluate_all(hide)
         page.screenshot(path=HERE / "report.png")
 
 
