@@ -18,7 +18,7 @@ from emdiffuse.restoration.output.stitch import describe_origin
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.facts import RestoredFacts
-from emdiffuse.stores.provenance import Link, read_link
+from emdiffuse.stores.provenance import Link, file_or_copy, read_link
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.writers.stamps import history_in, methods_entry, split_methods
 
@@ -34,7 +34,18 @@ def cited_origin(plan: Plan) -> str:
 
 def description_of(plan: Plan) -> str:
     """Return the description of a project's result, which goes wherever it is copied or exported."""
+    if _was_finished_without_paragraph(plan):  # a repeated job leaves a stored result as it was
+        return describe_origin(plan.facts)
     return cited_origin(plan) + methods_entry(methods_paragraph(plan, decided_instrument(plan.restored)))
+
+
+def _was_finished_without_paragraph(plan: Plan) -> bool:
+    """Return whether an earlier version has finished this very result."""
+    metadata = file_or_copy(plan.restored / "zarr.json")
+    with suppress(EmdiffuseError, OSError):
+        is_same = plan.facts.made is not None and read_link(metadata).hash == plan.facts.made.hash
+        return is_same and not split_methods(metadata.read_text(encoding="utf-8"))[1]
+    return False
 
 
 def completed_description(store: Path) -> str:
