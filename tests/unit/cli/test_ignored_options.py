@@ -34,6 +34,7 @@ VALUES = {
     "precision": "bfloat16",
     "step": "2",
     "axes": "zxy",
+    "drift": "remove",
 }
 """A value other than the default for each option that takes one."""
 NEED_SPECIAL_DATA = {
@@ -42,7 +43,7 @@ NEED_SPECIAL_DATA = {
 }
 """Options that every model honours, but which change nothing in a small and healthy stack."""
 FOR_ONE_KIND = {
-    "gaps": {"repair", "odd_slices", "align", "denoise_first", "denoiser", "neighbours", "strength"},
+    "gaps": {"repair", "odd_slices", "align", "drift", "denoise_first", "denoiser", "neighbours", "strength"},
     "emdiffuse-n": {"particles", "neighbours", "instrument", "denoise_first", "denoiser"},
     "emdiffuse-r": {"instrument"},
 }
