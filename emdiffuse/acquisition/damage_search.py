@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import product
+from itertools import product, starmap
 from math import ceil, prod
 from typing import NamedTuple
 
@@ -31,8 +31,10 @@ BLOCK = 1024
 """Largest side of a block without its overlap, in pixels."""
 OVERLAP = 16
 """Bins that a block is widened by on each side, so that it shows all of the debris on its border."""
-DEPTH, BINS_AT_ONCE = 64, 2**25
-"""Most slices, and most bins, that are searched in one task."""
+DEPTHS = (8, 64)
+"""Fewest and most slices of a task, which otherwise takes those that the source decodes at once."""
+BINS_AT_ONCE = 2**25
+"""Most bins of a task, which takes fewer slices if they are very wide."""
 Bounds = tuple[int, int, int, int]
 """Top, bottom, left and right."""
 
@@ -76,9 +78,10 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
         return []
     block = Area.of(tuple(slice(0, min(length, BLOCK)) for length in shape_of(source.valid)))
     field = Area(source.valid, block.binning)
+    deepest = np.clip(source.block[0], *DEPTHS)
     tasks = []
     for blocks in _blocks_read_together(source, field, tissue):
-        depth = int(np.clip(BINS_AT_ONCE // prod(shape_of(hull(blocks))), 1, DEPTH))
+        depth = int(np.clip(BINS_AT_ONCE // prod(shape_of(hull(blocks))), 1, deepest))
         tasks += [(blocks, zs[start : start + depth]) for start in range(0, len(zs), depth)]
 
     def search(numbers: range) -> Iterator[list[dict[int, Bounds]]]:
@@ -122,13 +125,12 @@ def _search(
     images = dict(zip(zs, area.read(source, zs), strict=True))
     numbers = _with_neighbours(source, zs)
     images |= {z: area.of_slice(source, z) for z in numbers if z not in zs}
-    results = []
+    inputs = []
     for block in blocks:
         seen = expand(block, OVERLAP, field.shape)
         thumbnails = [(z, images[z][relative_to(seen, bins)]) for z in numbers]
-        inputs = (thumbnails, relative_to(block, seen))
-        results.append(journal.recalled(("damage", inputs), partial(damaged_thumbnails, *inputs)))
-    return results
+        inputs.append((thumbnails, relative_to(block, seen)))
+    return journal.recalled(("damage", inputs), lambda: list(starmap(damaged_thumbnails, inputs)))
 
 
 def _with_neighbours(source: Source, zs: range) -> list[int]:
