@@ -30,6 +30,7 @@ from benchmarks.support.data import Images, best_interpolation, thick_slices, to
 from benchmarks.support.tables import Table
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
 from emdiffuse.evaluation.verdict import Gain
@@ -123,6 +124,7 @@ def denoising_row(truth: Images, sigma: float) -> tuple[str, ...]:
     scan = to_uint8(truth + np.random.default_rng(0).normal(0, sigma, truth.shape))
     restored = emdiffuse.restore(scan)
     result = emdiffuse.check(restored)
+    assert isinstance(result, NoiseCheck)
     widths = product((0, 0.4, 0.6, 0.8, 1.1, 1.5), (0.3, 0.4, 0.5, 0.6, 0.8, 1.1, 1.5, 2))
     best = max(psnr(gaussian_filter(scan.astype(float), (z, xy, xy)), truth) for z, xy in widths)
     error, contrast = [f"{gain.amount} ({gain.interval})" for gain in result.estimates] or ["", ""]
