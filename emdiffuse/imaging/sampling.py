@@ -272,7 +272,7 @@ def _mosaic(array: Voxels, z: int, edges: list[NDArray[np.intp]]) -> NDArray[np.
     for first in range(0, len(rows), at_once):
         y = np.concatenate(rows[first : first + at_once])
         box = (slice(z, z + 1), *(slice(int(each[0]), int(each[-1]) + 1) for each in (y, x)))
-        bands.append(np.asarray(array[box])[0][y - y[0]][:, x - x[0]])
+        bands.append(np.asarray(array[box])[0].take(y - y[0], 0).take(x - x[0], 1))
     return np.nan_to_num(np.concatenate(bands).astype(np.float32), posinf=0, neginf=0)
 
 

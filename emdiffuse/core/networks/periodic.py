@@ -71,7 +71,10 @@ def _pooled(power: Tensor) -> Tensor:
 
 def _may_have_peak(power: Tensor) -> Tensor:
     """Return which power spectra (..., fy, fx) stand out anywhere from their background along fy alone."""
-    excess = torch.sub(power, _sums_along_y(power), alpha=SIGNIFICANT[0] / 6)
+    identity = torch.eye(2 * HOP, device=power.device)
+    excess_filter = identity - SIGNIFICANT[0] / 6 * _sums_along_y(identity)
+    with torch.autocast("cpu", enabled=False):
+        excess = excess_filter @ power  # twice as fast as the sums of all spectra
     return excess.flatten(-2).amax(-1) > 0
 
 

@@ -41,7 +41,10 @@ class Bands:
         """Return the covariances (band, n, n) among n spectra."""
         rows, columns = np.triu_indices(len(spectra))
         matrices = np.empty((len(self.sizes), len(spectra), len(spectra)))
-        means = self._means(spectra[n] * spectra[n:] for n in range(len(spectra)))
+        if self.device.type == "cpu":  # one by one, for its cache
+            means = self._means(spectra[n] * spectra[m, None] for n, m in zip(rows, columns, strict=True))
+        else:
+            means = self._means([torch.cat([spectra[n] * spectra[n:] for n in range(len(spectra))])])
         matrices[:, rows, columns] = matrices[:, columns, rows] = means
         return matrices
 
@@ -54,10 +57,9 @@ class Bands:
         # neighbouring slices are so alike that their covariances become indefinite in TF32
         exact = exact_float(self.device)
         wide = widest_float(self.device)
-        shares = self._y.shares.to(exact)
-        groups = products if self.device.type == "cpu" else [torch.cat(list(products))]
-        along_y = torch.cat([F.linear(group.to(exact), shares) for group in groups]).to(wide)
-        sums = F.linear(along_y.mT, self._x.shares.to(wide)).flatten(1).cpu().numpy()
+        shares = self._x.shares.to(exact)
+        along_x = torch.cat([shares @ group.to(exact) for group in products]).to(wide)
+        sums = F.linear(along_x, self._y.shares.to(wide)).mT.flatten(1).cpu().numpy()
         return np.asarray(sums.T / self.sizes[:, None])
 
     def mix(self, spectra: Tensor, weights: Floats) -> Tensor:
