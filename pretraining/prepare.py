@@ -86,6 +86,8 @@ def write_images(data: Path, raw: Path) -> None:
     tissues = tissues_of(data, raw)
     write_tissues(tissues, raw)
     write_coarse(tissues, raw)
+    fours = np.split(tissues["hemibrain"][:20], 5)  # one slice is smaller than a patch
+    write(raw / "hemibrain_montages.tif", np.stack([montage(four) for four in fours]))
     pair(raw / "slow_brain", "0", clean[:512], clean[:512])
     write_cells(more, raw)
     write_organelles(data, raw)

@@ -3,6 +3,7 @@
 datasets:
   medulla: {source: raw/medulla_training2_250.tif, images: true, voxel_size: &ten {z: 10, y: 10, x: 10}}
   sharp: {source: raw/gala_sharp.tif, images: true, voxel_size: {z: 30, y: 30, x: 30}}
+  hemibrain: {source: raw/hemibrain_montages.tif, images: true, voxel_size: {z: 8, y: 8, x: 8}}
   celegans: {source: raw/celegans.tif, images: true, voxel_size: *ten}
   cortex: {source: raw/cortex.tif, images: true, voxel_size: {z: 30, y: 6, x: 6}}
   hela: {source: raw/hela.tif, images: true, voxel_size: {z: 50, y: 20, x: 20}}
@@ -15,6 +16,7 @@ datasets:
       {dataset: medulla, every: 8, bin: 2, blur: [0, 0.7], noise: {electrons: [30, 800], gaussian: [0, 0.06], correlation: [0, 0.3]}}
     alignment: &aligned {method: check, tolerance: 10, least_correlation: 0}
   sharp_pairs: {degrade: {<<: *coarse, dataset: sharp, every: 4}, alignment: *aligned}
+  hemibrain_pairs: {degrade: {<<: *coarse, dataset: hemibrain, every: 1}, alignment: *aligned}
   celegans_pairs: {degrade: {<<: *coarse, dataset: celegans, every: 2}, alignment: *aligned}
   cortex_pairs: {degrade: {<<: *coarse, dataset: cortex, every: 1}, alignment: *aligned}
   hela_pairs: {degrade: {<<: *coarse, dataset: hela, every: 1}, alignment: *aligned}
@@ -25,10 +27,10 @@ datasets:
 models:
   r-mean: &stage
     task: emdiffuse-r
-    datasets: [medulla_pairs, sharp_pairs, celegans_pairs, cortex_pairs, hela_pairs, islet_pairs, liver_pairs, brain_pairs]
+    datasets: [medulla_pairs, sharp_pairs, hemibrain_pairs, celegans_pairs, cortex_pairs, hela_pairs, islet_pairs, liver_pairs, brain_pairs]
     examples:
-      simulated: {medulla_pairs: 14, sharp_pairs: 10, celegans_pairs: 8, cortex_pairs: 12, hela_pairs: 6, islet_pairs: 3}
-      recorded: {medulla_pairs: 3, cortex_pairs: 3}
+      simulated: {medulla_pairs: 14, sharp_pairs: 8, hemibrain_pairs: 7, celegans_pairs: 8, cortex_pairs: 12, hela_pairs: 6, islet_pairs: 3}
+      recorded: {medulla_pairs: 3, hemibrain_pairs: 2, cortex_pairs: 3}
       heavy: {brain_pairs: 32, cortex_pairs: 9, liver_pairs: 5, islet_pairs: 5, medulla_pairs: 4, hela_pairs: 5}
       teacher: emdiffuse-r@4
     patches: {size: 128, overlap: 0.73, limit: 1600, validation_datasets: [cortex_pairs]}
@@ -36,7 +38,7 @@ models:
     network: {reverse_process: true}
     training: &training
       init_from: emdiffuse-r@4
-      steps: 600
+      steps: 2000
       batch: 5
       mean_share: 1
       loss: even

@@ -41,6 +41,9 @@ GRAIN = 0.08
 Real specimens have a fine grain that looks like noise, which binned and synthetic targets lack. A network
 that learns to remove all noise erases it.
 """
+HEAVY_FIELDS = 0.15
+"""Share of random fields among the heavy examples of the mean. Without them, `emdiffuse-r` invented up to
+three times as much detail in noise."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
 
 
@@ -77,7 +80,16 @@ class Scans:
         clean = self.magnified() if is_magnified else self.clean
         low, high = (0.8, 2.8) if for_mean else (0.5, 2)
         level = self.random.uniform(low, high) * max(clean.std(), LEAST_CONTRAST)
+        if for_mean and self.chance(HEAVY_FIELDS):
+            return self.in_network_units(self.fast_scan_of_field(level))
         return self.in_network_units(self.fast_scan(clean, level))
+
+    def fast_scan_of_field(self, level: float) -> Pair:
+        """Return a fast scan of a Gaussian random field, and its Wiener estimate."""
+        scan, field = self.fast_scan(self.filtered(self.clean.std() * self.field_filter()), level)
+        _, gain = self.wiener_filter(scan, field)
+        gain[0, 0] = 1
+        return scan, irfft2(gain * rfft2(scan))
 
     def fast_scan(self, clean: Image, level: float) -> Pair:
         """Add noise, which is mostly white. Behind a slow detector, it is correlated and weaker."""
@@ -134,13 +146,18 @@ class Scans:
                 noise = noisy - clean
                 clean = self.clean * self.between(0.25, 2) * noise.std() / (self.clean.std() + 1)
                 noisy = clean + noise
+        power, gain = self.wiener_filter(noisy, clean)
+        scan = self.filtered(np.sqrt(power))
+        return scan, irfft2(np.minimum(gain, 1) * rfft2(scan))
+
+    def wiener_filter(self, noisy: Image, clean: Image) -> Pair:
+        """Return the power spectrum of a scan, and the gains of the best linear estimate of its specimen."""
         spectra = [_spectrum(noisy), _spectrum(clean)]
         power, shared = (
             gaussian_filter((spectra[0] * other.conj()).real, 1.5, mode="wrap")[:, : self.fx.shape[1]]
             for other in spectra
         )
-        scan = self.filtered(np.sqrt(power))
-        return scan, irfft2(np.clip(shared / (power + 1e-3), 0, 1) * rfft2(scan))
+        return power, np.maximum(shared / (power + 1e-3), 0)
 
     def particles(self) -> Pair:
         """Return sparse particles, like ribosomes or gold labels, on a smooth background."""
