@@ -1,19 +1,35 @@
-"""Refine the common shift of two small slices by their finest detail.
+"""Refine the common shift of small slices by their finest detail, and by the links beside them.
 
 A small field has too few patches for the motion of its tissue to cancel. But a membrane that is cut
 obliquely, and so moves from slice to slice, looks broad, whereas an upright one is sharp and stays. In
 aligned medulla, the finest detail wanders about a third less than the patches do.
+
+Between distant slices, other patches match in each link, so their common shift jumps. But each patch keeps
+most of its own motion, which therefore cancels between two links. In medulla at a factor of 6, this leaves
+about a tenth less jitter.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import ceil
 
 import cv2
 import numpy as np
 
 from emdiffuse.imaging.warping import Image, about_centre, smoothed
-from emdiffuse.registration.stacks.patches import RADIUS, Matches, Values, summits, texture_of
+from emdiffuse.registration.stacks.patches import (
+    CHANCE,
+    FITTED,
+    MIN_ERROR,
+    RADIUS,
+    Matches,
+    Values,
+    robust_fit,
+    robust_weights,
+    summits,
+    texture_of,
+)
 
 BAND = (0.6, 1.2)
 """Scales of the detail within a texture, in pixels. Finer ones were better only without noise."""
@@ -21,7 +37,7 @@ STRONGEST = 0.2
 """About the standard deviation of the detail. Without this limit, a sharp outline outweighs the tissue."""
 REACH = 3.0
 """Most standard errors by which the shift changes, so that a camera's fixed pattern cannot capture it."""
-CHANCE = 9.0
+UNRELATED = 9.0
 """Correlation, times the root of the number of pixels, that unrelated detail stays below."""
 
 
@@ -50,5 +66,36 @@ def refinement(first: Image, second: Image, matches: Matches) -> Values:
         (offset,), (height,) = summits(surface[None] / (cv2.norm(patch) * cv2.norm(second) + 1e-9))
         found.append((height, linear @ offset + np.rint(shift) - shift))
     height, change = max(found, key=lambda each: each[0])
-    trust = np.clip(height * np.sqrt(patch.size) / CHANCE - 1, 0, 1)
+    trust = np.clip(height * np.sqrt(patch.size) / UNRELATED - 1, 0, 1)
     return np.asarray(trust * change.clip(-reach, reach))
+
+
+def steadied(refinements: Values, errors: Values, links: Sequence[Matches], joints: Sequence[int]) -> Values:
+    """Adjust the refinements (links, 2) by least squares; each of the `joints` leads on to the next link."""
+    unknowns = np.eye(refinements.size).reshape(len(links), 2, -1)
+    equations = list(unknowns / errors[:, None, None])
+    targets = list(refinements / errors[:, None])
+    for n in joints:
+        change, error = _change_of_patches(links[n], links[n + 1])
+        equations.append((unknowns[n + 1] - links[n + 1].linear @ unknowns[n]) / error)
+        targets.append(change / error)
+    return np.asarray(np.linalg.lstsq(np.vstack(equations), np.hstack(targets))[0].reshape(-1, 2))
+
+
+def _change_of_patches(first: Matches, second: Matches) -> tuple[Values, float]:
+    """Return the common change (y, x) of the residuals of the same tissue, and its standard error."""
+    grid = second.grid
+    origins = (grid.centres - first.shift) @ np.linalg.inv(first.linear).T
+    earlier = first.grid.nearest(origins)
+    changes = second.residuals - first.residuals[earlier] @ second.linear.T
+    correlations = np.minimum(first.correlations[earlier], second.correlations)
+    usable = correlations > CHANCE
+    if usable.sum() <= 2 * FITTED:
+        return np.zeros(2), np.inf
+    design = np.dstack([grid.centres - second.spread.centre, np.ones(usable.shape)])
+    fitted = robust_fit(design[usable], changes[usable], correlations[usable])
+    deviations = changes - design @ fitted
+    weights = robust_weights(deviations, correlations)
+    weights /= weights.sum()
+    variance = np.tensordot(weights, deviations**2).mean() * np.sum(weights**2) * grid.overlap
+    return fitted[2], float(np.sqrt(variance + MIN_ERROR**2))

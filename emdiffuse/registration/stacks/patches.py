@@ -39,6 +39,8 @@ SIGNIFICANCE = 4.0
 """Agreement of the patches that makes a link. Unrelated medulla reaches it in less than 1 % of pairs."""
 FITTED = 3
 """Number of patches that an affine map fits whatever they show."""
+MIN_ERROR = 0.02
+"""Smallest standard error of a step, in pixels."""
 BATCH = 128
 """Number of patches whose search areas fit into the processor's cache."""
 Values = NDArray[np.float64]
@@ -97,9 +99,16 @@ class PatchGrid:
 
     def sample(self, values: NDArray[np.floating], positions: Values) -> Image:
         """Interpolate the values (rows, columns, ...) of the patches at positions (n, m, 2)."""
+        return warp(values, self._indices(positions), cubic=False)
+
+    def nearest(self, positions: Values) -> tuple[NDArray[np.int64], ...]:
+        """Return the rows and the columns of the patches that are nearest to positions (n, m, 2)."""
+        return tuple(np.rint(self._indices(positions)).astype(int))
+
+    def _indices(self, positions: Values) -> Values:
         first, last = self.centres[0, 0], self.centres[-1, -1]
-        indices = (positions - first) / np.maximum(last - first, 1) * np.subtract(values.shape[:2], 1)
-        return warp(values, np.moveaxis(indices, -1, 0), cubic=False)
+        fractions = np.clip((positions - first) / np.maximum(last - first, 1), 0, 1)
+        return np.moveaxis(fractions * np.subtract(self.centres.shape[:2], 1), -1, 0)
 
 
 class Spread(NamedTuple):
@@ -141,7 +150,7 @@ class Matches:
     @cached_property
     def spread(self) -> Spread:
         """How well the patches determine the affine map."""
-        weights = _robust_weights(self.residuals, self.correlations).ravel()
+        weights = robust_weights(self.residuals, self.correlations).ravel()
         weights /= weights.sum()
         positions = self.grid.centres.reshape(-1, 2)
         centre = weights @ positions
@@ -192,7 +201,7 @@ class Matches:
         """Return the residuals at positions (n, m, 2), averaged over `sigma` patches and without outliers."""
         residuals = self.residuals.astype(np.float32) * (self.correlations > CHANCE)[..., None]
         medians = np.dstack([cv2.medianBlur(part, 3) for part in cv2.split(residuals)])
-        weights = _robust_weights(residuals - medians, self.correlations)
+        weights = robust_weights(residuals - medians, self.correlations)
         weighted = np.dstack([residuals * weights[..., None], weights])
         # The wider mean fills folds and resin, and fades to 0 far from any tissue.
         sums = smoothed(weighted, sigma) + 0.01 * smoothed(weighted, 2)
@@ -236,7 +245,7 @@ class Search:
         design = np.dstack([centres, np.ones(usable.shape)])
         fitted = np.zeros((3, 2))
         if usable.any():
-            fitted = _robust_fit(design[usable], motions[usable], self.correlations[usable])
+            fitted = robust_fit(design[usable], motions[usable], self.correlations[usable])
         residuals = (motions - design @ fitted).astype(np.float16)
         linear = self.guess.linear + fitted[:2].T
         return Matches(self.grid, linear, self.guess.shift + fitted[2], residuals, self.correlations)
@@ -256,13 +265,13 @@ def summits(surfaces: Image) -> tuple[Values, Values]:
     return np.where(is_inside, nearest + joint.clip(-0.9, 0.9), shifts), heights
 
 
-def _robust_fit(design: Values, motions: Values, correlations: NDArray[np.float16]) -> Values:
+def robust_fit(design: Values, motions: Values, correlations: NDArray[np.float16]) -> Values:
     """Fit by iteratively reweighted least squares, with weights so narrow that fixed edges do not pull."""
     fitted = np.zeros((3, 2))
     fitted[2] = np.median(motions, 0)
     ridge = np.diag([SIDE, SIDE, 0])  # for patches that lie on one line
     for _ in range(6):
-        weighted = design.T * _robust_weights(motions - design @ fitted, correlations, width=0.5)
+        weighted = design.T * robust_weights(motions - design @ fitted, correlations, width=0.5)
         fitted[:] = np.linalg.solve(weighted @ design + ridge, weighted @ motions)
     return fitted
 
@@ -271,7 +280,7 @@ def _squares(motions: NDArray[np.floating]) -> Values:
     return np.square(motions[..., 0], dtype=np.float64) + np.square(motions[..., 1], dtype=np.float64)
 
 
-def _robust_weights(
+def robust_weights(
     residuals: NDArray[np.floating], correlations: NDArray[np.float16], width: float = 2
 ) -> Values:
     """Return Cauchy weights times the squared correlations; weak matches lean towards no motion."""

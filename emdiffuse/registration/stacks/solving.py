@@ -24,8 +24,9 @@ from numpy.typing import NDArray
 from scipy.ndimage import convolve1d, gaussian_filter, uniform_filter
 
 from emdiffuse.imaging.warping import about_centre, smoothed
-from emdiffuse.registration.stacks.measuring import STRETCH, Measurements
-from emdiffuse.registration.stacks.patches import CHANCE, Matches, Values
+from emdiffuse.registration.stacks.fine_shift import steadied
+from emdiffuse.registration.stacks.measuring import SMALL_FIELD, STRETCH, Measurements
+from emdiffuse.registration.stacks.patches import CHANCE, MIN_ERROR, Matches, Values
 from emdiffuse.registration.stacks.trajectory import Chain, Path, Trajectory, fading_windows
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.transforms import BEND_STEP, Transforms
@@ -42,8 +43,6 @@ NODE_SIGMA, NODE_ERROR = 0.5, 0.4
 """Width in patches of the mean that a node takes, and its standard error relative to that of one patch."""
 NODE_VARIANCE = 3.0
 """Most variance of erratic tissue at a node, in squared standard errors. Without it, warps hide in tissue."""
-MIN_ERROR = 0.02
-"""Smallest standard error of a step, in pixels."""
 CERTAINTY = 8.0
 """Standard errors by which the offsets of a region must exceed the tolerance, summed along z.
 
@@ -223,15 +222,24 @@ class _Window:
 
         inverses = np.linalg.inv(_linears(self.size, self.mirrored, parameters))
         steps = np.zeros((len(self.pairs), 2))
+        refinements = self._steady_refinements()
         for n, (earlier, later) in enumerate(self.pairs):
             centre = spreads[n].centre
-            found = self.matches[n].affine(centre) + self.refinements[n]
+            found = self.matches[n].affine(centre) + refinements[n]
             steps[n] = inverses[later] @ found - inverses[earlier] @ centre
         slope = chain.slope(float(np.median(errors)) if self.pairs else MIN_ERROR)
         shifting = shifts.extend(chain, steps, [*tissue(errors), slope])
         parameters[:, SHIFT] = shifting.total
         resting[:, SHIFT] = shifting.resting
         return Path(parameters, resting, turning.wanders or shifting.wanders)
+
+    def _steady_refinements(self) -> Values:
+        refinements = np.array(self.refinements)
+        chain = self.chain
+        is_joint = (chain.later[:-1] == chain.earlier[1:]) & (np.diff(chain.gaps[:, 0]) == 0)
+        if np.prod(self.size) > SMALL_FIELD or not is_joint.any():
+            return refinements
+        return steadied(refinements, self.errors, self.matches, np.flatnonzero(is_joint).tolist())
 
     def finished(self, path: Path) -> tuple[str, Values, Values, Values]:
         """Return the packed meshes, and the parameters, survey and remaining step of each slice."""
