@@ -2,8 +2,9 @@
 
     python -m benchmarks releases VOLUME.tif OTHER/bin/python [--side 1024] [--slices 24] [--repeats 2]
 
-An isotropic volume is mirrored to the size that each stack needs. The two installations take turns, from one
-TIFF to another, on one thread and in float32. A time is that of the whole process in its fastest run.
+An isotropic volume is mirrored to the size that each stack needs. Both installations restore it from one TIFF
+to another, on one thread and in float32. They run at once, so that a machine whose speed varies slows both
+alike. A time is that of the whole process, averaged over the repeats.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -27,11 +30,12 @@ def main(volume: Path, other: Path, *, side: int = 1024, slices: int = 24, repea
     table = Table("stack", "other (s)", "this (s)", "times as fast", "RMS difference (grey levels)")
     pythons = [other.absolute(), Path(sys.executable)]
     for name, values, options in stacks(tifffile.imread(volume), side, slices):
+        run = partial(enhance, values=values, options=options)
         seconds = np.zeros((repeats, len(pythons)))
-        results = {}
-        for repeat, n in np.ndindex(seconds.shape):
-            seconds[repeat, n], results[n] = enhance(pythons[n], values, options)
-        before, now = seconds.min(0)
+        for repeat in range(repeats):
+            with ThreadPoolExecutor() as pool:
+                seconds[repeat], results = zip(*pool.map(run, pythons), strict=True)
+        before, now = seconds.mean(0)
         difference = np.subtract(results[0], results[1], dtype=np.float32)
         table.row(name, f"{before:.1f}", f"{now:.1f}", before / now, np.sqrt(np.mean(difference**2)))
 
@@ -54,13 +58,10 @@ def stacks(volume: Images, side: int, slices: int) -> Iterator[tuple[str, Images
 def enhance(python: Path, values: Images, options: str) -> tuple[float, Images]:
     """Return the CPU seconds that an installation takes for a stack, and its result."""
     command = f"-m emdiffuse.cli --threads 1 enhance in.tif out.tif --device cpu {options}"
-    with temporary_folder() as folder:
+    with temporary_folder() as folder, (folder / "log").open("wb") as log:
         tifffile.imwrite(folder / "in.tif", values, photometric="minisblack")
-        start = _seconds_of_children()
-        subprocess.run([python, *command.split()], cwd=folder, check=True, capture_output=True)
-        return _seconds_of_children() - start, tifffile.imread(folder / "out.tif")
-
-
-def _seconds_of_children() -> float:
-    times = os.times()
-    return times.children_user + times.children_system
+        with subprocess.Popen([python, *command.split()], cwd=folder, stdout=log, stderr=log) as process:
+            _, status, usage = os.wait4(process.pid, 0)
+        if status:
+            sys.exit((folder / "log").read_text(encoding="utf-8"))
+        return usage.ru_utime + usage.ru_stime, tifffile.imread(folder / "out.tif")
