@@ -76,9 +76,12 @@ def steadied(refinements: Values, errors: Values, links: Sequence[Matches], join
     equations = list(unknowns / errors[:, None, None])
     targets = list(refinements / errors[:, None])
     for n in joints:
-        change, error = _change_of_patches(links[n], links[n + 1])
-        equations.append((unknowns[n + 1] - links[n + 1].linear @ unknowns[n]) / error)
-        targets.append(change / error)
+        first, second = links[n : n + 2]
+        change, error = _change_of_patches(first, second)
+        # Where all patches agree, their shift does not jump, and the finest detail is more precise.
+        weight = (2 - first.agreement - second.agreement) / error
+        equations.append(weight * (unknowns[n + 1] - second.linear @ unknowns[n]))
+        targets.append(weight * change)
     return np.asarray(np.linalg.lstsq(np.vstack(equations), np.hstack(targets))[0].reshape(-1, 2))
 
 
