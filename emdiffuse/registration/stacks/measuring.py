@@ -232,7 +232,7 @@ class _Stretch:
     def _match(self, first: int, second: int, any_angle: bool = False) -> Matches | None:
         """Match two slices as they lie, or else in the pose that their thumbnails suggest."""
         best = self._descend(first, second, Pose())
-        if best.significance > SIGNIFICANCE and best.is_convincing:
+        if best.is_convincing:
             return best
         for find_pose in (nearby_pose, searched_pose)[: 1 + any_angle]:
             pose = find_pose(self.overviews[first], self.overviews[second])
@@ -250,6 +250,8 @@ class _Stretch:
 
         Between thick sections the patches move in all directions, so their agreement alone says little.
         """
+        if matches.is_convincing:
+            return True
         if not SIGNIFICANCE / 4 < matches.significance < 2 * SIGNIFICANCE:
             return matches.significance > SIGNIFICANCE
         control = Search(matches.grid, Matches.assumed(matches.grid, -matches.linear, matches.shift))

@@ -184,7 +184,8 @@ class Matches:
     def is_convincing(self) -> bool:
         """Whether so much of the field agrees that no other pose can be better."""
         agreeing = self.agreement * np.count_nonzero(self.correlations > CHANCE)
-        return bool(agreeing > max(np.count_nonzero(self.correlations) / 3, 2 * FITTED))
+        needed = max(np.count_nonzero(self.correlations) / 3, 2 * FITTED)
+        return bool(self.significance > SIGNIFICANCE and agreeing > needed)
 
     @property
     def is_broad(self) -> bool:

@@ -266,3 +266,10 @@ def test_oblique_tissue_is_kept(specimen, tmp_path):
     )  # 2 pixels a slice, exactly
     volume = open_volume(write_volume(tmp_path / "v.ome.zarr", slant, (10, 10, 10)))
     assert np.abs(corrections(volume, Flow())).max() < 0.3
+
+
+def test_jump_is_linked_although_the_tissue_looks_alike_upside_down(specimen):
+    symmetric = specimen[0] / 2 + specimen[0, ::-1, ::-1] / 2
+    slices = np.stack([symmetric[40:144, 40:144], symmetric[30:134, 20:124]])
+    (pair,) = check_stack(ArraySource(slices), 3)["pairs"]
+    assert (pair["y"], pair["x"]) == pytest.approx((10, 20), abs=0.5)
