@@ -47,6 +47,7 @@ models:
 
   n-steps:
     <<: *stage
+    datasets: [slow_brain, organelles, sections, validation]
     examples:
       heavy: {slow_brain: 78, organelles: 8, sections: 14}
     augmentation: {gain: 0.3}
@@ -61,6 +62,7 @@ models:
 
   emdiffuse-n:
     <<: *stage
+    datasets: [cells, sections, slow_brain, validation]
     examples:
       simulated: {cells: 60, sections: 18, slow_brain: 7}
       heavy: {slow_brain: 7, sections: 3, cells: 5}
