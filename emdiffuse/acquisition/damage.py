@@ -19,7 +19,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box
+from emdiffuse.core.boxes import Box, expand
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask, coverage, dilate
 from emdiffuse.imaging.noise import TINY
@@ -180,9 +180,10 @@ def damaged_region(slices: Sequence[Appearance], core: Box = ()) -> Mask | None:
     neighbours = [np.asarray(other / unit, np.float32) for other in (first, second, *measured)]
     bands = _bands(excess * np.all(covered, axis=0) / unit, image / unit, neighbours)  # a margin is no band
     suspects = _pieces(bands)
+    seen = compared & (covered[0] | covered[1])
     for sign, limit in ((1, max(before.high, after.high)), (-1, -min(before.low, after.low))):
         nearby = cv2.dilate(np.maximum(sign * darkest, sign * brightest), np.ones((2 * MOTION + 1,) * 2))
-        evidence = np.maximum(sign * image - limit, 0) * (sign * image - nearby > CORE) * compared
+        evidence = np.maximum(sign * image - limit, 0) * (sign * image - nearby > CORE) * seen
         if evidence.sum() >= MIN_EVIDENCE:
             _, labels = cv2.connectedComponents((sign * excess > OUTLINE).view(np.uint8))
             suspects += _pieces((np.bincount(labels.ravel(), evidence.ravel()) >= MIN_EVIDENCE)[labels])
@@ -205,7 +206,7 @@ def _without_tiles(suspects: Sequence[Mask], image: Image, around: Sequence[Imag
     # Unlike a Gaussian, a median leaves no trace of a tile's edge in the detail.
     own, first, second = (each - cv2.medianBlur(each, 5) for each in (image, *around))
     expected = (np.abs(first) + np.abs(second)) / 2
-    agrees = np.sign(own) * np.sign(first + second)
+    usual = np.mean((np.sign(own) * np.sign(first + second))[tissue])
     offset = image - (around[0] + around[1]) / 2
 
     def strength(where: Mask) -> float:
@@ -215,10 +216,22 @@ def _without_tiles(suspects: Sequence[Mask], image: Image, around: Sequence[Imag
     damaged = np.zeros_like(tissue)
     for region in suspects:
         shown = region & tissue
-        continues = not shown.any() or agrees[shown].mean() >= AGREEMENT * agrees[tissue].mean()
+        continues = not shown.any() or _local_agreement(shown, own, [first, second]) >= AGREEMENT * usual
         if not (continues and least < strength(region) < most and _lies_in_wide_area(region, offset)):
             damaged |= region
     return damaged
+
+
+def _local_agreement(region: Mask, detail: Image, neighbours: Sequence[Image]) -> float:
+    """Return how well the sign of a region's detail agrees with that of the neighbouring slices.
+
+    These are matched around the region, because no single shift fits the whole of a compressed section.
+    """
+    bounds = tuple(slice(lines.min(), lines.max() + 1) for lines in region.nonzero())
+    box = expand(bounds, MIN_SIDE // 2, region.shape)
+    first, second = (shifted(other[box], matching_shift(detail[box], other[box])) for other in neighbours)
+    agrees = np.sign(detail[box]) * np.sign(first + second)
+    return float(agrees[region[box]].mean())
 
 
 def _lies_in_wide_area(region: Mask, offset: NDArray[Any]) -> bool:
@@ -226,7 +239,7 @@ def _lies_in_wide_area(region: Mask, offset: NDArray[Any]) -> bool:
     level = np.median(offset[region])
     side = 2 * TILE_RADIUS + 1
     extended = np.pad(offset, side, "edge")
-    is_offset = np.sign(level) * smoothed(extended, SIGMA) > abs(level) / 2
+    is_offset = np.sign(level) * smoothed(extended, TEXTURE) > abs(level) / 2
     is_inside = cv2.blur(is_offset.astype(np.float32), (side, side)) > NEARLY_ALL
     return bool(dilate(is_inside, TILE_RADIUS)[side:-side, side:-side][region].mean() > 0.5)
 

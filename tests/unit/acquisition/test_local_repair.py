@@ -7,6 +7,7 @@ import pytest
 import tifffile
 
 import emdiffuse
+from benchmarks.registration.wide_stacks import Row, recorded
 from emdiffuse.acquisition import damage_mask, local_repair
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.frames.sources import open_combined
@@ -78,6 +79,13 @@ def test_debris_is_found_in_a_wide_strip_also_between_two_blocks(wide):
 def test_intact_tile_of_another_brightness_is_never_repaired(wide, gain, offset):
     stack = wide[..., :3072].astype(np.float32)
     stack[1, :, 1050:2200] = gain * stack[1, :, 1050:2200] + offset  # a block sees only a sliver of it
+    np.testing.assert_array_equal(corrected(stack, repair=True), stack)
+
+
+def test_intact_tile_at_the_end_of_a_compressed_section_is_never_repaired(specimen):
+    stack = recorded([specimen], Row((3, 640, 6144)), seed=0)[0].astype(np.float32)
+    stack[1] = stack[1][:, np.linspace(0, 6000, 6144).astype(int)]
+    stack[1, :, -1000:] += 40
     np.testing.assert_array_equal(corrected(stack, repair=True), stack)
 
 
