@@ -158,7 +158,7 @@ def classify(
     if among:
         rows = list(compare(zs))
     else:
-        rows = journal.map("comparisons", compare, count, label, "slice", size=slices_per_task(source.shape))
+        rows = journal.map("screening", compare, count, label, "slice", size=slices_per_task(source.shape))
     medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
     compared = {z: Comparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
 

@@ -9,6 +9,7 @@
 * A step returns all results to every process, and so waits only for tasks that are running. Processes may
   start at any time, and one alone does everything.
 * Records serve one run. What should outlast a change of the input is `Journal.recalled`; see `memory`.
+* A later version may resume the run, so a step needs a new name when the form of its results changes.
 """
 
 from __future__ import annotations

@@ -11,10 +11,11 @@ from benchmarks.registration.wide_stacks import Row, recorded
 from emdiffuse.acquisition import damage_mask, local_repair
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.screening import screened
+from emdiffuse.acquisition.screening import classify, screened
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.readers.labels import as_setting
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.volume import open_volume
 
 FOLD = np.s_[2, 80:96]
@@ -49,6 +50,13 @@ def error(image, truth):
 def test_fold_is_only_reported_without_repair(folded, tmp_path, caplog):
     np.testing.assert_array_equal(corrected(saved(tmp_path / "a.tif", folded)), folded)
     assert "slice 2 is damaged" in caplog.text and "`repair: true`" in caplog.text
+
+
+def test_slices_are_compared_again_if_an_earlier_release_began_the_run(folded, tmp_path):
+    journal = Journal(tmp_path)
+    journal.map("comparisons", lambda zs: [(128.0, (), None)] * len(zs), len(folded), "old", "slice", size=64)
+    source = open_combined(folded, Reading(), False)
+    assert classify(source, journal) == classify(source)
 
 
 @pytest.mark.parametrize("jitter", [0, 9])
