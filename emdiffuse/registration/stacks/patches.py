@@ -99,7 +99,7 @@ class PatchGrid:
 
     def sample(self, values: NDArray[np.floating], positions: Values) -> Image:
         """Interpolate the values (rows, columns, ...) of the patches at positions (n, m, 2)."""
-        return warp(values, self._indices(positions), cubic=False)
+        return warp(values, self._indices(positions).astype(np.float32), cubic=False)
 
     def nearest(self, positions: Values) -> tuple[NDArray[np.int64], ...]:
         """Return the rows and the columns of the patches that are nearest to positions (n, m, 2)."""
