@@ -80,13 +80,16 @@ class PixelNorm(nn.Module):
         super().__init__()
         self.weight = nn.Parameter(torch.ones(channels))
 
-    def forward(self, x: Tensor, modulation: tuple[Tensor, Tensor] | None = None) -> Tensor:
+    def forward(
+        self, x: Tensor, modulation: tuple[Tensor, Tensor] | None = None, overwrite: bool = False
+    ) -> Tensor:
         """Normalise (N, C, H, W) to unit mean square, then apply any scale and shift (N, C, 1, 1).
 
-        Trailing channels that are zero may be left out.
+        Trailing channels that are zero may be left out. It is faster if it may `overwrite` x.
         """
         length = torch.linalg.vector_norm(x, dim=1, keepdim=True, dtype=torch.float32)
-        h = x * torch.rsqrt(length.square() / len(self.weight) + 1e-6)
+        gain = torch.rsqrt(length.square() / len(self.weight) + 1e-6)
+        h = x.float().mul_(gain) if overwrite and is_cpu_inference(x) else x * gain
         weight = self.weight[: x.shape[1], None, None]
         out = None if torch.is_grad_enabled() else h
         if modulation is None:
@@ -112,7 +115,7 @@ class NativeBlock(nn.Module):
         """Map x (N, C, H, W) to (N, C', H, W); trailing channels that are zero may be left out."""
         h = _convolve(self.conv1, silu(self.norm1(x)))
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
-        h = self.conv2(silu(self.norm2(h, (scale, shift))))
+        h = self.conv2(silu(self.norm2(h, (scale, shift), overwrite=True)))
         if isinstance(self.skip, nn.Conv2d):
             x = _convolve(self.skip, x)
         elif x.shape[1] < h.shape[1]:
@@ -214,11 +217,11 @@ class Head(nn.Module):
     def _in_pieces(self, h: Tensor, gain: Tensor, shift: Tensor) -> Tensor:
         """Return the slices of one gap, a few pixels at a time, so that their features stay in the cache."""
         assert self.exit.bias is not None
-        gain, shift = gain.flatten(2), shift.flatten(2)
+        gain, shift = gain.flatten(2).mT, shift.flatten(2).mT
         weight = self.exit.weight.flatten(1).expand(len(gain), -1, -1)
         count = ceil_to(1 + CACHED_VALUES // gain.numel(), 32)  # whole vectors of any processor
         pieces = []
-        for pixels in h[0].flatten(1).split(count, 1):
-            features = (pixels.contiguous() * gain).add_(shift)
-            pieces.append(torch.bmm(weight, silu(features)))
+        for pixels in h[0].flatten(1).T.split(count):
+            features = silu(torch.addcmul(shift, pixels, gain))
+            pieces.append(torch.bmm(weight, features.mT))
         return torch.cat(pieces, 2).add_(self.exit.bias[:, None]).view(len(gain), -1, *h.shape[2:])
