@@ -64,8 +64,10 @@ WIDE_JITTER = 12.0
 """Jitter in pixels above which windows differ so much in their mean that fading would shear the tissue."""
 ORIGIN_STEP = 8
 """Precision in pixels of the position at which a wandering stack begins."""
-LASTING_MOVE, MEMORY = 8, (1, 1, 1, 2 / 3, 1 / 3)
-"""Pixels from which the wandering of a window lasts, and the share of a smaller one in the next windows."""
+LASTING_MOVE = 8
+"""Pixels from which the wandering of a window lasts."""
+MEMORY = (1, 1, 1, 2 / 3, 1 / 3)
+"""Share of a smaller move that each of the next windows keeps."""
 
 
 def fading_windows(length: int, step: int = STRETCH) -> list[tuple[slice, Values]]:

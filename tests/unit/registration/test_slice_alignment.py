@@ -9,6 +9,7 @@ import tifffile
 from helpers import write_volume
 from scipy.ndimage import shift
 
+from benchmarks.support.acquisitions import Acquisition, Draw
 from emdiffuse.config import Alignment
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
@@ -17,6 +18,7 @@ from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.register import move_slices, register
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.alignment_check import check_stack
+from emdiffuse.registration.stacks.estimation import estimate
 from emdiffuse.registration.stacks.flow_alignment import corrections
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.transforms import Transforms, matrix_of
@@ -187,6 +189,15 @@ def test_jitter_of_a_pixel_is_corrected_if_needed(specimen):
     _, alignment = aligned(ArraySource(values), 3, "if-needed")
     remaining = alignment.transforms.matrices[:, 0, 2] - moves
     assert np.abs(np.diff(remaining, 2)).max() < 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_displaced", [False, True])
+def test_short_stack_needs_less_evidence_than_a_long_one(real_data, is_displaced):
+    draw = Draw.of(1022) if is_displaced else replace(Draw.of(1022), jitter=0, rotation=0)
+    scan = Acquisition(draw, tifffile.imread(real_data / "more/medulla_validation_far_250.tif"))
+    transforms = estimate(ArraySource(scan.stored()), draw.factor).transforms
+    assert (transforms.matrices != np.eye(3)).any() == is_displaced
 
 
 def test_area_outside_a_moved_slice_is_empty(tmp_path, specimen):
