@@ -12,6 +12,7 @@ from benchmarks.support.acquisitions import MEAN, RESIN, Acquisition, Draw, Imag
 
 KINDS = ("noisy tile", "shading", "flickering tiles", "clean tile", "darker tile")
 TILES, TILE_WIDTHS = 4, (700, 1100)
+HEIGHT = 128
 CROP, BORDER = 320, 40
 """Width of the crop in the middle of one tile, and of its borders that are not scored."""
 
@@ -28,8 +29,11 @@ class Strip:
         start = chosen * tile_width + (tile_width - CROP) // 2
         self.crop = slice(start, start + CROP)
 
-        narrow = Acquisition(replace(draw, side=128, structure=""), volume).truth(range(draw.depth))
-        self._truth = np.pad(narrow, ((0, 0), (0, 0), (0, width - narrow.shape[2])), "reflect")
+        # Repeated tissue would change its brightness everywhere at once, which is what flicker does.
+        specimen = Acquisition(replace(draw, side=HEIGHT, structure=""), volume)
+        depths = random.integers(2 * len(volume), size=width // HEIGHT + 1)
+        fields = [specimen.truth(range(z, z + draw.depth)) for z in depths]
+        self._truth = np.dstack(fields)[..., :width]
         starts = range(0, draw.depth, draw.factor)
         slices = np.stack([self._truth[z : z + draw.thickness].mean(0) for z in starts])
         noise = np.full(width, float(draw.noise))
