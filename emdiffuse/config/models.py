@@ -419,7 +419,8 @@ class Model(Section):
         if self.examples.simulated and (self.task == "vemdiffuse-a" or self.patches.context):
             raise ValueError("`examples.simulated` is for single images and isotropic volumes; remove it")
         teacher = self.examples.teacher
-        if (self.examples.heavy or teacher) and (TASKS[self.task].volumetric or self.patches.context):
+        sees_neighbours = TASKS[self.task].volumetric or self.patches.context
+        if sees_neighbours and (self.examples.heavy or teacher):
             raise ValueError("`examples.heavy` and `examples.teacher` are for single images; remove them")
         if teacher and not teacher.startswith(self.task):
             raise ValueError(f"`examples.teacher` has another task; name a version of {self.task}")

@@ -92,7 +92,7 @@ def measure_cell(
     finest = own.values[..., -COARSE:, -COARSE:][blocks] / contrast
     sharpness = _sharpness(image, blocks, float(np.mean(finest**2)))
     darkness = _darkness(image, blocks) if with_polarity else np.nan
-    change = preceding and change_between(_statistics(preceding), _statistics(own))
+    change = change_between(_statistics(preceding), _statistics(own)) if preceding else None
     return (
         structured[own.imaged].mean(),
         brightness,

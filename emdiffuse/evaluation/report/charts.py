@@ -69,7 +69,8 @@ def depth_profile(lines: list[NDArray[Any]]) -> dict[str, Any] | None:
         return None
     low, high = float(values.min()), float(values.max())
     margin = max(LEAST_RANGE * (abs(high) or 5) - (high - low), 0) / 2
-    low, high = max(low - margin, min(low, 0)), high + margin
+    low = max(low - margin, min(low, 0))
+    high += margin
     paths = [_path(100 * (line - low) / (high - low)) for line in lines]
     return {"paths": paths, "low": float(f"{low:.3g}"), "high": float(f"{high:.3g}")}
 
