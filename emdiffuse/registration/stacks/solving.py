@@ -43,12 +43,12 @@ NODE_SIGMA, NODE_ERROR = 0.5, 0.4
 """Width in patches of the mean that a node takes, and its standard error relative to that of one patch."""
 NODE_VARIANCE = 3.0
 """Most variance of erratic tissue at a node, in squared standard errors. Without it, warps hide in tissue."""
-CERTAINTY = 8.0
-"""Standard errors by which the offsets of a region must exceed the tolerance, summed over a stretch.
+CERTAINTY = (5.0, 8.0)
+"""Standard errors by which the offsets of a region must exceed the tolerance, summed along z.
 
 They are not squared, since single links have errors of up to 5. In fields of 112 to 250 pixels at factors of
-up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more. A shorter stack sums fewer
-errors: 99 aligned draws of `sweep` with ten slices had at most 3.3.
+up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more. The limit rises with the
+length of a stack, which sums more errors; 99 aligned draws of `sweep` with ten slices had at most 3.3.
 """
 UNDERSTATED = 1.5
 """Factor on the errors in a field that is too small to judge. Medulla at a factor of 10 needs 1.4."""
@@ -264,7 +264,7 @@ class _Window:
         errors = self._regional_errors(has_tissue)
         excess = (self._offsets(moves, has_tissue) - self.settings.tolerance).clip(0) / errors
         evidence = convolve1d(excess, np.ones(STRETCH + 1), axis=0, mode="constant").max((1, 2))
-        needed = CERTAINTY * np.sqrt(min(len(evidence) / STRETCH, 1))
+        needed = np.interp(len(evidence), (2, STRETCH), CERTAINTY)
         rests = (evidence < needed) & (not path.wanders)
         parameters = np.where(rests[:, None], path.resting, path.total)
         steps += self.chain.steps_of(moves * rests[:, None, None, None] - mesh)
