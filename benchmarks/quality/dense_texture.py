@@ -1,4 +1,4 @@
-"""How much of dense, fine texture survives denoising, and what keeping it costs on other images.
+"""How much of dense, fine texture survives denoising, beside the previous version of the denoiser.
 
     python -m benchmarks dense_texture DATA
 
@@ -26,7 +26,7 @@ from benchmarks.support.data import SIGMAS, Images
 from benchmarks.support.tables import Table
 from emdiffuse.evaluation.metrics import psnr
 
-BEFORE, AFTER = "emdiffuse-n@7", "emdiffuse-n@8"
+BEFORE, AFTER = "emdiffuse-n@8", "emdiffuse-n"
 SIDE, NOISE = 256, 12
 """Side of an image, and sigma of its noise."""
 FIELD, INNER = np.s_[..., 64:192, 64:192], np.s_[..., 80:176, 80:176]

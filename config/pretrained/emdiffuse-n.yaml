@@ -47,14 +47,14 @@ models:
 
   n-steps:
     <<: *stage
-    datasets: [slow_brain, organelles, sections, validation]
+    datasets: [slow_brain, organelles, sections, cells, tissue, validation]
     examples:
-      heavy: {slow_brain: 78, organelles: 8, sections: 14}
+      heavy: {slow_brain: 45, organelles: 12, sections: 12, cells: 21, tissue: 10}
     augmentation: {gain: 0.3}
     training:
       <<: *training
       init_from: n-mean
-      steps: 3000
+      steps: 5000
       batch: 3
       mean_share: 0.01  # no example, so the mean keeps its weights
       learning_rate: 2.0e-3
@@ -62,8 +62,9 @@ models:
 
   emdiffuse-n:
     <<: *stage
-    datasets: [cells, sections, slow_brain, validation]
+    datasets: [cells, sections, slow_brain, brain, validation]
     examples:
-      simulated: {cells: 60, sections: 18, slow_brain: 7}
+      simulated: {cells: 55, sections: 18}
+      recorded: {brain: 12}
       heavy: {slow_brain: 7, sections: 3, cells: 5}
     training: {init_from: n-steps, steps: 400, batch: 3, mean_share: 1, uncertainty_share: 1}

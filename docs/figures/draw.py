@@ -160,14 +160,13 @@ def draw_neighbours() -> None:
 def draw_diffusion() -> None:
     """Draw the three results for two fields of a fast scan, on which no model was trained."""
     mosaic = tifffile.imread(DATA / "brain_noisy_mosaic_1600_uint16.tif")
-    model = HERE.parents[1] / "pretraining/stages/emdiffuse-n"
     rows = []
     for scan in (mosaic[:256, 896:1152], mosaic[896:1152, :256]):
         results = {
             "Fast scan, lightly smoothed": gaussian_filter(scan, 0.7),
-            "Mean (the default)": emdiffuse.restore(scan, model),
-            "--sharpen 0.3": emdiffuse.restore(scan, model, sharpen=0.3),
-            "--texture 1 (a sample)": emdiffuse.restore(scan, model, texture=1),
+            "Mean (the default)": emdiffuse.restore(scan),
+            "--sharpen 0.3": emdiffuse.restore(scan, sharpen=0.3),
+            "--texture 1 (a sample)": emdiffuse.restore(scan, texture=1),
         }
         rows.append({title: np.asarray(image, float) for title, image in results.items()})
     figure = panels(rows, BRAIN_PIXEL)

@@ -38,7 +38,7 @@ SAMPLER_KEYS = (
     Key(
         "sharpen",
         "0..1",
-        "For looking: try 0.3. It sharpens with a model trained on your pairs; shipped ones add grain.",
+        "For looking: try 0.3. It sharpens images by diffusion; between slices, it only adds grain.",
     ),
     Key("ensemble", hidden=True),
     Key("seed", "N"),

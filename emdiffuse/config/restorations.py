@@ -57,15 +57,15 @@ class Sampler(Section):
         ge=0,
         le=1,
         description="How much of a sample's texture to keep: 0 gives the mean, and 1 a sample. The result "
-        "is mean + t * (sample - mean), with 1 + t^2 times the squared error of the mean. The default is 0, "
-        "or 1 if `steps` asks for a single sample.",
+        "is mean + t * (sample - mean), with up to 1 + t^2 times the squared error of the mean. The default "
+        "is 0, or 1 if `steps` asks for a single sample.",
     )
     sharpen: float = Field(
         0.0,
         ge=0,
         le=1,
-        description="Make the mean less smooth, for looking; try 0.3. A model with a reverse process "
-        "(`network.reverse_process`) sharpens membranes, whereas others, such as the shipped ones, only add "
+        description="Make the mean less smooth, for looking; try 0.3. A model with a reverse process, such "
+        "as emdiffuse-n and emdiffuse-r, sharpens membranes. Others, such as vemdiffuse, only add "
         "grain. It needs a native model, and cannot be combined with `texture`.",
     )
     ensemble: Literal[1, 8] = Field(

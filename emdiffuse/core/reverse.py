@@ -11,7 +11,7 @@ the membranes that earlier ones found.
 * The first estimate is the posterior mean.
 * Going on from there sharpens the mean, and needs no random numbers.
 * For a sample, a part of the noise is first exchanged for fresh noise. A few steps give too little variance,
-  so the sample's difference from the mean is scaled to the error that the variance head predicts.
+  so the sample's difference from the mean is scaled by the error that the variance head predicts.
 
 ``benchmarks/diffusion.md`` has the trials that chose the constants.
 """
@@ -35,10 +35,14 @@ from emdiffuse.core.process import Draws, Sampler, White, evaluated, step_count
 
 FIRST_TIME, LAST_TIME = 1 / 2, 1 / 32
 """Times of the state after the first step, and of the result."""
-FRESH_POWER = 0.5
-"""Share of the power of the noise that a sample exchanges."""
-FULL_SHARPENING = 2.5
-"""Factor of the change to the mean at `sharpen: 1`; with it, 0.3 costs about half a decibel."""
+FRESH_POWER = 0.6
+"""Share of the power of the noise that a sample exchanges. With 0.3, samples differ too little."""
+TEMPERATURE = 0.8
+"""Distance of a sample from the mean, in predicted errors. With 1, it has 1.5 times the true fine power."""
+OVERSTATED = 1.2
+"""Factor on the noise level that later steps are told. With 1, they keep too much correlated noise."""
+FULL_SHARPENING = 3.1
+"""Factor of the change to the mean at `sharpen: 1`; with it, 0.3 costs up to 0.8 dB."""
 FRESH_SHARE = 0.4
 """Share of the later states of the training that have fresh noise."""
 SIGMA_ERROR = 0.12
@@ -95,7 +99,8 @@ class ReverseProcess(NativeProcess):
         state = mean + FIRST_TIME * noise
         times = np.geomspace(FIRST_TIME, LAST_TIME, step_count(sampler) + 1)
         for time, next_time in pairwise(times.tolist()):
-            removed = self.scale * network(state, scan.new_full((len(scan),), time), time * sigma).float()
+            level = OVERSTATED * time * sigma
+            removed = self.scale * network(state, scan.new_full((len(scan),), time), level).float()
             evaluated()
             # More than its share of the noise would be tissue, such as the texture that the mean kept.
             removed = removed * (time * first_removed / _local_rms(removed)).clamp(max=1)
@@ -104,7 +109,7 @@ class ReverseProcess(NativeProcess):
         change = state - mean
         if white is None:
             return mean + FULL_SHARPENING * sqrt(sampler.sharpen) * change
-        return mean + change * error / _local_rms(change)
+        return mean + TEMPERATURE * error * change / _local_rms(change)
 
 
 def _refreshed(noise: Tensor, fresh: Tensor) -> Tensor:

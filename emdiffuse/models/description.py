@@ -366,7 +366,7 @@ class Description(Record):
         text = "posterior mean in one network evaluation"
         if isinstance(self.network, PluginSpec):
             text = f"one evaluation of the network {self.network.name}"
-        if isinstance(self.network, NativeSpec) and self.network.mean:
+        if isinstance(self.network, NativeSpec) and self.network.mean and not self.has_reverse_process:
             text += ", by a network of its own"
         if self.keeps_texture:
             text += ", with texture put back where it exceeds the noise"

@@ -27,7 +27,7 @@ from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.process import Process, White, evaluated
-from emdiffuse.core.reverse import ReverseProcess
+from emdiffuse.core.reverse import TEMPERATURE, ReverseProcess
 from emdiffuse.core.uncertainty import sample_around
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import device_errors, exclusive, total_memory
@@ -133,6 +133,8 @@ class RestorationModel:
         if samples := self.description.samples_drawn(sampler):
             drawn = (self._draw(batch, sampler, mean, partial(white, number)) for number in range(samples))
             first, average, deviation = _statistics(drawn)
+            if self.description.has_reverse_process:
+                deviation = deviation / TEMPERATURE
             restored = average if restored is None else restored
             if sampler.texture:
                 restored = torch.lerp(restored, first, sampler.texture)

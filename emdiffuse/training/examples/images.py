@@ -287,7 +287,7 @@ class CoarseScans(Scans):
 
     def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
         """See `Scans`."""
-        return {self.specimen: 80, self.particles: 2, self.lattice: 3}, {self.field: 15}
+        return {self.specimen: 80, self.particles: 2, self.lattice: 3}, {self.field: 15, self.mottle: 12}
 
     def specimen(self) -> Pair:
         """Return the patch with noise, which is mostly moderate and nearly white."""
@@ -298,6 +298,13 @@ class CoarseScans(Scans):
         """Return a Gaussian random field with noise, and its Wiener estimate, both enlarged."""
         scan, estimate, _ = self.random_field()
         return _doubled(scan), _doubled(estimate)
+
+    def mottle(self) -> Pair:
+        """Return a smooth random field without noise, which must not be sharpened like blurred tissue."""
+        is_like_patch = self.chance(0.4)
+        field = self.filtered(self.field_filter()) if is_like_patch else self.smooth_field(self.between(1, 2))
+        scan = _doubled(MAX_CONTRAST * field)
+        return scan, scan
 
     def scan(self, clean: Image, amplitude: Image) -> Pair:
         """Blur and bin an image before noise is added."""

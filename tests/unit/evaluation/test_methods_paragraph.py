@@ -47,7 +47,7 @@ def test_paragraph_states_no_size_that_is_unknown_and_no_weights_that_were_not_u
     assert "checksum" not in linear.paragraph()
 
 
-@pytest.mark.parametrize("model", ["emdiffuse-n", "vemdiffuse"])
+@pytest.mark.parametrize("model", ["emdiffuse-n", "emdiffuse-n@8", "vemdiffuse"])
 @pytest.mark.parametrize(
     ("options", "phrases"),
     [
@@ -60,6 +60,8 @@ def test_paragraph_states_no_size_that_is_unknown_and_no_weights_that_were_not_u
 )
 def test_paragraph_describes_only_what_the_network_computed(model, options, phrases):
     description = read_description(model_folder(model))
+    if description.has_reverse_process:
+        phrases = [phrase.replace("Grain was added", "sharpened") for phrase in phrases]
     sampler = description.resolve(Sampler(**options))
     facts = RestoredFacts(task=description.task, estimator=description.estimator(sampler), sampler=sampler)
     grid = BLOCK_FACE.grid if description.fills_gaps else ImageStack(3)

@@ -14,7 +14,7 @@ import pytest
 import tifffile
 import torch
 from exhaustive import marked
-from helpers import ROOT, write_volume
+from helpers import write_volume
 from learning import model_settings
 from restoring import settings, volumes
 
@@ -91,9 +91,7 @@ def test_each_task_gives_the_voxels_of_the_cpu(specimen, usage, task):
 
 @pytest.mark.slow
 @on_each(A100, M2)
-@pytest.mark.parametrize(
-    "model", ["emdiffuse-n", ROOT / "pretraining/stages/emdiffuse-n"], ids=["grain", "reverse"]
-)
+@pytest.mark.parametrize("model", ["emdiffuse-n@8", "emdiffuse-n"], ids=["grain", "reverse"])
 def test_map_and_sample_are_those_of_the_cpu(specimen, usage, model):
     options = {"model": model, "uncertainty": True, "texture": 1, "steps": 2}
     ours, theirs = (

@@ -27,7 +27,7 @@ from emdiffuse.training.state import network_spec, new_state
 from emdiffuse.training.train import train
 
 SMALL = {"channels": 8, "multipliers": [1, 1], "blocks": 1}
-STAGE = ROOT / "pretraining/stages/emdiffuse-n"
+MODEL = "emdiffuse-n"
 OPTIONS = [{"sharpen": 0.3}, {"texture": 1}]
 
 
@@ -39,7 +39,7 @@ def rms(values):
     return float(np.sqrt(np.mean(np.square(np.asarray(values, float)))))
 
 
-def restored(scan, model=STAGE, **options):
+def restored(scan, model=MODEL, **options):
     return np.asarray(emdiffuse.restore(scan, model, **options), float)
 
 
@@ -97,7 +97,7 @@ def test_later_steps_train_no_weight_of_the_mean(network):
 
 @pytest.mark.parametrize("options", [{}, *OPTIONS, {"sharpen": 1, "samples": 2, "steps": 2, "name": "heun"}])
 def test_progress_counts_the_evaluations_and_blank_images_stay_blank(options):
-    model = RestorationModel.load(STAGE)
+    model = RestorationModel.load(model_folder(MODEL))
     sampler = model.description.resolve(Sampler(**options))
     calls = []
     with after_each_evaluation(lambda: calls.append(1)):
@@ -130,7 +130,7 @@ def test_tiles_leave_no_seam_and_a_region_equals_the_whole(specimen, options, sl
     # even the mean of a stack depends a little on the tile, in which its slices are compared
     assert 0 < by_column.max() < (1 if slices == 1 else 2)
     region = np.s_[..., 10:30, 90:130]
-    np.testing.assert_array_equal(emdiffuse.restore(scan, STAGE, tile=144, **options)[region], tiled[region])
+    np.testing.assert_array_equal(emdiffuse.restore(scan, MODEL, tile=144, **options)[region], tiled[region])
 
 
 @pytest.mark.slow
@@ -153,7 +153,7 @@ def test_recipe_trains_one_network_whose_samples_match_its_error(specimen, tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("start", "keys"), [("emdiffuse-n@8", {"reverse_process": True}), (str(STAGE), {})])
+@pytest.mark.parametrize(("start", "keys"), [("emdiffuse-n@8", {"reverse_process": True}), (MODEL, {})])
 def test_fine_tuning_keeps_the_weights_and_the_process_of_its_start(start, keys, specimen, tmp_path):
     model = denoiser(network=keys, training={"init_from": start})
     state = new_state(model, patches_for(model, specimen, tmp_path), torch.device("cpu"))
@@ -166,7 +166,7 @@ def test_fine_tuning_keeps_the_weights_and_the_process_of_its_start(start, keys,
 
 @pytest.mark.slow
 def test_learning_from_noisy_images_starts_from_trained_weights(specimen, tmp_path):
-    model = denoiser(training={"init_from": str(STAGE)})
+    model = denoiser(training={"init_from": MODEL})
     store = write_volume(tmp_path / "a", simulated.with_noise(specimen[:8, :64, :64], 25), (10, 10, 10))
     cut_patches([store], model, tmp_path / "patches.zarr")
     state = new_state(model, PatchStore(tmp_path / "patches.zarr"), torch.device("cpu"))
@@ -188,9 +188,9 @@ def test_training_that_began_without_adapters_goes_on_without_them(specimen, tmp
 
 
 @pytest.mark.slow
-def test_stage_of_the_denoiser_restores_structure_in_heavy_noise(real_data):
+def test_denoiser_restores_structure_in_heavy_noise(real_data):
     truth = read(real_data / "brain22_level07_gt.tif")[528:, :240]
-    scores = scores_of(with_noise(truth, 1.4), truth, str(STAGE))
+    scores = scores_of(with_noise(truth, 1.4), truth, MODEL)
     psnr, fsim, power = (
         dict(zip(scores, column, strict=True)) for column in np.transpose([*scores.values()])
     )
@@ -236,4 +236,4 @@ def test_interference_that_the_mean_removed_does_not_return():
     untrained = ReverseNetwork(SMALL, 0.2, 4).requires_grad_(False)
     sampler = Sampler(sharpen=0.3, steps=2)
     sharpened = ReverseProcess(0.2).go_on(untrained, scan, 0 * scan, 0 * scan + 0.1, sampler, None)
-    assert (sharpened * wave).mean() / wave.square().mean() < 0.1
+    assert (sharpened * wave).mean() / wave.square().mean() < 0.15  # 0.85 if it counted as noise
