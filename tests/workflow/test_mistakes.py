@@ -144,7 +144,7 @@ def damaged_models(folder):
     save_file(weights, folder / "nan/model.safetensors", metadata)
     (folder / "cut/model.safetensors").write_bytes((given / "model.safetensors").read_bytes()[:5000])
     description = json.loads((given / "model.json").read_text())
-    description["network"]["channels"] //= 2
+    description["network"]["mean"]["channels"] //= 2
     (folder / "edited/model.json").write_text(json.dumps(description))
     (folder / "text/model.json").write_text("years of work")
     (folder / "code.pth").write_bytes(pickle.dumps({"a": pickle.loads}))
