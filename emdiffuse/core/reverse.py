@@ -40,7 +40,7 @@ FRESH_POWER = 0.6
 TEMPERATURE = 0.8
 """Distance of a sample from the mean, in predicted errors. With 1, it has 1.5 times the true fine power."""
 OVERSTATED = 1.2
-"""Factor on the noise level that later steps are told. With 1, they keep too much correlated noise."""
+"""Factor on the noise level that later steps receive. With 1, they keep too much correlated noise."""
 FULL_SHARPENING = 3.1
 """Factor of the change to the mean at `sharpen: 1`; with it, 0.3 costs up to 0.8 dB."""
 FRESH_SHARE = 0.4
