@@ -247,6 +247,8 @@ def _lies_in_wide_area(region: Mask, offset: NDArray[Any]) -> bool:
 def _bands(excess: Image, image: Image, neighbours: Sequence[Image]) -> Mask:
     """Return the long straight lines along which a slice differs from both neighbours in the same sense."""
     clipped = np.clip(excess[::2, ::2], -SATURATION, SATURATION)
+    if np.abs(clipped).max() <= BAND:
+        return np.zeros(excess.shape, np.bool_)
     bands = np.zeros(clipped.shape, np.uint8)
     for line in _lines(LINE if min(clipped.shape) > 1.25 * LINE else SHORT_LINE):
         centres = np.abs(cv2.filter2D(clipped, -1, line, borderType=cv2.BORDER_CONSTANT)) > BAND

@@ -502,12 +502,17 @@ def weights_hash(directory: PathLike) -> str:
     shipped = shipped_file(directory, WEIGHTS_FILE)
     remedy = "install emdiffuse again" if shipped else "train or import the model first"
     try:
-        checksum = file_sha256(path)
+        checksum = _installed_sha256(path, path.stat().st_mtime_ns) if shipped else file_sha256(path)
     except OSError as error:
         raise ModelError(f"{path} cannot be read: {error.strerror}; {remedy}", path) from error
     if shipped and checksum != shipped.sha256:
         raise ModelError(f"{path} differs from the file that was shipped; {remedy}", path)
     return checksum
+
+
+@lru_cache(8)  # a run asks about ten times
+def _installed_sha256(path: Path, _modified: int) -> str:
+    return file_sha256(path)
 
 
 def model_link(directory: PathLike) -> Link:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from functools import cache, lru_cache
 from typing import Any
 
+import cv2
 import numpy as np
 import torch
 import torch.nn.functional as F
 from numpy.typing import NDArray
 from torch import Tensor
 
+from emdiffuse.core.networks.layers import is_cpu_inference
 from emdiffuse.models.devices import upload
 
 
@@ -35,6 +37,10 @@ def gaussian(images: Tensor, sigma: float, radius: int | None = None) -> Tensor:
 def blur(images: Tensor, sigma: float) -> Tensor:
     """Compute `gaussian` of images (n, y, x) by convolution, which is faster."""
     radius = round(4 * sigma)
+    if is_cpu_inference(images):
+        taps = _taps(sigma, radius)
+        planes = [cv2.sepFilter2D(each, -1, taps, taps, borderType=cv2.BORDER_REFLECT) for each in images.numpy()]
+        return torch.from_numpy(np.stack(planes))
     kernel = _kernel(sigma, radius, images.device)
     for _ in range(2):  # each column is a channel
         columns = _mirrored(images, radius)[:, :, None].permute(0, 3, 1, 2)

@@ -117,8 +117,8 @@ class NativeBlock(nn.Module):
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
         h = self.conv2(silu(self.norm2(h, (scale, shift), overwrite=True)))
         if isinstance(self.skip, nn.Conv2d):
-            x = _convolve(self.skip, x)
-        elif x.shape[1] < h.shape[1]:
+            return _add_pointwise(h, self.skip, x)
+        if x.shape[1] < h.shape[1]:
             x = F.pad(x, (0, 0, 0, 0, 0, h.shape[1] - x.shape[1]))
         return add(h, x)
 
@@ -129,6 +129,22 @@ def _convolve(layer: nn.Conv2d, x: Tensor) -> Tensor:
         return F.conv2d(x, layer.weight[:, : x.shape[1]], layer.bias, padding=layer.padding)
     out: Tensor = layer(x)
     return out
+
+
+def _add_pointwise(h: Tensor, layer: nn.Conv2d, x: Tensor) -> Tensor:
+    """Return h plus a 1 x 1 convolution of x, which a CPU adds up in place."""
+    if not is_cpu_inference(x) or torch.is_autocast_enabled("cpu"):
+        return add(h, _convolve(layer, x))
+    assert layer.bias is not None
+    h = h.contiguous(memory_format=torch.channels_last)
+    weight = layer.weight[:, : x.shape[1], 0, 0]
+    _pixels(h).addmm_(_pixels(x), weight.T).add_(layer.bias)
+    return h
+
+
+def _pixels(x: Tensor) -> Tensor:
+    """Turn (N, C, H, W) into (N H W, C); this is a view if the channels are last."""
+    return x.permute(0, 2, 3, 1).flatten(0, 2)
 
 
 def build_levels(
@@ -181,7 +197,11 @@ class Bypass(nn.Module):
     def forward(self, images: Tensor, features: Tensor, embedding: Tensor) -> Tensor:
         """Mix the first K images (N, K, H, W) into slices (N, D, H, W), given their embedding (N, D, E)."""
         count = images.shape[1]
-        gates = F.interpolate(2 * self.gates(features)[:, :count].sigmoid().contiguous(), scale_factor=2)
+        assert self.gates.bias is not None
+        # Unlike the convolution, a product yields planes, as the images are.
+        weight = self.gates.weight[:count, :, 0, 0].expand(features.shape[0], -1, -1)
+        logits = torch.baddbmm(self.gates.bias[:count, None], weight, features.flatten(2))
+        gates = F.interpolate(2 * logits.sigmoid().unflatten(2, features.shape[2:]), scale_factor=2)
         return torch.einsum("ndk,nkhw->ndhw", self.weights(embedding)[..., :count], gates * images)
 
 
@@ -221,7 +241,7 @@ class Head(nn.Module):
         weight = self.exit.weight.flatten(1).expand(len(gain), -1, -1)
         count = ceil_to(1 + CACHED_VALUES // gain.numel(), 32)  # whole vectors of any processor
         pieces = []
-        for pixels in h[0].flatten(1).T.split(count):
+        for pixels in _pixels(h).split(count):
             features = silu(torch.addcmul(shift, pixels, gain))
             pieces.append(torch.bmm(weight, features.mT))
         return torch.cat(pieces, 2).add_(self.exit.bias[:, None]).view(len(gain), -1, *h.shape[2:])

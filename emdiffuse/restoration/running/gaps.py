@@ -169,7 +169,7 @@ def _with_kept_flicker(
         if kept and (local := source.flicker_of(z, slices.origin)):
             factor, offset = source.upload(local.inverse(*(np.r_[side] for side in slices.sides)))
             share = source.upload(kept * np.asarray(weight, np.float32))[:, None, None]
-            values = values + share * (factor * estimate.values + offset)
+            values = torch.addcmul(values, share, torch.addcmul(offset, factor, estimate.values))
     return estimate._replace(values=values)
 
 
