@@ -57,6 +57,16 @@ class Damage(NamedTuple):
         return self.area.part((slice(top, bottom), slice(left, right))).box
 
 
+def damaged_places(damage: Iterable[Damage]) -> dict[int, list[Box]]:
+    """Return the damaged boxes of each slice, the largest first; what several areas show counts once."""
+    places: dict[int, list[Box]] = {}
+    for each in sorted(damage, key=lambda each: -prod(shape_of(each.box))):
+        boxes = places.setdefault(each.z, [])
+        if not any(overlaps(each.box, box) for box in boxes):
+            boxes.append(each.box)
+    return places
+
+
 def damaged_thumbnails(thumbnails: Iterable[tuple[int, Image]], core: Box = ()) -> dict[int, Bounds]:
     """Return the largest damage in each of a series of numbered thumbnails, except the first and the last."""
     recent: deque[tuple[int, Appearance]] = deque(maxlen=3)

@@ -12,12 +12,18 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import chain, groupby, islice, pairwise, starmap
-from math import prod
 
 import numpy as np
 
 from emdiffuse.acquisition.damage_mask import check_damage_mask, marked_share
-from emdiffuse.acquisition.damage_search import Bounds, Damage, damaged_thumbnails, mask_of, search_blocks
+from emdiffuse.acquisition.damage_search import (
+    Bounds,
+    Damage,
+    damaged_places,
+    damaged_thumbnails,
+    mask_of,
+    search_blocks,
+)
 from emdiffuse.acquisition.findings import warn_of
 from emdiffuse.acquisition.local_repair import REACH, Repaired
 from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
@@ -132,11 +138,10 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
 def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding]:
     """Return the findings about slices that stay in the stack."""
     findings = []
-    largest = {each.z: each.box for each in sorted(odd.damage, key=lambda each: prod(shape_of(each.box)))}
-    for z in odd.damaged:
+    for z, boxes in sorted(damaged_places(odd.damage).items()):
         (finding,) = findings_for("damaged", [z], "filled in" if source.repair else "kept")
-        y, x = largest[z]
-        findings.append(finding.but(region=(y.start, y.stop, x.start, x.stop)))
+        largest, *others = ((y.start, y.stop, x.start, x.stop) for y, x in boxes)
+        findings.append(finding.but(region=largest, elsewhere=tuple(others)))
     findings += findings_for("thin cut", odd.thin)
     if not aligning:
         findings += findings_for("unmatched", odd.unmatched)

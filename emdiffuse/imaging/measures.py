@@ -38,7 +38,7 @@ Mask = NDArray[np.bool_]
 
 
 class Measures(NamedTuple):
-    """The measures of some cells, as arrays of one shape. They are NaN in padding and in missing slices.
+    """The measures of some cells, as arrays of one shape. They are NaN where nothing can be measured.
 
     * tissue: the fraction of its imaged part in which structure stands out from the noise.
     * brightness, contrast: the mean and the standard deviation, in intensities.
@@ -48,6 +48,7 @@ class Measures(NamedTuple):
     * darkness: the `membrane_darkness`; in a wide slice, only some cells have it.
     * low, high: the range of all imaged pixels, without the `RARE` ones at either end.
     * before, after, gain, level_error, gain_error: the `Change` of the same tissue from the preceding slice.
+    * padding: the value of its padding, if it has any.
     """
 
     tissue: Values
@@ -64,6 +65,7 @@ class Measures(NamedTuple):
     gain: Values
     level_error: Values
     gain_error: Values
+    padding: Values
 
 
 UNMEASURED = (np.nan,) * len(Measures._fields)
@@ -74,15 +76,16 @@ def measure_cell(
     own: Spectra, preceding: Spectra | None, following: Spectra | None, with_polarity: bool
 ) -> tuple[float, ...]:
     """Return the fields of `Measures` of a cell, given the same cell in the adjacent slices."""
+    blank = (*UNMEASURED[:-1], own.padding_value)
     if not own.imaged.any():
-        return UNMEASURED
+        return blank
     structured = _structured(own)
     blocks = own.without_featureless()
     if FEWEST_BLOCKS <= (blocks & structured).sum() < SMALL_SPECIMEN * blocks.sum():
         blocks = blocks & structured
     brightness, contrast = _brightness_and_contrast(own, blocks)
     if not 0 < contrast < np.inf:
-        return UNMEASURED
+        return blank
     neighbours = [each for each in (preceding, following) if each is not None]
     noise, grain = np.sqrt(noise_power(own, neighbours, blocks))
 
@@ -103,6 +106,7 @@ def measure_cell(
         darkness,
         *_range(own),
         *(change or UNRELATED),
+        own.padding_value,
     )
 
 

@@ -122,6 +122,7 @@ class Spectra:
         rows, columns = (side // BLOCK for side in image.shape)
         image = np.ascontiguousarray(image[: rows * BLOCK, : columns * BLOCK])
         self.padding = fill(image)
+        self.padding_value = float(image.flat[self.padding.argmax()]) if self.padding.any() else np.nan
         if image.dtype.kind == "f":  # which may be far from 0, or tiny
             self.padding |= ~np.isfinite(image)
             self.image = np.nan_to_num(image.astype(np.float64), posinf=0, neginf=0)

@@ -39,7 +39,9 @@ def blur(images: Tensor, sigma: float) -> Tensor:
     radius = round(4 * sigma)
     if is_cpu_inference(images):
         taps = _taps(sigma, radius)
-        planes = [cv2.sepFilter2D(each, -1, taps, taps, borderType=cv2.BORDER_REFLECT) for each in images.numpy()]
+        planes = [
+            cv2.sepFilter2D(each, -1, taps, taps, borderType=cv2.BORDER_REFLECT) for each in images.numpy()
+        ]
         return torch.from_numpy(np.stack(planes))
     kernel = _kernel(sigma, radius, images.device)
     for _ in range(2):  # each column is a channel

@@ -42,13 +42,16 @@ HARMLESS = ("noisy", "brighter", "darker")
 """Kinds that leave the tissue as it is, and that a restoration allows for."""
 MAX_BRIDGED = 3
 """Most consecutive slices for which leaving them out is proposed."""
+MAX_PLACES = 3
+"""Most places in a slice that a statement names."""
 
 
 class Finding(Record):
     """One defect of the slices `first` to `last`, or of a `region` of them.
 
     `files` names the files of these two slices, if the stack has several. `rest` is the largest part of the
-    source without a lasting defect.
+    source without a lasting defect. A slice that is damaged in several places has the smaller ones
+    `elsewhere`.
     """
 
     kind: str = Field(pattern=f"^({'|'.join(KINDS)})$")
@@ -58,6 +61,12 @@ class Finding(Record):
     region: Region | None = None
     files: tuple[str, ...] = added_field(())
     rest: Crop | None = None
+    elsewhere: tuple[Region, ...] = added_field(())
+
+    @property
+    def regions(self) -> tuple[Region, ...]:
+        """All its regions, the largest first."""
+        return (self.region, *self.elsewhere) if self.region else ()
 
     @property
     def slices(self) -> range:
@@ -86,10 +95,9 @@ class Finding(Record):
             subject += f" ({' to '.join(dict.fromkeys(self.files))})"
         verb = "is" if self.first == self.last else "are"
         statement = f"{subject} {verb} {KINDS[self.kind]}"
-        if self.region is None:
-            return statement
-        top, bottom, left, right = self.region
-        return f"{statement}, around x = {(left + right) // 2} and y = {(top + bottom) // 2}"
+        for top, bottom, left, right in self.regions[:MAX_PLACES]:
+            statement += f", around x = {(left + right) // 2} and y = {(top + bottom) // 2}"
+        return f"{statement}, and elsewhere" if len(self.regions) > MAX_PLACES else statement
 
     @property
     def treatment(self) -> str:

@@ -41,10 +41,10 @@ from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.volume import Volume
 
-METHOD = 3
+METHOD = 4
 """Version of the measures. Raise it when they change, so that stored parts are measured again."""
 PART = (64, 8, 8)
-"""Slices, rows and columns of the cells in a part, which takes 230 kB."""
+"""Slices, rows and columns of the cells in a part, which takes 250 kB."""
 READ_FROM_STORE, READ_ON_DEMAND = (64, 2, 2), (16, 8, 8)
 """The cells whose pixels are read at once: a shard, or fewer slices of a file that may decode them whole."""
 CACHED_PARTS, CACHED_CELLS = 256, 2**17

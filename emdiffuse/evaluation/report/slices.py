@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from emdiffuse.evaluation.findings import file_name
 from emdiffuse.evaluation.report.tables import as_text
 from emdiffuse.evaluation.tables import as_csv
+from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.runtime.files.outputs import SLICES_HEADING
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.findings import Finding
@@ -38,6 +39,20 @@ def measured_columns(curves: Columns, quality: Mapping[str, Any], placement: Pla
             transforms = unpacked(step.alignment, step.shape)
             move += [transforms.largest_move(z) for z in range(count)]
     return curves | {"match": match, "shift": shift, "move": move}
+
+
+def damaged_shares(findings: Sequence[Finding], shape: Sequence[int]) -> NDArray[Any]:
+    """Return the fraction of the cells in each slice that the damaged regions reach."""
+    count, *sides = shape
+    grid = CellGrid(tuple(slice(0, length) for length in sides))
+    shares = np.zeros(count)
+    for finding in findings:
+        if finding.kind == "damaged":
+            cells = np.zeros(grid.shape, np.bool_)
+            for top, bottom, left, right in finding.regions:
+                cells[grid.cells((slice(top, bottom), slice(left, right)))] = True
+            shares[finding.slices] = cells.mean() if finding.regions else np.nan
+    return shares
 
 
 def slice_table(

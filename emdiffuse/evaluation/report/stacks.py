@@ -23,7 +23,7 @@ from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.pictures import encode_within, picture_bytes, to_gray
 from emdiffuse.evaluation.report.portraits import Portrait, portrait_of, stacks_of
 from emdiffuse.evaluation.report.side_views import fitted, restored_side_view, slice_centres
-from emdiffuse.evaluation.report.slices import measured_columns, slice_table
+from emdiffuse.evaluation.report.slices import damaged_shares, measured_columns, slice_table
 from emdiffuse.evaluation.verdict import capitalized
 from emdiffuse.imaging.figures import display_range
 from emdiffuse.runtime.files.atomic import write_atomically
@@ -112,6 +112,7 @@ class Stack:
         self.columns = {}
         if self.portrait:
             self.columns = measured_columns(self.portrait.curves, self.quality, self.result.placement)
+            self.columns["damage"] = damaged_shares(findings, self.portrait.header.shape)
 
     def write_table(self) -> None:
         """Write the table of slices, unless the results are read-only or a user's file has its name."""

@@ -10,11 +10,9 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from fractions import Fraction
 from math import ceil, prod
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
@@ -23,8 +21,6 @@ from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.decision.decision import stated_chain
 from emdiffuse.decision.steps import Chain, DenoiseForNetwork, DenoisingStep
-from emdiffuse.imaging.noise import directional_noise_ratios, median_haar_noise_ratio
-from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import (
     WEIGHTS_FILE,
     Description,
@@ -44,7 +40,6 @@ from emdiffuse.restoration.planning.begun import begun_plan, sampler_as_begun, w
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
 from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
-from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
 from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
@@ -146,8 +141,6 @@ def plan_chain(
             plan.facts.shown_inverted,
             plan.slices,
         )
-    if not plan.facts.denoising:
-        warn_if_noisy(volume, description, range(plan.slices))
     shards = prod(ceil(length / side) for length, side in zip(plan.shape, SHARD, strict=True))
     logger.info(
         "%s voxels; shards: %d; tiles of %d x %d pixels; network evaluations per tile: %d",
@@ -257,17 +250,6 @@ def _denoiser_of(chain: Chain, volume: Volume) -> str | None:
     if own and is_too_noisy_for(read_description(chain.model), volume):
         return own.denoiser
     return None
-
-
-def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int]) -> None:
-    """Warn if the noise of slices is far from that which a model learned from."""
-    if description.noise is None and description.input_noise is None:
-        return
-    images = [each.read(volume) for each in spread_windows(volume, slices, side=256, count=3)]
-    ratios = directional_noise_ratios(enlarge(image, description.scale) for image in images)
-    unlike = description.input_noise_warning(map(median, zip(*ratios, strict=True)))
-    if warning := unlike or description.noise_warning(median_haar_noise_ratio(images)):
-        logger.warning("%s: %s", volume.path, warning)
 
 
 def with_noise(plan: Plan, volume: Volume) -> Plan:

@@ -33,10 +33,11 @@ from emdiffuse.restoration.corrections.flicker import reference_slices
 from emdiffuse.restoration.corrections.reach import EVEN_REACH, UNCERTAINTY_RADIUS, required_box
 from emdiffuse.restoration.corrections.trust import with_verdicts
 from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
-from emdiffuse.restoration.planning.planner import prepare, warn_if_noisy, with_facts
+from emdiffuse.restoration.planning.planner import prepare, with_facts
 from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image, trusted_around
 from emdiffuse.restoration.running.engine import Engine, OnProgress
 from emdiffuse.restoration.running.skipping import is_computed
+from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.progress import Progress
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array

@@ -37,6 +37,7 @@ from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.occupancy import occupied_chunks
+from emdiffuse.stores.record import record_of
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -130,9 +131,21 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
     blank = (near & ~occupied).ravel()
     for number in (blank.argmax(), len(blank) - 1 - blank[::-1].argmax()):  # the first, and the last
         tile = Tile(*map(int, np.unravel_index(number, occupied.shape)))
-        if not (blank[number] and grid.z.restored(tile.gap) and is_computed(plan, volume, tile)):
+        if not (blank[number] and grid.z.restored(tile.gap) and _restores_canvas(plan, volume, tile)):
             return np.asarray(occupied & near)
     return np.asarray(np.ones_like(occupied) & near)  # a canvas of this value is restored like tissue
+
+
+@np.errstate(over="ignore", invalid="ignore")
+def _restores_canvas(plan: Plan, volume: Volume, tile: Tile) -> bool:
+    """Return whether a blank tile is computed, judging by the record of its padding."""
+    slices, sides = _surroundings(plan, support(plan.grid, tile))
+    record = record_of(volume)
+    cells = record.grid.cells(in_input_pixels(plan, sides))
+    padding = np.concatenate([record.read(range(z, z + 1), cells).padding for z in slices])
+    changes = np.abs(padding - padding[0]).max(0) > 0
+    is_in_range = np.abs(to_unit(padding, volume.intensity.at(slices))) <= 1
+    return bool(changes.all() or (plan.sampler.empty == "restore" and is_in_range.any()))
 
 
 def occupied_tiles(grid: BlockGrid, scale: int, array: Array, decode: bool = True) -> Mask:

@@ -14,7 +14,7 @@ from itertools import chain, groupby
 from pathlib import Path
 
 from emdiffuse.core.tiles import Tile
-from emdiffuse.models.description import model_link
+from emdiffuse.models.description import model_link, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.compat.begun import has_tile_store
@@ -26,6 +26,7 @@ from emdiffuse.restoration.running.regions import Region
 from emdiffuse.restoration.running.shards import Index, Shards, region_of
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import Strips
+from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import ahead, background_writer
@@ -56,6 +57,8 @@ def restore(
     for folder, link in ((plan.model, plan.restored_by.inputs[1]), (plan.denoiser, plan.denoiser_link)):
         if link and model_link(str(folder)).hash != link.hash:
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
+    if worker == 1 and not plan.facts.denoising:
+        warn_if_noisy(volume, read_description(plan.model), range(plan.slices))
 
     def load_model() -> RestorationModel:
         loaded = model or RestorationModel.load(plan.model, resolve_device(device), precision)

@@ -38,9 +38,10 @@ _MEASURES = "plane,measure,unit,method,mean,low,high,identical"
 _SCORES = f"dataset,model,truth,{_MEASURES}"
 REPORT_HEADING = f"{_SCORES},verdict,findings,open_findings,result"
 SLICES_HEADING = (
-    "slice,file,tissue,brightness,contrast,noise,sharpness,match,shift,move,finding,action,result_slice"
+    "slice,file,tissue,brightness,contrast,noise,sharpness,damage,match,shift,move,"
+    "finding,action,result_slice"
 )
-HEADINGS = (_MEASURES, _SCORES, REPORT_HEADING, SLICES_HEADING)
+HEADINGS = (_MEASURES, _SCORES, REPORT_HEADING, SLICES_HEADING, SLICES_HEADING.replace("damage,", ""))
 """First lines of the tables that emdiffuse writes or once wrote; the first is that of an evaluation."""
 
 

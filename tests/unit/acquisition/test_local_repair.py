@@ -13,6 +13,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.screening import classify, screened
 from emdiffuse.config.reading import Crop, Reading
+from emdiffuse.evaluation.report.slices import damaged_shares
 from emdiffuse.readers.labels import as_setting
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import Journal
@@ -81,6 +82,15 @@ def test_debris_is_found_in_a_wide_strip_also_between_two_blocks(wide):
     (finding,) = source.findings
     assert finding.region == pytest.approx((60, 100, 7150, 7190), abs=10)
     assert error(source.read(0, 3)[debris], wide[debris]) < wide.std()
+
+
+def test_each_damaged_place_of_a_wide_slice_is_named_once(wide):
+    wide[1, 60:100, 7150:7190] //= 5
+    wide[1, 50:110, 1350:1410] //= 5
+    (finding,) = screened(open_combined(wide, Reading(), True)).findings
+    assert [left for _, _, left, _ in finding.regions] == pytest.approx([1350, 7150], abs=10)
+    assert finding.statement.count("around x") == 2
+    assert damaged_shares([finding], wide.shape).tolist() == [0, 3 / 32, 0]
 
 
 @pytest.mark.parametrize(("gain", "offset"), [(1, 70), (1.3, 0), (0.8, -30)])

@@ -12,7 +12,7 @@ from emdiffuse.imaging.noise import slice_noise_ratio as noise_ratio
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.corrections.trust import is_too_noisy_for
-from emdiffuse.restoration.planning.planner import warn_if_noisy
+from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 
 
 def restore(slices, **options):

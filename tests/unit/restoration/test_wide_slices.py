@@ -69,6 +69,19 @@ def test_planning_reads_no_pixels(store, tmp_path, monkeypatch):
     assert 0 < plan.denoised_share(2) < 0.5
 
 
+@pytest.mark.parametrize("model", ["vemdiffuse", "vemdiffuse@2"])
+@pytest.mark.parametrize("canvas", [(0, 0, 0), (110, 120, 130)])
+def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monkeypatch):
+    values = np.broadcast_to(np.uint8(canvas)[:, None, None], (3, 128, 2048)).copy()
+    values[..., :128] = sections()[:3, :128, :128]
+    tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
+    acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
+    monkeypatch.delattr(Array, "__getitem__")
+    settings = Restoration(dataset="a", model="m", tiling={"tile": 256})
+    plan = make_plan(tmp_path / "a.ome.zarr", model_folder(model), settings, tmp_path / "out" / "plan.json")
+    assert (plan.skipped > 0.5) == (len(set(canvas)) == 1)
+
+
 @pytest.mark.parametrize("loss", ["earlier version", "damage"])
 def test_lost_record_is_measured_again_and_kept(store, loss):
     expected = record_of(open_volume(store)).read(range(5))
