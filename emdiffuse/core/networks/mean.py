@@ -29,7 +29,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth, zeroed
+from emdiffuse.core.networks.layers import add, depth_to_space, is_cpu_inference, space_to_depth, zeroed
 from emdiffuse.core.networks.periodic import periodic_part
 
 Modulation = tuple[Tensor, Tensor]
@@ -143,7 +143,15 @@ class MeanNetwork(nn.Module):
                 h = block(h, next(remaining, None), kernel)
             if level:
                 h = add(F.conv_transpose2d(h, kernel(self.widen[level - 1]), stride=2), skips.pop())
-        return depth_to_space(F.conv2d(h, kernel(self.exit), padding=1))
+        return depth_to_space(_convolve_to_few(h, kernel(self.exit)))
+
+
+def _convolve_to_few(h: Tensor, kernel: Tensor) -> Tensor:
+    """Apply a 3 x 3 kernel with four outputs. A CPU computes 2 x 2 pixels at once, to fill its vectors."""
+    if not is_cpu_inference(h) or h.shape[2] % 2 or h.shape[3] % 2:
+        return F.conv2d(h, kernel, padding=1)
+    shifted = [F.pad(kernel, (x, 1 - x, y, 1 - y)) for y in (0, 1) for x in (0, 1)]
+    return depth_to_space(F.conv2d(h, torch.stack(shifted, 1).flatten(0, 1), stride=2, padding=1))
 
 
 def faint_part(images: Tensor, noise: Tensor) -> Tensor:

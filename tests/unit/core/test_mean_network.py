@@ -12,6 +12,7 @@ from helpers import write_pairs
 from emdiffuse.config import Augmentation, Model, Sampler, Training
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.models.description import Description
 from emdiffuse.models.inference import RestorationModel
@@ -179,3 +180,14 @@ sys.exit("torch._dynamo" in sys.modules)
 @pytest.mark.slow
 def test_models_load_without_the_compiler_of_pytorch():
     assert subprocess.run([sys.executable, "-c", LOAD, *SHIPPED]).returncode == 0
+
+
+@pytest.mark.parametrize(("multipliers", "shape"), [((1, 2), (16, 24)), ((1,), (10, 14))])
+def test_inference_gives_the_mean_that_was_trained(multipliers, shape):
+    torch.manual_seed(0)
+    network = MeanNetwork(8, multipliers, blocks=1)
+    torch.nn.init.normal_(network.exit.weight, std=0.1)
+    images = torch.randn(2, 1, *shape)
+    trained = network(images)
+    with torch.inference_mode():
+        torch.testing.assert_close(network(images), trained)

@@ -67,7 +67,9 @@ def test_frequency_bands_divide_the_cosine_transform(shape):
 
 def test_blur_equals_the_gaussian_of_scipy():
     images = TISSUE[:2, :9, :48] / 128
-    assert np.allclose(blur(as_tensor(images), 3), gaussian_filter(images, (0, 3, 3)), atol=1e-5)
+    for inference in (False, True):
+        with torch.inference_mode(inference):
+            assert np.allclose(blur(as_tensor(images), 3), gaussian_filter(images, (0, 3, 3)), atol=1e-5)
 
 
 def test_volume_denoising_beats_single_slices_and_the_best_gaussian():
