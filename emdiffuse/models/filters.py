@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import cache, lru_cache
 from typing import Any
 
-import cv2
 import numpy as np
 import torch
 import torch.nn.functional as F
@@ -38,6 +37,8 @@ def blur(images: Tensor, sigma: float) -> Tensor:
     """Compute `gaussian` of images (n, y, x) by convolution, which is faster."""
     radius = round(4 * sigma)
     if is_cpu_inference(images):
+        import cv2
+
         taps = _taps(sigma, radius)
         planes = [
             cv2.sepFilter2D(each, -1, taps, taps, borderType=cv2.BORDER_REFLECT) for each in images.numpy()
