@@ -12,7 +12,8 @@ import numpy as np
 
 from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
 from emdiffuse.evaluation.checks.dense_texture import LostTexture
-from emdiffuse.evaluation.checks.pictures import Panel, denoised_row, draw, marked, position
+from emdiffuse.evaluation.checks.drawing import Panel, draw
+from emdiffuse.evaluation.checks.pictures import denoised_row, marked, position
 from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
 from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
 from emdiffuse.evaluation.checks.spectra import Lattice

@@ -21,8 +21,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
+from emdiffuse.evaluation.checks.drawing import draw
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
-from emdiffuse.evaluation.checks.pictures import draw, left_out_row, side_row
+from emdiffuse.evaluation.checks.pictures import left_out_row, side_row
 from emdiffuse.evaluation.methods import phrase
 from emdiffuse.evaluation.verdict import Gain, conclusion, overall
 from emdiffuse.restoration.planning.probes import Window

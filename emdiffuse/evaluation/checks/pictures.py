@@ -1,36 +1,23 @@
-"""Figures of a check, as PNG files: its conclusion above rows of panels."""
+"""The rows of panels in the picture of a check."""
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
+from emdiffuse.evaluation.checks.drawing import Panel
 from emdiffuse.evaluation.checks.left_out import BLOCK, LeftOutSlice
 from emdiffuse.evaluation.methods import label
-from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar, save_figure
+from emdiffuse.imaging.figures import display_range
 from emdiffuse.restoration.planning.probes import Window
-from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.wording import significant
 
 MARKED = 3
 """Number of blocks of a window that are marked, where the restoration differs most from the slice."""
-WIDTH, TITLE, LINE = 12.0, 0.35, 120
-"""Width of a figure and height of a line of titles in inches, and characters in a line of its heading."""
-
-
-class Panel(NamedTuple):
-    """An image (y, x), the intensities shown as black and white, and the corners of blocks to mark."""
-
-    title: str
-    image: NDArray[Any]
-    limits: tuple[float, float]
-    marks: Sequence[tuple[int, int]] = ()
 
 
 def left_out_row(comparison: LeftOutSlice, baseline: str, title: str) -> list[Panel]:
@@ -74,28 +61,6 @@ def marked(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:
     last_corner = np.maximum(np.subtract(row[0].image.shape, BLOCK), 0)
     y, x = np.clip(np.subtract(centre, BLOCK // 2), 0, last_corner).tolist()
     return [panel._replace(marks=[(y, x)]) for panel in row]
-
-
-def draw(path: str | Path, heading: str, rows: Sequence[Sequence[Panel]], pixel_size: float | None) -> None:
-    """Write rows of panels as a PNG, each with a scale bar; `pixel_size` is in nanometres."""
-    from matplotlib.figure import Figure
-    from matplotlib.patches import Rectangle
-
-    lines = textwrap.wrap(heading.replace("`", ""), LINE)
-    heights = [WIDTH / len(row) * min(np.divide(*row[0].image.shape), 1.5) for row in rows]
-    size = (WIDTH, sum(heights) + TITLE * (len(rows) + len(lines) / 2))
-    figure = Figure(figsize=size, dpi=100, layout="constrained")
-    figure.suptitle("\n".join(lines), fontsize="large", parse_math=False)
-    grid = figure.subplots(len(rows), len(rows[0]), squeeze=False, height_ratios=heights)
-    for axes, row in zip(grid, rows, strict=True):
-        for axis, panel in zip(axes, row, strict=True):
-            draw_panel(axis, panel.image, panel.title, panel.limits)
-            for y, x in panel.marks:
-                axis.add_patch(
-                    Rectangle((x - 0.5, y - 0.5), BLOCK, BLOCK, fill=False, edgecolor="tab:orange")
-                )
-        draw_scale_bar(axes[0], row[0].image.shape[1], pixel_size)
-    save_figure(figure, local_path(path))
 
 
 def position(window: Window, in_stack: bool = True) -> str:
