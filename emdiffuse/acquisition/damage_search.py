@@ -26,6 +26,7 @@ from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.threads import Memo
+from emdiffuse.stores.findings import Action, Finding, findings_for
 
 BLOCK = 1024
 """Largest side of a block without its overlap, in pixels."""
@@ -37,38 +38,45 @@ BINS_AT_ONCE = 2**25
 """Most bins of a task, which takes fewer slices if they are very wide."""
 Bounds = tuple[int, int, int, int]
 """Top, bottom, left and right."""
+Pieces = dict[int, list[Bounds]]
+"""The bounds of the separate pieces of damage in each slice that has any."""
 
 
 class Damage(NamedTuple):
-    """Damage of slice `z` that an `area` shows; `bins` are the bounds of its largest piece in that area.
+    """Damage of slice `z` that an `area` shows; its `pieces` are given in the bins of that area.
 
     The `core` of a block has its bins without the overlap.
     """
 
     z: int
     area: Area
-    bins: Bounds
+    pieces: list[Bounds]
     core: Box = ()
 
     @property
-    def box(self) -> Box:
-        """The pixels around the largest piece."""
-        top, bottom, left, right = self.bins
-        return self.area.part((slice(top, bottom), slice(left, right))).box
+    def boxes(self) -> list[Box]:
+        """The pixels around each piece."""
+        return [self.area.part((slice(*piece[:2]), slice(*piece[2:]))).box for piece in self.pieces]
 
 
-def damaged_places(damage: Iterable[Damage]) -> dict[int, list[Box]]:
-    """Return the damaged boxes of each slice, the largest first; what several areas show counts once."""
+def findings_of_damage(damage: Iterable[Damage], action: Action = "kept") -> list[Finding]:
+    """Return one finding for each damaged slice; a place that several areas show counts once."""
+    pieces = [(each.z, box) for each in damage for box in each.boxes]
     places: dict[int, list[Box]] = {}
-    for each in sorted(damage, key=lambda each: -prod(shape_of(each.box))):
-        boxes = places.setdefault(each.z, [])
-        if not any(overlaps(each.box, box) for box in boxes):
-            boxes.append(each.box)
-    return places
+    for z, box in sorted(pieces, key=lambda piece: -prod(shape_of(piece[1]))):
+        boxes = places.setdefault(z, [])
+        if not any(overlaps(box, larger) for larger in boxes):
+            boxes.append(box)
+    findings = []
+    for z, boxes in sorted(places.items()):
+        (finding,) = findings_for("damaged", [z], action)
+        largest, *others = ((y.start, y.stop, x.start, x.stop) for y, x in boxes)
+        findings.append(finding.but(region=largest, elsewhere=tuple(others)))
+    return findings
 
 
-def damaged_thumbnails(thumbnails: Iterable[tuple[int, Image]], core: Box = ()) -> dict[int, Bounds]:
-    """Return the largest damage in each of a series of numbered thumbnails, except the first and the last."""
+def damaged_thumbnails(thumbnails: Iterable[tuple[int, Image]], core: Box = ()) -> Pieces:
+    """Return the damage in each of a series of numbered thumbnails, except the first and the last."""
     recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
     damaged = {}
     for z, thumbnail in thumbnails:
@@ -77,8 +85,9 @@ def damaged_thumbnails(thumbnails: Iterable[tuple[int, Image]], core: Box = ()) 
         mask = damaged_region(appearances, core) if len(recent) == 3 else None
         if mask is not None:
             pieces = cv2.connectedComponentsWithStats(mask.view(np.uint8))[2][1:]
-            left, top, width, height, _ = pieces[pieces[:, cv2.CC_STAT_AREA].argmax()].tolist()
-            damaged[numbers[1]] = (top, top + height, left, left + width)
+            damaged[numbers[1]] = [
+                (y, y + height, x, x + width) for x, y, width, height, _ in pieces.tolist()
+            ]
     return damaged
 
 
@@ -94,20 +103,21 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
         depth = int(np.clip(BINS_AT_ONCE // prod(shape_of(hull(blocks))), 1, deepest))
         tasks += [(blocks, zs[start : start + depth]) for start in range(0, len(zs), depth)]
 
-    def search(numbers: range) -> Iterator[list[dict[int, Bounds]]]:
+    def search(numbers: range) -> Iterator[list[Pieces]]:
         for number in numbers:
             yield _search(source, field, *tasks[number], journal or NO_JOURNAL)
 
     if journal is None:
         results = list(search(range(len(tasks))))
     else:
-        results = journal.map("damage", search, len(tasks), f"searching {source.name} for damage", "block")
+        label = f"searching {source.name} for damage"
+        results = journal.map("damaged pieces", search, len(tasks), label, "block")
     damage = []
     for (blocks, _), result in zip(tasks, results, strict=True):
         for bins, by_slice in zip(blocks, result, strict=True):
             seen = expand(bins, OVERLAP, field.shape)
             damage += [
-                Damage(z, field.part(seen), bounds, relative_to(bins, seen)) for z, bounds in by_slice.items()
+                Damage(z, field.part(seen), pieces, relative_to(bins, seen)) for z, pieces in by_slice.items()
             ]
     return damage
 
@@ -126,9 +136,7 @@ def _blocks_read_together(source: Source, field: Area, tissue: Box) -> Iterator[
             yield blocks
 
 
-def _search(
-    source: Source, field: Area, blocks: Sequence[Box], zs: range, journal: Journal
-) -> list[dict[int, Bounds]]:
+def _search(source: Source, field: Area, blocks: Sequence[Box], zs: range, journal: Journal) -> list[Pieces]:
     """Return the damage of some slices in each block of a group."""
     bins = expand(hull(blocks), OVERLAP, field.shape)
     area = field.part(bins)

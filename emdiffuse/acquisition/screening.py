@@ -17,10 +17,10 @@ import numpy as np
 
 from emdiffuse.acquisition.damage_mask import check_damage_mask, marked_share
 from emdiffuse.acquisition.damage_search import (
-    Bounds,
     Damage,
-    damaged_places,
+    Pieces,
     damaged_thumbnails,
+    findings_of_damage,
     mask_of,
     search_blocks,
 )
@@ -53,7 +53,7 @@ FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
 """Within these limits, it is this multiple of the flicker of so many slices on each side."""
 EXPLAINED = 0.2
 """Fraction of a slice that a mask must mark to explain why it is unlike its neighbours."""
-Compared = tuple[float, Comparison, dict[int, Bounds]]
+Compared = tuple[float, Comparison, Pieces]
 """The median of a slice, its comparison with the preceding ones, and any damage of the one before it."""
 
 
@@ -137,11 +137,7 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
 
 def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding]:
     """Return the findings about slices that stay in the stack."""
-    findings = []
-    for z, boxes in sorted(damaged_places(odd.damage).items()):
-        (finding,) = findings_for("damaged", [z], "filled in" if source.repair else "kept")
-        largest, *others = ((y.start, y.stop, x.start, x.stop) for y, x in boxes)
-        findings.append(finding.but(region=largest, elsewhere=tuple(others)))
+    findings = findings_of_damage(odd.damage, "filled in" if source.repair else "kept")
     findings += findings_for("thin cut", odd.thin)
     if not aligning:
         findings += findings_for("unmatched", odd.unmatched)
@@ -163,7 +159,8 @@ def classify(
     if among:
         rows = list(compare(zs))
     else:
-        rows = journal.map("screening", compare, count, label, "slice", size=slices_per_task(source.shape))
+        size = slices_per_task(source.shape)
+        rows = journal.map("compared slices", compare, count, label, "slice", size=size)
     medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
     compared = {z: Comparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
 
@@ -176,7 +173,7 @@ def classify(
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
         odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
     explained = {*odd.inverted, *odd.unmatched, *chain(*odd.unusable.values())}
-    damage = [Damage(z, region, bounds) for row in rows if row for z, bounds in row[2].items()]
+    damage = [Damage(z, region, pieces) for row in rows if row for z, pieces in row[2].items()]
     if among:  # only a repair is worth reading whole slices for a region
         damage += search_blocks(source, source.valid if source.repair else region.box, zs, None)
     else:
@@ -276,7 +273,7 @@ def _compare_previews(
     comparer = Comparer()
     damaged = damaged_thumbnails([*preceding[-2:], *previews])
     rows = []
-    of_previous: dict[int, Bounds] = {}
+    of_previous: Pieces = {}
     for z, thumbnail in (*preceding, *previews):
         compared = comparer.compare(z, features_of(thumbnail))
         rows.append((float(np.median(thumbnail)), compared, of_previous))

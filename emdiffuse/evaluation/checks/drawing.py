@@ -48,10 +48,11 @@ def draw(path: str | Path, heading: str, rows: Sequence[Sequence[Panel]], pixel_
         _add_scale_bar(panels[0], scale_bar(row[0].image.shape[1], pixel_size))
         strips.append(_side_by_side([_text(panel.title, width, TITLE) for panel in row]))
         strips.append(_side_by_side(panels))
+    picture = Image.fromarray(np.vstack([np.asarray(strip) for strip in strips]))
     metadata = PngImagePlugin.PngInfo()
     metadata.add_text("Software", PROGRAM)
     with replaced_file(local_path(path)) as partial:
-        Image.fromarray(np.vstack(strips)).save(partial, "PNG", pnginfo=metadata)
+        picture.save(partial, "PNG", pnginfo=metadata)
 
 
 def _panel(panel: Panel, width: int) -> Image.Image:

@@ -15,19 +15,22 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition import evidence
 from emdiffuse.acquisition.changes import find_changes
+from emdiffuse.acquisition.damage_search import findings_of_damage
+from emdiffuse.acquisition.screening import classify
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import Section
 from emdiffuse.evaluation.findings import findings_of, stored_facts
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
 from emdiffuse.evaluation.report.side_views import Plane, affordable_columns, side_view
 from emdiffuse.imaging.sampling import tissue_field
+from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume, open_volume
 
 MEASURES = ("tissue", "brightness", "contrast", "noise", "sharpness")
-MAX_UNRECORDED = 2**33
+MAX_UNRECORDED = 2**32
 """Most voxels of an earlier version's store that the report measures itself, which takes some minutes."""
 
 
@@ -97,7 +100,8 @@ def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: s
         measures = record.curves()
         curves = {name: getattr(measures, name) for name in MEASURES}
         if not is_examined:
-            changes = find_changes(record)
+            odd, _ = classify(CachedVolume(acquired))
+            changes = findings_of_damage(odd.damage) + find_changes(record, odd.damaged)
 
     tissue = tissue_field(array, evidence.SIDE, acquired.valid)
     of_alignment = [finding for finding in findings if finding.kind in ("displaced", "unrelated")]

@@ -87,10 +87,11 @@ def test_debris_is_found_in_a_wide_strip_also_between_two_blocks(wide):
 def test_each_damaged_place_of_a_wide_slice_is_named_once(wide):
     wide[1, 60:100, 7150:7190] //= 5
     wide[1, 50:110, 1350:1410] //= 5
+    wide[1, 60:112, 1850:1902] //= 5  # in the same block
     (finding,) = screened(open_combined(wide, Reading(), True)).findings
-    assert [left for _, _, left, _ in finding.regions] == pytest.approx([1350, 7150], abs=10)
-    assert finding.statement.count("around x") == 2
-    assert damaged_shares([finding], wide.shape).tolist() == [0, 3 / 32, 0]
+    assert [left for _, _, left, _ in finding.regions] == pytest.approx([1350, 1850, 7150], abs=10)
+    assert finding.statement.count("around x") == 3
+    assert damaged_shares([finding], wide.shape).tolist() == [0, 4 / 32, 0]
 
 
 @pytest.mark.parametrize(("gain", "offset"), [(1, 70), (1.3, 0), (0.8, -30)])

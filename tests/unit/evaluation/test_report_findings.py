@@ -12,12 +12,15 @@ from reporting import report
 from typer.testing import CliRunner
 
 from emdiffuse.acquisition import evidence
+from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.cli import app
 from emdiffuse.config import layout
 from emdiffuse.evaluation.findings import findings_of
 from emdiffuse.evaluation.report.charts import BINS, depth_profile
 from emdiffuse.evaluation.report.pictures import encode_within, picture_bytes
+from emdiffuse.evaluation.report.portraits import portrait_of
 from emdiffuse.project.running.ending import print_findings
+from emdiffuse.stores.volume import open_volume, write_group
 from emdiffuse.viewing.layers import napari_layers
 
 DATASET = {"source": "raw", "voxel_size": {"z": 30, "y": 10, "x": 10}, "without": [1]}
@@ -88,6 +91,23 @@ def test_findings_are_the_same_everywhere(folder, capsys):
     ]
     assert len(rows) == 13 and float(rows[5]["sharpness"]) < 0.6 * float(rows[4]["sharpness"])
     assert [row["open_findings"] for row in rows_of(folder / "report.csv")] == ["1"]
+
+
+def test_store_of_an_earlier_version_is_examined_for_the_report(specimen, tmp_path):
+    stack = specimen[:26:2, :128, :128].copy()
+    stack[3, 40:70, 50:80] = 1
+    stack[9] = cv2.GaussianBlur(stack[9], (0, 0), 4)
+    store = layout.acquired(tmp_path, "a")
+    tifffile.imwrite(tmp_path / "a.tif", stack)
+    acquire(tmp_path / "a.tif", (20, 10, 10), store, "a")
+    converted = open_volume(store).facts.findings
+    attributes = json.loads((store / "zarr.json").read_bytes())["attributes"]
+    del attributes["emdiffuse"]["findings"]
+    write_group(store, attributes)
+
+    portrait = portrait_of(tmp_path, "a")
+    assert portrait.header.changes == converted
+    assert set(portrait.pictures) == {"damaged 3-3", "blurred 9-9"}
 
 
 def test_picture_shows_a_slice_that_the_store_has_replaced(folder):
