@@ -3,8 +3,9 @@
     python -m benchmarks releases VOLUME.tif OTHER/bin/python [--side 1024] [--slices 24] [--repeats 2]
 
 An isotropic volume is mirrored to the size that each stack needs. Both installations restore it from one TIFF
-to another, on one thread and in float32. They run at once, so that a machine whose speed varies slows both
-alike. A time is that of the whole process, averaged over the repeats.
+to another, on one thread and in float32. They run at once, and exchange their cores every second, because
+the speed of each core of a shared machine varies. A time is that of the whole process, averaged over the
+repeats.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -34,7 +36,7 @@ def main(volume: Path, other: Path, *, side: int = 1024, slices: int = 24, repea
         seconds = np.zeros((repeats, len(pythons)))
         for repeat in range(repeats):
             with ThreadPoolExecutor() as pool:
-                seconds[repeat], results = zip(*pool.map(run, pythons), strict=True)
+                seconds[repeat], results = zip(*pool.map(run, pythons, range(2)), strict=True)
         before, now = seconds.mean(0)
         difference = np.subtract(results[0], results[1], dtype=np.float32)
         table.row(name, f"{before:.1f}", f"{now:.1f}", before / now, np.sqrt(np.mean(difference**2)))
@@ -55,12 +57,21 @@ def stacks(volume: Images, side: int, slices: int) -> Iterator[tuple[str, Images
     yield "a noisy isotropic stack", noisy, "--instrument fib-sem --voxel-size 10,10,10"
 
 
-def enhance(python: Path, values: Images, options: str) -> tuple[float, Images]:
+def take_turns(pid: int, turn: int) -> None:
+    """Move a process to the next core at every full second, until it ends."""
+    cores = sorted(os.sched_getaffinity(0))
+    while not os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+        os.sched_setaffinity(pid, [cores[(int(time.time()) + turn) % len(cores)]])
+        time.sleep(1 - time.time() % 1)
+
+
+def enhance(python: Path, turn: int, values: Images, options: str) -> tuple[float, Images]:
     """Return the CPU seconds that an installation takes for a stack, and its result."""
     command = f"-m emdiffuse.cli --threads 1 enhance in.tif out.tif --device cpu {options}"
     with temporary_folder() as folder, (folder / "log").open("wb") as log:
         tifffile.imwrite(folder / "in.tif", values, photometric="minisblack")
         with subprocess.Popen([python, *command.split()], cwd=folder, stdout=log, stderr=log) as process:
+            take_turns(process.pid, turn)
             _, status, usage = os.wait4(process.pid, 0)
         if status:
             sys.exit((folder / "log").read_text(encoding="utf-8"))
