@@ -88,7 +88,7 @@ class PixelNorm(nn.Module):
         Trailing channels that are zero may be left out. It is faster if it may `overwrite` x.
         """
         length = torch.linalg.vector_norm(x, dim=1, keepdim=True, dtype=torch.float32)
-        gain = torch.rsqrt(length.square() / len(self.weight) + 1e-6)
+        gain = length.square().div_(len(self.weight)).add_(1e-6).rsqrt_()
         h = x.float().mul_(gain) if overwrite and is_cpu_inference(x) else x * gain
         weight = self.weight[: x.shape[1], None, None]
         out = None if torch.is_grad_enabled() else h

@@ -46,4 +46,5 @@ def _enlarged(bins: Tensor, height: int, width: int) -> Tensor:
 
 
 def _binned(images: Tensor) -> Tensor:
-    return F.avg_pool2d(images, BIN, ceil_mode=True)
+    """Return the means of bins, rows first, which is fastest. The sides of a tile are multiples of `BIN`."""
+    return F.avg_pool1d(images.unflatten(1, (-1, BIN)).mean(2), BIN)

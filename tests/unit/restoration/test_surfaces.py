@@ -26,7 +26,7 @@ def corrected(slices):
 
 def test_a_surface_gets_the_brightness_of_the_slices_beside_it():
     levels = torch.tensor([0.8, 0.6, 0.2, 0.0])
-    np.testing.assert_allclose(corrected(levels[:, None, None].expand(4, 100, 60)), 0.4, atol=1e-5)
+    np.testing.assert_allclose(corrected(levels[:, None, None].expand(4, 96, 64)), 0.4, atol=1e-5)
 
 
 def test_flicker_and_organelles_are_left_to_the_network():
