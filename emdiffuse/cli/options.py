@@ -191,7 +191,7 @@ TissueMask = Annotated[
 Tile = Annotated[
     int,
     typer.Option(
-        help="Tile size in pixels; by default the fastest that needs at most 0.6 GB.",
+        help="Tile size in pixels; by default the fastest that needs at most 0.8 GB.",
         metavar="PIXELS",
         show_default=False,
         rich_help_panel=RESTORING,

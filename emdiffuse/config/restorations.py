@@ -174,7 +174,7 @@ class Tiling(Section):
     fit: bool = added_field(
         False,
         description="Choose the size of the tiles for each image, from `tile` upwards, so that overlaps "
-        "cost as little as possible within 0.6 GB per tile. Blocks keep their size in pixels.",
+        "cost as little as possible within 0.8 GB per tile. Blocks keep their size in pixels.",
     )
 
     @model_validator(mode="after")

@@ -44,6 +44,7 @@ class Measures(NamedTuple):
     * brightness, contrast: the mean and the standard deviation, in intensities.
     * noise: the standard deviation of the fine detail that the adjacent slices do not share.
     * grain: that of all fine detail.
+    * finest: that of the finest detail across the rows.
     * sharpness: the contrast of fine structures relative to coarse ones; NaN if noise hides the latter.
     * darkness: the `membrane_darkness`; in a wide slice, only some cells have it.
     * low, high: the range of all imaged pixels, without the `RARE` ones at either end.
@@ -56,6 +57,7 @@ class Measures(NamedTuple):
     contrast: Values
     noise: Values
     grain: Values
+    finest: Values
     sharpness: Values
     darkness: Values
     low: Values
@@ -92,8 +94,8 @@ def measure_cell(
     scaled = (own.image - brightness) / contrast
     image = scaled.clip(-LIMIT, LIMIT).astype(np.float32, copy=False)
     image[own.padding] = 0
-    finest = own.values[..., -COARSE:, -COARSE:][blocks] / contrast
-    sharpness = _sharpness(image, blocks, float(np.mean(finest**2)))
+    diagonal = own.values[..., -COARSE:, -COARSE:][blocks] / contrast
+    sharpness = _sharpness(image, blocks, float(np.mean(diagonal**2)))
     darkness = _darkness(image, blocks) if with_polarity else np.nan
     change = change_between(_statistics(preceding), _statistics(own)) if preceding else None
     return (
@@ -102,6 +104,7 @@ def measure_cell(
         contrast,
         noise,
         grain,
+        own.finest_across_rows(blocks),
         sharpness,
         darkness,
         *_range(own),

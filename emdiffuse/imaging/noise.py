@@ -134,6 +134,11 @@ class Spectra:
         self.values = basis @ blocks @ basis.T.copy()
         self.powers = _band_powers(self.values)
 
+    def finest_across_rows(self, blocks: NDArray[np.bool_]) -> float:
+        """Return the amplitude of the finest band along y, which noise along the scan lines also reaches."""
+        *_, along_y, _ = median(self.powers[blocks])
+        return float(np.sqrt(along_y))
+
     def without_featureless(self) -> NDArray[np.bool_]:
         """Return the imaged blocks, without those of featureless regions if enough are left."""
         tissue = self.imaged & ~_any_in_blocks(featureless(self.image))

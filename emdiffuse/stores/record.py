@@ -41,7 +41,7 @@ from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.volume import Volume
 
-METHOD = 4
+METHOD = 5
 """Version of the measures. Raise it when they change, so that stored parts are measured again."""
 PART = (64, 8, 8)
 """Slices, rows and columns of the cells in a part, which takes 250 kB."""

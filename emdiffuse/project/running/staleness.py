@@ -39,10 +39,9 @@ from emdiffuse.project.rules import PARTS
 from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.readers.tissue import is_placed, tissue_links
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
-from emdiffuse.restoration.planning.begun import sampler_as_begun
+from emdiffuse.restoration.planning.begun import settings_as_begun
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
-from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link
@@ -222,11 +221,9 @@ class Staleness:
             return "its steps have yet to be decided"
         description = self._description(item.model)
         denoiser = self._description(item.denoiser) if item.denoiser else None
-        sampler = sampler_as_begun(plan, item, description, denoiser)
-        tiling = fit_tiling(item.tiling, plan.shape[1:], description.network)
         tissue = self._tissue(self.config.restoration_mask(item), dataset)
         expected = restoration_link(
-            item.but(sampler=sampler, tiling=tiling),
+            settings_as_begun(plan, item, description, denoiser),
             self._source(item),
             self._model_link(item.model),
             tissue,

@@ -5,12 +5,22 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import Restoration, Sampler
+from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.models.description import Description
 from emdiffuse.restoration.planning.plan import Plan, matches_plan
+from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import prepare_output_folder, require_apart
 from emdiffuse.stores.array import Array
+
+EARLIER_TILE_MEMORY = 6e8
+"""The memory to which tiles were fitted up to commit 3dacf897."""
+
+
+def tiling_as_begun(plan: Plan, asked: Tiling, model: Description) -> Tiling:
+    """Return the tiling that a stored plan has if it was made for this request."""
+    earlier = fit_tiling(asked, plan.shape[1:], model.network, EARLIER_TILE_MEMORY)
+    return earlier if earlier == plan.tiling else fit_tiling(asked, plan.shape[1:], model.network)
 
 
 def with_earlier_defaults(sampler: Sampler, settings: Restoration, model: Description, plan: Plan) -> Sampler:

@@ -30,11 +30,9 @@ from numpy.typing import NDArray
 from emdiffuse.config import Sampler
 from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.imaging.measures import Measures
-from emdiffuse.imaging.noise import row_difference_noise_ratio
 from emdiffuse.imaging.polarity import BRIGHT
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.models.description import read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
-from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.restoration.running.conditions import trusted_around
 from emdiffuse.stores.record import LEAST_TISSUE, Record, StoredRecord, record_of
 from emdiffuse.stores.volume import Volume
@@ -66,11 +64,6 @@ CAUTION = 2.5
 
 RESIN_CONTRAST = 0.15
 """Contrast against which the noise of plain resin is judged, as a fraction of the range of its slice."""
-
-NOISIER = 1.4
-"""Noise, relative to that of a model's training data, from which denoising gains 0.1 dB or more."""
-VOLUME_SLICES, VOLUME_SIDE = 5, 256
-"""Number and side of the windows from which a volume gets one figure."""
 
 Values = NDArray[np.float64]
 
@@ -235,12 +228,3 @@ def initial_trust(sampler: Sampler) -> float | None:
     if sampler.consistent:
         return None
     return 0.0 if sampler.consistent is False else 1.0
-
-
-def is_too_noisy_for(description: Description, volume: Volume) -> bool:
-    """Return whether a model that was trained only on clean slices needs the whole volume denoised."""
-    if description.corrects_slices or description.noise is None:
-        return False
-    windows = spread_windows(volume, range(volume.array.shape[0]), VOLUME_SIDE, VOLUME_SLICES)
-    noise = row_difference_noise_ratio(window.read(volume) for window in windows)
-    return noise > NOISIER * description.noise

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.models.description import Description
-from emdiffuse.restoration.compat.begun import has_tile_store, with_earlier_defaults
+from emdiffuse.restoration.compat.begun import has_tile_store, tiling_as_begun, with_earlier_defaults
 from emdiffuse.restoration.planning.dependencies import VERDICTS
 from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
 from emdiffuse.restoration.planning.provenance import complete_sampler
@@ -36,10 +36,17 @@ def begun_plan(path: Path) -> Plan | None:
     return None
 
 
-def sampler_as_begun(
+def settings_as_begun(
+    plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
+) -> Restoration:
+    """Complete settings with the defaults that a stored plan has if it was made for them."""
+    sampler = _sampler_as_begun(plan, settings, model, denoiser)
+    return settings.but(sampler=sampler, tiling=tiling_as_begun(plan, settings.tiling, model))
+
+
+def _sampler_as_begun(
     plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
 ) -> Sampler:
-    """Return the sampler that a stored plan has if it was made for these settings."""
     if settings.sampler == plan.sampler:
         return plan.sampler
     denoised = bool(settings.sampler.denoise_first and plan.denoiser)

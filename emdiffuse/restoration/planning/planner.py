@@ -34,9 +34,10 @@ from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.compat.begun import remove_other_tile_store
 from emdiffuse.restoration.corrections.flicker import result_intensity
-from emdiffuse.restoration.corrections.trust import initial_trust, is_too_noisy_for, with_verdicts
+from emdiffuse.restoration.corrections.trust import initial_trust, with_verdicts
 from emdiffuse.restoration.output.intervals import read_calibration
-from emdiffuse.restoration.planning.begun import begun_plan, sampler_as_begun, with_choices_of
+from emdiffuse.restoration.planning.begun import begun_plan, settings_as_begun, with_choices_of
+from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
 from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
@@ -169,7 +170,7 @@ def prepare(
     _check_sampler(settings.sampler, chain, volume, grid)
     slices, height, width = volume.array.shape
     shape = (grid.length, height * description.scale, width * description.scale)
-    settings = settings.but(tiling=fit_tiling(settings.tiling, shape[1:], description.network))
+    tiling = fit_tiling(settings.tiling, shape[1:], description.network)
 
     denoiser = _denoiser_of(chain, volume)
     of_denoiser = read_description(chain.denoiser) if chain.denoiser else None
@@ -177,10 +178,10 @@ def prepare(
     sampler = complete_sampler(settings, description, of_denoiser, only_for_network, grid.thick)
     inputs = volume.made, model_link(model), volume.tissue_link, _denoiser_link(chain, sampler)
     if begun:
-        earlier = sampler_as_begun(begun, settings, description, of_denoiser)
-        if restoration_link(settings.but(sampler=earlier), *inputs).hash == begun.restored_by.hash:
-            sampler = earlier
-    settings = settings.but(sampler=sampler)
+        earlier = settings_as_begun(begun, settings, description, of_denoiser)
+        if restoration_link(earlier, *inputs).hash == begun.restored_by.hash:
+            sampler, tiling = earlier.sampler, earlier.tiling
+    settings = settings.but(sampler=sampler, tiling=tiling)
     link = restoration_link(settings, *inputs)
 
     trust = None

@@ -60,9 +60,9 @@ def test_fitted_tiles_cost_less_within_the_stated_memory(shape, channels):
 
 def test_fitted_tile_sizes_of_common_images():
     sizes = {
-        (1024, 1024): (560, 560),
+        (1024, 1024): (560, 1024),
         (768, 1024): (768, 560),
-        (4096, 4096): (528, 656),
+        (4096, 4096): (656, 656),
         (100, 84): (256, 256),
     }
     result = {shape: fit_tiling(Tiling(fit=True), shape, NativeSpec()) for shape in sizes}

@@ -8,6 +8,7 @@ import simulated
 from helpers import write_volume
 from restoring import settings, shard_files, small_shards, volumes
 
+from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.running.folder import back_up_records
 from emdiffuse.restoration.corrections import trust
@@ -69,6 +70,21 @@ def test_stored_plan_keeps_its_defaults_until_the_request_changes(planned, tmp_p
     assert all(file.exists() for file in shard_files(same))
     other = planned(samples=2, steps=2, seed=9)
     assert other.sampler.uncertainty and other.matched_ranges
+
+
+def test_stopped_run_keeps_the_tiles_that_an_earlier_version_fitted(tmp_path):
+    slices = np.tile(simulated.tissue((2, 64, 64)), (1, 12, 12))
+    dataset = write_volume(tmp_path / "a.ome.zarr", slices, (20, 10, 10))
+
+    def planned(**tiling):
+        request = Restoration(dataset="a", model="m", tiling=tiling)
+        return make_plan(dataset, model_folder("vemdiffuse"), request, tmp_path / PLAN)
+
+    assert planned(fit=True).tiling.tile == 768
+    begun = planned(tile=432, width=768, block=(4, 1, 1))
+    restore(begun, 1, 1, "cpu")
+    assert planned(fit=True).hash == begun.hash
+    assert planned(fit=True, halo=48).tiling.tile == 768
 
 
 def test_plan_with_retired_fields_is_read(planned, tmp_path):

@@ -11,7 +11,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.noise import slice_noise_ratio as noise_ratio
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
-from emdiffuse.restoration.corrections.trust import is_too_noisy_for
+from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 
 

@@ -69,6 +69,18 @@ def test_planning_reads_no_pixels(store, tmp_path, monkeypatch):
     assert 0 < plan.denoised_share(2) < 0.5
 
 
+@pytest.mark.parametrize(("noise", "is_denoised"), [(0, False), (20, True), (500, True)])
+def test_planning_for_a_model_of_clean_slices_reads_no_pixels(noise, is_denoised, tmp_path, monkeypatch):
+    values = np.random.default_rng(0).normal(sections()[:3], noise).astype(np.float32)
+    tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
+    acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
+    monkeypatch.delattr(Array, "__getitem__")
+    settings = Restoration(dataset="a", model="m", sampler={"denoise_first": True})
+    model = model_folder("vemdiffuse@2")
+    plan = make_plan(tmp_path / "a.ome.zarr", model, settings, tmp_path / "out" / "plan.json")
+    assert bool(plan.denoiser) == is_denoised
+
+
 @pytest.mark.parametrize("model", ["vemdiffuse", "vemdiffuse@2"])
 @pytest.mark.parametrize("canvas", [(0, 0, 0), (110, 120, 130)])
 def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monkeypatch):
