@@ -79,6 +79,11 @@ class Link:
     is_swapped: bool = False
     refinement: Sequence[float] = (0.0, 0.0)
 
+    @property
+    def significance(self) -> float:
+        """That of its matches, or 0 without any."""
+        return self.matches.significance if self.matches else 0.0
+
     def packed(self) -> dict[str, Any]:
         """Return the link as a record for a journal."""
         if self.matches is None:
@@ -209,23 +214,27 @@ class _Stretch:
 
     def links(self, start: int) -> dict[int, Link]:
         """Link the slices from the one before `start` on, by their overviews."""
-        links = {}
+        links: dict[int, Link] = {}
         failures = 0.0
         shown = list(self.overviews)
         for number, z in enumerate(shown):
             if z >= start - 1:
-                links[z] = self._link(z, shown[:number][::-1][:REACH], is_hopeful=failures < PATIENCE)
+                links[z] = self._link(z, shown[:number][::-1][:REACH], links, is_hopeful=failures < PATIENCE)
                 # Lone matches among many failures do not pay for more searches.
-                matches = links[z].matches
-                is_firm = matches is not None and matches.significance > SIGNIFICANCE
+                is_firm = links[z].significance > SIGNIFICANCE
                 failures = max(failures - 0.25, 0) if is_firm else min(failures + 1, PATIENCE + 1)
         return {z: replace(link, is_swapped=self._is_swapped(z, links)) for z, link in links.items()}
 
-    def _link(self, z: int, candidates: list[int], is_hopeful: bool) -> Link:
-        """Link a slice to the first of the candidates that it matches."""
+    def _link(self, z: int, candidates: list[int], links: dict[int, Link], is_hopeful: bool) -> Link:
+        """Link a slice to the first of the candidates that it matches, given their own `links`.
+
+        A weak match beyond a slice that is better linked is chance, because that slice is intact and nearer.
+        """
         has_tissue = _has_structure(self._texture(z, self.binning, self._whole(self.binning)))
         for number, earlier in enumerate(candidates if is_hopeful else candidates[:1]):
-            if matches := self._match(earlier, z, any_angle=has_tissue and is_hopeful and number < 2):
+            matches = self._match(earlier, z, any_angle=has_tissue and is_hopeful and number < 2)
+            skipped = max((links[n].significance for n in candidates[:number] if n in links), default=0)
+            if matches and matches.significance > min(skipped, SIGNIFICANCE):
                 return Link(z, earlier, matches)
         return Link(z, z - 1, has_tissue=has_tissue)
 

@@ -69,6 +69,14 @@ def test_blank_and_ruined_slices_are_bridged():
     assert last.earlier == 0
 
 
+def test_weak_match_bridges_only_a_ruined_slice(monkeypatch):
+    monkeypatch.setattr(measuring, "SIGNIFICANCE", 7.5)  # so that a reproducible match counts as weak
+    a, b, c = np.split(texture(384, 128), 3)
+    noise = np.random.default_rng(1).standard_normal(a.shape, np.float32)
+    assert links_of(a + b, noise, c + 0.8 * b)[2].earlier == 0
+    assert links_of(a + b, a, c + 0.8 * b)[2].matches is None
+
+
 def test_slice_is_mirrored_only_if_that_matches_clearly_better():
     image = texture(96, 96)
     assert searched_pose(image, image[:, ::-1].copy()).mirrored
