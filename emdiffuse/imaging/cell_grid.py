@@ -5,7 +5,6 @@ A remainder of less than half a cell belongs to the last cell, so a small field 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -63,24 +62,17 @@ class CellGrid:
         return expand(tuple(cells), margin, self.shape)
 
     def between_centres(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
-        """Interpolate the values of some cells at rows and columns of pixels."""
-        centres = [(edges[:-1] + edges[1:] - 1) / 2 for edges in self.edges]
-        return _interpolate(values, centres, cells, positions)
+        """Interpolate the values of some cells linearly at rows and columns of pixels.
 
-    def between_corners(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
-        """Interpolate the values at the corners of some cells at rows and columns of pixels."""
-        return _interpolate(values, self.edges, cells, positions)
-
-
-def _interpolate(
-    values: Values, nodes: Sequence[NDArray[Any]], cells: Box, positions: Sequence[NDArray[Any]]
-) -> Values:
-    """Interpolate linearly, so that a pixel gets the same bits whichever cells around it are given."""
-    for axis in (1, 0):
-        position = np.interp(positions[axis], nodes[axis], np.arange(len(nodes[axis])))
-        index = position.astype(np.intp) - cells[axis].start
-        first = values.take(index, axis, mode="clip")
-        second = values.take(index + 1, axis, mode="clip")
-        fraction = np.expand_dims(position % 1, 1 - axis).astype(np.float32)
-        values = first + (second - first) * fraction
-    return values
+        A pixel gets the same bits whichever cells around it are given.
+        """
+        for axis in (1, 0):
+            edges = self.edges[axis]
+            centres = (edges[:-1] + edges[1:] - 1) / 2
+            position = np.interp(positions[axis], centres, np.arange(len(centres)))
+            index = position.astype(np.intp) - cells[axis].start
+            first = values.take(index, axis, mode="clip")
+            second = values.take(index + 1, axis, mode="clip")
+            fraction = np.expand_dims(position % 1, 1 - axis).astype(np.float32)
+            values = first + (second - first) * fraction
+        return values

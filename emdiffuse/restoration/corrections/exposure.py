@@ -3,8 +3,8 @@
 Under shading, a region fills only a part of its slice's range. With half the contrast and far from the
 middle, `vemdiffuse` loses 1.4 dB. The denoisers lose nothing, and need no such step.
 
-Each corner of a cell gets the range of the four cells around it. Interpolating between the corners leaves no
-seam, and covers the values of every cell. Values are in network units.
+Each cell gets its own range, and interpolating between their centres leaves no seam. Pooling the ranges of
+adjacent cells cost up to 1.2 dB beside a brighter tile. Values are in network units.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import torch
-from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 from torch import Tensor
 
@@ -56,21 +55,15 @@ def local_exposure(
     ends = np.concatenate(
         [to_unit(end, volume.intensity.at(slices)) for end in (measures.low, measures.high)]
     )
-    low = -_highest_at_corners(-ends)
-    high = _highest_at_corners(ends)
+    low = np.fmin.reduce(ends)
+    high = np.fmax.reduce(ends)
     radius = np.maximum((high - low) / 2, NARROWEST)
-    share = np.interp(radius, FILLED, (1, 0)) * (_highest_at_corners(measures.tissue) >= LEAST_TISSUE)
+    share = np.interp(radius, FILLED, (1, 0)) * (np.fmax.reduce(measures.tissue) >= LEAST_TISSUE)
 
     def at_pixels(change: NDArray[Any]) -> NDArray[Any]:
-        corners = np.nan_to_num(share * change).astype(np.float32)
-        return record.grid.between_corners(corners, cells, *(np.r_[side] for side in sides))
+        of_cells = np.nan_to_num(share * change).astype(np.float32)
+        return record.grid.between_centres(of_cells, cells, *(np.r_[side] for side in sides))
 
     if not (share > 0).any():
         return None
     return Exposure(upload(at_pixels((low + high) / 2), device), upload(1 + at_pixels(radius - 1), device))
-
-
-def _highest_at_corners(values: NDArray[Any]) -> NDArray[Any]:
-    """Return the highest of the values (n, row, column) in the cells around each corner."""
-    highest = np.pad(np.fmax.reduce(values), 1, "edge")
-    return np.asarray(np.fmax.reduce(sliding_window_view(highest, (2, 2)), (2, 3)))
