@@ -24,7 +24,8 @@ from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
 from emdiffuse.evaluation.report.side_views import Plane, affordable_columns, side_view
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
-from emdiffuse.stores.findings import Finding
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.findings import Finding, slices_of
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume, open_volume
@@ -100,8 +101,10 @@ def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: s
         measures = record.curves()
         curves = {name: getattr(measures, name) for name in MEASURES}
         if not is_examined:
-            odd, _ = classify(CachedVolume(acquired))
-            changes = findings_of_damage(odd.damage) + find_changes(record, odd.damaged)
+            with suppress(DataError):  # slices with NaN cannot be compared
+                odd, _ = classify(CachedVolume(acquired))
+                changes = findings_of_damage(odd.damage)
+            changes += find_changes(record, slices_of(changes))
 
     tissue = tissue_field(array, evidence.SIDE, acquired.valid)
     of_alignment = [finding for finding in findings if finding.kind in ("displaced", "unrelated")]
