@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from fractions import Fraction
 from functools import cache, partial
 from pathlib import Path
@@ -22,7 +23,7 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.brightness import Evened
 from emdiffuse.acquisition.checksums import checksums, require_state, state_of
 from emdiffuse.acquisition.examination import examined
-from emdiffuse.acquisition.provenance import Conversion, thinning_link
+from emdiffuse.acquisition.provenance import Conversion, selection, thinning_link
 from emdiffuse.acquisition.ranges import ENDS, with_particles
 from emdiffuse.acquisition.repair import (
     correct_odd_slices,
@@ -142,27 +143,10 @@ def acquire(
     StoreError
         If `out` cannot be written.
     """
-    out = local_path(out)
-    reading = reading or Reading()
-    if isinstance(source, str | Path):
-        source = source_text(source)
-        slices = open_source(source, repair and not images, reading, images, canvas)
-        paths = [parse_source(source).path]
-        within = source.replace(paths[0], "")
-    else:
-        slices = source
-        paths = []
-        within = ""
-    slices.repair = repair
-    if float32:
-        slices.dtype = slices.stored = np.dtype(np.float32)
-    # earlier versions did not flip bottom-up files, so their stores must not be reused
-    changes = {"turned": not slices.upright, "altered": slices.altered}
-    slices, size = canonical_source(slices, voxel_size, images, reading, override)
     conversion = Conversion(
-        within=within,
-        reading=reading,
-        voxel_size=size,
+        reading=reading or Reading(),
+        voxel_size=voxel_size,
+        override=override,
         thickness=thickness,
         images=images,
         repair=repair,
@@ -172,8 +156,37 @@ def acquire(
         float32=float32,
         aligned_by=aligned_by,
     )
+    if isinstance(source, str | Path):
+        text = source_text(source)
+        source = open_source(text, repair and not images, reading, images, canvas)
+        require_apart(local_path(out), [parse_source(text).path])
+        conversion = replace(conversion, within=selection(text))
+    convert(source, conversion, local_path(out), name, share, survey, workers, consecutive)
+
+
+def convert(
+    slices: Source,
+    conversion: Conversion,
+    out: Path,
+    name: str,
+    share: Share | None = None,
+    survey: Survey | None = None,
+    workers: int | None = None,
+    consecutive: bool = False,
+) -> None:
+    """Convert an opened source; see `acquire`."""
+    reading = conversion.reading
+    slices.repair = conversion.repair
+    if conversion.float32:
+        slices.dtype = slices.stored = np.dtype(np.float32)
+    # earlier versions did not flip bottom-up files, so their stores must not be reused
+    changes = {"turned": not slices.upright, "altered": slices.altered}
+    slices, size = canonical_source(
+        slices, conversion.voxel_size, conversion.images, reading, conversion.override
+    )
+    conversion = replace(conversion, voxel_size=size)
     settings = conversion.settings() | {key: value for key, value in changes.items() if value}
-    require_apart(out, [*slices.files, *paths])
+    require_apart(out, slices.files)
     state = state_of(slices)
     key = digest(this_build(), settings, state)
     with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
@@ -192,7 +205,7 @@ def acquire(
         if share is None:
             provenance = made_by("acquire", name, settings | corrections, raw(facts.sources))
             facts = facts.but(made=provenance, survey=survey)
-            if consecutive or aligned_by or not images:
+            if consecutive or conversion.aligned_by or not conversion.images:
                 facts = examined(Volume(store.path, array, size, facts), slices, reading.crop)
             write_image(store.path, name, size, facts, _origin(slices, size, reading))
             require_state(slices.files, state, slices.name)

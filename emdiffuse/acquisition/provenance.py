@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from emdiffuse.config import Dataset, Degrade
@@ -23,9 +23,10 @@ class Conversion:
     `within` is the part of a source's name that selects data inside a file; files are identified by content.
     """
 
-    within: str
+    within: str = ""
     reading: Reading
-    voxel_size: Sequence[float]
+    voxel_size: Sequence[float | None] | None
+    override: bool
     thickness: float
     images: bool
     repair: bool
@@ -33,14 +34,33 @@ class Conversion:
     brightness: bool
     invert: bool
     float32: bool
-    aligned_by: str | None = None
+    aligned_by: str | None
+
+    @classmethod
+    def of(cls, dataset: Dataset) -> Conversion:
+        """Return the conversion that a dataset asks for."""
+        size = dataset.voxel_size
+        return cls(
+            within="" if dataset.combines or dataset.aligned_by else selection(dataset.source),
+            reading=dataset.reading,
+            voxel_size=size.nanometers if size else None,
+            override=size is not None and size.override,
+            thickness=dataset.slice_thickness,
+            images=dataset.images,
+            repair=dataset.repairs_slices,
+            stripes=dataset.repairs_stripes,
+            brightness=dataset.repairs_brightness,
+            invert=dataset.invert,
+            float32=dataset.float32 is True,
+            aligned_by=dataset.aligned_by,
+        )
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that are recorded and hashed."""
         return {
             "within": self.within,
             "reading": self.reading.model_dump(mode="json"),
-            "voxel_size": list(self.voxel_size),
+            "voxel_size": list(self.voxel_size or ()),
             "thickness": self.thickness,
             "kind": "images" if self.images else "volume",
             "repair": self.repair,
@@ -80,7 +100,8 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
 
     What a conversion finds in the files, such as corrections or their voxel size, is taken from `recorded`.
     """
-    given = dataset.voxel_size.nanometers if dataset.voxel_size is not None else ()
+    conversion = Conversion.of(dataset)
+    given = conversion.voxel_size or ()
     found: Any = recorded.settings.get("voxel_size") or given
     size = [side or of_files for side, of_files in zip(given, found, strict=False)]
     if pairs := dataset.pairs:
@@ -98,27 +119,15 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
         settings |= pairs.selection
     else:
         float32 = "float32" in recorded.settings if dataset.float32 == "auto" else bool(dataset.float32)
-        settings = Conversion(
-            within="" if dataset.combines or dataset.aligned_by else selection(dataset),
-            reading=dataset.reading,
-            voxel_size=size,
-            thickness=dataset.slice_thickness,
-            images=dataset.images,
-            repair=dataset.repairs_slices,
-            stripes=dataset.repairs_stripes,
-            brightness=dataset.repairs_brightness,
-            invert=dataset.invert,
-            float32=float32,
-            aligned_by=dataset.aligned_by,
-        ).settings()
+        settings = replace(conversion, voxel_size=size, float32=float32).settings()
     from_files = (*FROM_FILES, "voxel_size") if not size or dataset.square_pixels else FROM_FILES
     settings |= {key: value for key, value in recorded.settings.items() if key in from_files}
     return made_by("acquire", recorded.name, settings, *recorded.inputs)
 
 
-def selection(dataset: Dataset) -> str:
-    """Return the part of a dataset's source that selects data inside a file."""
-    return dataset.source.replace(parse_source(dataset.source).path, "") if dataset.source else ""
+def selection(source: str | None) -> str:
+    """Return the part of a source that selects data inside a file."""
+    return source.replace(parse_source(source).path, "") if source else ""
 
 
 def thinning_link(

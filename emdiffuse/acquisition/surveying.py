@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_dataset
+from emdiffuse.acquisition.provenance import Conversion
 from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.config import Dataset
 from emdiffuse.config.slice_positions import mean_spacing
@@ -40,12 +41,9 @@ def inspect_dataset(dataset: Dataset, with_survey: bool) -> Findings:
 
 def _spacing_and_pixel(source: Source, dataset: Dataset) -> tuple[float, float]:
     """Return the mean distance between the slices, and the pixel size, in nanometers."""
-    stated = dataset.voxel_size
+    asked = Conversion.of(dataset)
     spacing, *pixel = agreed_voxel_size(
-        source,
-        given=stated.nanometers if stated else None,
-        override=stated is not None and stated.override,
-        square=not dataset.square_pixels,
+        source, asked.voxel_size, asked.override, square=not dataset.square_pixels
     )
     positions = dataset.slice_positions(source.shape[0], source.name)
     if positions:

@@ -17,7 +17,7 @@ from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.config.sources import source_text
+from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -80,18 +80,16 @@ def acquire(
 
 
 def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | None, survey: bool) -> None:
-    from emdiffuse.acquisition.acquire import acquire as acquire_volume
-    from emdiffuse.acquisition.acquire import warn_of_lost_tilt_angles
+    from emdiffuse.acquisition.acquire import convert, warn_of_lost_tilt_angles
     from emdiffuse.acquisition.frames.sources import open_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
+    from emdiffuse.acquisition.provenance import Conversion
     from emdiffuse.acquisition.surveying import inspect_dataset
     from emdiffuse.project.running.raw_inputs import RawInput
-    from emdiffuse.readers.base import Source
+    from emdiffuse.runtime.files.outputs import require_apart
 
     if dataset.derived is not None:
         raise ConfigError(f"datasets.{name}: only raw data can be acquired; see `keep-every` and `degrade`")
-    size = dataset.voxel_size.nanometers if dataset.voxel_size is not None else None
-    override = dataset.voxel_size is not None and dataset.voxel_size.override
     pairs = dataset.pairs
     if pairs is not None and share is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
@@ -108,14 +106,14 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
             pairs.keep_going,
             pairs.scale,
             dataset.invert,
-            override,
+            Conversion.of(dataset).override,
             pairs.scans,
             pairs.selection,
             pairs.roles,
             dataset.reading,
         )
     elif dataset.source is not None:
-        source: str | Source = dataset.source
+        require_apart(out, [parse_source(dataset.source).path])
         work = work_folder(out, "aligning")
         findings = inspect_dataset(dataset, with_survey=survey and share is None)
         dataset = dataset.but(float32=findings.float32)
@@ -123,27 +121,9 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
             from emdiffuse.enhance.inputs import aligned_images
 
             source = aligned_images(dataset, work, share)
-        elif dataset.combines:
+        else:
             source = open_dataset(dataset)
-        acquire_volume(
-            source,
-            size,
-            out,
-            name,
-            dataset.images,
-            repair=dataset.repairs_slices,
-            stripes=dataset.repairs_stripes,
-            brightness=dataset.repairs_brightness,
-            invert=dataset.invert,
-            float32=findings.float32,
-            reading=dataset.reading,
-            override=override,
-            thickness=dataset.slice_thickness,
-            share=share,
-            aligned_by=dataset.aligned_by,
-            survey=findings.survey,
-            canvas=dataset.on_canvas,
-        )
+        convert(source, Conversion.of(dataset), out, name, share, findings.survey)
         if dataset.aligned_by and share is None:
             shutil.rmtree(work, ignore_errors=True)
         if share is None:

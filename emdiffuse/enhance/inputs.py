@@ -17,6 +17,7 @@ from emdiffuse.acquisition.acquire import acquire, canonical_source, sized_place
 from emdiffuse.acquisition.checksums import checksums, state_of
 from emdiffuse.acquisition.counts import avoid_rounding
 from emdiffuse.acquisition.frames.sources import open_combined
+from emdiffuse.acquisition.provenance import Conversion
 from emdiffuse.acquisition.repair import is_screened_in_parts
 from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size, unknown_size
 from emdiffuse.config import Dataset, anisotropy_factor
@@ -208,11 +209,12 @@ def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
 
     assert dataset.aligned_by is not None
     source = open_combined(dataset.source, dataset.reading, images=True, canvas=True)
-    stated = dataset.voxel_size
+    asked = Conversion.of(dataset)
     if dataset.float32:
         source.dtype = source.stored = np.dtype(np.float32)
-    given, override = (stated.nanometers, stated.override) if stated else (None, False)
-    z, _, x = size = agreed_voxel_size(source, given, override, False, not dataset.square_pixels)
+    z, _, x = size = agreed_voxel_size(
+        source, asked.voxel_size, asked.override, False, not dataset.square_pixels
+    )
     journal, saved = alignment_records(work, source, size, dataset.reading, share)
     stack, alignment = aligned(
         source, z / x, dataset.aligned_by, journal=journal, saved=saved, drift=dataset.alignment.drift

@@ -86,7 +86,7 @@ def _readable_slices(dataset: Dataset, path: Path) -> int:
 
     of_stack = {"crop", "step", "without", "positions", "damage_mask", "frames"}
     reading = Reading.model_validate(dataset.reading.model_dump(exclude=of_stack))
-    name = dataset.source if dataset.source and selection(dataset) else path
+    name = dataset.source if dataset.source and selection(dataset.source) else path
     with suppress(EmdiffuseError), silenced():
         source = open_source(name, reading=reading, images=True)
         depth, height, _ = source.shape

@@ -19,7 +19,7 @@ from math import prod
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from emdiffuse.acquisition.provenance import conversion_link, selection
+from emdiffuse.acquisition.provenance import Conversion, conversion_link, selection
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
 from emdiffuse.project.running.losses import INCOMPLETE, MAX_HASHED_BYTES, lost_files, sha256_of
@@ -204,17 +204,15 @@ class RawInput:
     def seems_convertible(self) -> bool:
         """Return whether the data can be opened and, if they are small, have readable voxels that differ."""
         from emdiffuse.acquisition.acquire import canonical_source
-        from emdiffuse.readers import open_source
+        from emdiffuse.acquisition.frames.sources import open_dataset
 
         dataset = self.dataset
-        size = self.dataset.voxel_size
         if dataset.source is None or dataset.combines:  # only their jobs can tell
             return True
+        asked = Conversion.of(dataset)
         with suppress(Exception), silenced():  # its job reports what is wrong
-            repair = dataset.repairs_slices and not dataset.images
-            source = open_source(dataset.source, repair, dataset.reading, dataset.images, dataset.on_canvas)
-            nanometers, override = (size.nanometers, size.override) if size else (None, False)
-            canonical_source(source, nanometers, dataset.images, dataset.reading, override)
+            source = open_dataset(dataset)
+            canonical_source(source, asked.voxel_size, asked.images, asked.reading, asked.override)
             if prod(source.shape) > MAX_TRIED_VOXELS:
                 return True
             voxels = source.read(0, source.shape[0])
@@ -293,7 +291,7 @@ class RawFiles:
         self.entries = {str(path): Entry.of(path) for path in paths}
         size = list(dataset.voxel_size.nanometers) if dataset.voxel_size else None
         # the provenance does not always show these two settings
-        self.request = {"source": selection(dataset), "voxel_size": size}
+        self.request = {"source": selection(dataset.source), "voxel_size": size}
 
     def change(self, store: Path) -> str | None:
         """Return how the files differ from those that a store was made from, or None if they do not."""
