@@ -207,19 +207,6 @@ def _band_powers(spectra: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(power @ _band_weights().astype(power.dtype))
 
 
-def slice_noise_ratio(stack: NDArray[Any], coarse_grain: bool = True) -> float | None:
-    """Return the noise of the first slice of a stack (n, y, x) relative to its contrast; None if it is blank.
-
-    This is for scripts. The other slices are its neighbours, and `coarse_grain` has no effect.
-    """
-    own, *neighbours = map(Spectra, stack)
-    blocks = own.without_featureless()
-    if not blocks.any():
-        return None
-    noise, _ = noise_power(own, neighbours, blocks)
-    return float(np.sqrt(noise / _blocks(own.image[None])[0, blocks.ravel()].var()))
-
-
 def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
     """Return the relative excess of power in the third quarter of the frequencies over the last one.
 

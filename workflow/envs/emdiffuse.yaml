@@ -168,6 +168,7 @@ dependencies:
       - "werkzeug==3.1.9"
       - "wrapt==2.5.2"
       - "xmltodict==1.0.4"
+      - "xxhash==4.1.0"
       - "yte==1.9.4"
       - "zarr==3.1.6"
       - "zipp==4.1.2"

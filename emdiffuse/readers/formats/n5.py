@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
+import xxhash
 
 from emdiffuse.readers.chunked import RepackedArray, StoredArray, open_chunked, slowest_first
 from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, times
@@ -41,8 +41,6 @@ PARAMETERS = ("type", "level", "useZlib", "blockSize", "preset", "cname", "cleve
 PART = struct.Struct("<8sB3I")
 SEED = 0x9747B28C
 """The seed with which lz4-java computes the checksums of its blocks."""
-PRIMES = (0x9E3779B1, 0x85EBCA77, 0xC2B2AE3D, 0x27D4EB2F, 0x165667B1)
-"""The constants of that checksum, xxHash32."""
 
 
 def images(location: Location) -> list[Image]:
@@ -185,7 +183,6 @@ def unpacked(content: bytes) -> bytes:
 
     offset = 0
     parts = []
-    expected = []
     while offset < len(content):
         magic, token, packed, size, checksum = PART.unpack_from(content, offset)
         part = content[offset + PART.size : offset + PART.size + packed]
@@ -195,39 +192,6 @@ def unpacked(content: bytes) -> bytes:
         if size:
             is_raw = token >> 4 == 1  # the upper four bits name the method
             parts.append(part if is_raw else bytes(imagecodecs.lz4_decode(part, out=size)))
-            expected.append(checksum)
-    for length in {len(part) for part in parts}:  # all but the last one are equally long, and checked at once
-        same_length = [i for i, part in enumerate(parts) if len(part) == length]
-        rows = np.frombuffer(b"".join(parts[i] for i in same_length), np.uint8).reshape(-1, length)
-        actual = [int(n) & 0x0FFFFFFF for n in checksums(rows)]  # lz4-java keeps only 28 bits
-        if actual != [expected[i] for i in same_length]:
-            raise ValueError("its checksum is wrong: the block is damaged")
+            if xxhash.xxh32_intdigest(parts[-1], SEED) & 0x0FFFFFFF != checksum:  # lz4-java keeps 28 bits
+                raise ValueError("its checksum is wrong: the block is damaged")
     return b"".join(parts)
-
-
-def checksums(parts: NDArray[np.uint8]) -> NDArray[np.uint32]:
-    """Return the XXH32 of each row."""
-    first, second, third, fourth, fifth = (np.uint32(prime) for prime in PRIMES)
-    count, length = parts.shape
-    stripes_end, words_end = length // 16 * 16, length // 4 * 4
-    if stripes_end:
-        starts = (SEED + PRIMES[0] + PRIMES[1], SEED + PRIMES[1], SEED, SEED - PRIMES[0])
-        lanes = np.array(starts).astype(np.uint32)
-        stripes = np.ascontiguousarray(parts[:, :stripes_end]).view("<u4").reshape(count, -1, 4) * second
-        for stripe in np.ascontiguousarray(stripes.swapaxes(0, 1)):
-            lanes = _rotated(lanes + stripe, 13) * first
-        total = _rotated(lanes, np.array([1, 7, 12, 18], np.uint32)).sum(1, np.uint32)
-    else:
-        total = np.full(count, SEED + PRIMES[4]).astype(np.uint32)
-    total = total + np.uint32(length)
-    for word in np.ascontiguousarray(parts[:, stripes_end:words_end]).view("<u4").T:
-        total = _rotated(total + word * third, 17) * fourth
-    for byte in parts[:, words_end:].T.astype(np.uint32):
-        total = _rotated(total + byte * fifth, 11) * first
-    for shift, prime in ((15, second), (13, third), (16, np.uint32(1))):
-        total = (total ^ total >> np.uint32(shift)) * prime
-    return np.asarray(total, np.uint32)
-
-
-def _rotated(values: NDArray[np.uint32], bits: Any) -> NDArray[np.uint32]:
-    return values << np.uint32(bits) | values >> np.uint32(32 - bits)

@@ -14,6 +14,7 @@ import pytest
 import tensorstore as ts
 import tifffile
 import xarray
+import xxhash
 import zarr
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -28,7 +29,7 @@ from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.formats.amira import run_lengths
-from emdiffuse.readers.formats.n5 import checksums, unpacked
+from emdiffuse.readers.formats.n5 import SEED, unpacked
 from emdiffuse.readers.formats.webknossos import morton
 from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.runtime.errors import DataError
@@ -450,7 +451,7 @@ def test_java_lz4_blocks_are_decoded(parts, cut):
     framed = b""
     for plain, content in [*parts, (True, b"")]:
         packed = content if plain else imagecodecs.lz4_encode(content)
-        checksum = int(checksums(np.frombuffer(content, np.uint8)[None])[0]) & 0x0FFFFFFF if content else 0
+        checksum = xxhash.xxh32_intdigest(content, SEED) & 0x0FFFFFFF if content else 0
         sizes = len(packed), len(content), checksum
         framed += struct.pack("<8sB3I", b"LZ4Block", 0x10 if plain else 0x20, *sizes) + packed
     assert unpacked(framed) == b"".join(content for _, content in parts)

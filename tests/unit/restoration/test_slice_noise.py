@@ -8,11 +8,21 @@ from scipy.ndimage import gaussian_filter
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.imaging.noise import slice_noise_ratio as noise_ratio
+from emdiffuse.imaging.noise import Spectra, _blocks, noise_power
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
+
+
+def noise_ratio(stack):
+    """Return the noise of the first slice relative to its contrast, given its neighbours; None if blank."""
+    own, *neighbours = map(Spectra, stack)
+    blocks = own.without_featureless()
+    if not blocks.any():
+        return None
+    noise, _ = noise_power(own, neighbours, blocks)
+    return np.sqrt(noise / _blocks(own.image[None])[0, blocks.ravel()].var())
 
 
 def restore(slices, **options):
