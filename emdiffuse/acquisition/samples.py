@@ -170,16 +170,16 @@ def _drifted(field: Image, seed: int) -> Image:
 
 
 def _write(path: Path, sample: Sample) -> None:
-    """Write a sample as an ImageJ TIFF with its calibration."""
-    calibration = {"unit": "nm", "axes": "ZYX"[-sample.values.ndim :]}
+    """Write a sample as an ImageJ TIFF with its calibration, in the unit that Bio-Formats assumes."""
+    calibration = {"unit": "micron", "axes": "ZYX"[-sample.values.ndim :]}
     credit = [(COPYRIGHT, "s", 0, sample.credit, True)] if sample.credit else []
     with replaced_file(path) as temporary:
         tifffile.imwrite(
             temporary,
             sample.values,
             imagej=True,
-            resolution=(1 / sample.pixel, 1 / sample.pixel),
-            metadata=calibration | ({"spacing": sample.spacing} if sample.spacing else {}),
+            resolution=(1000 / sample.pixel, 1000 / sample.pixel),
+            metadata=calibration | ({"spacing": sample.spacing / 1000} if sample.spacing else {}),
             software=PROGRAM,
             extratags=[simulation_tag(sample.simulated), *credit],
         )

@@ -131,7 +131,10 @@ def _explain_spacing(path: Path, kind: str, dtype: np.dtype[Any]) -> None:
 
 
 def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
-    """Return the options of an ImageJ file; its origin is the pixel at position 0."""
+    """Return the options of an ImageJ file; its origin is the pixel at position 0.
+
+    Lengths are in micrometers, because Bio-Formats takes the spacing for that whatever the unit is.
+    """
     spacing, height, width = image.voxel_size
     display = image.display
     properties = {**original.imagej, "axes": image.axes.upper()}
@@ -141,12 +144,12 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
         properties["vunit"] = re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", unit)
     options: dict[str, Any] = {"metadata": properties}
     if width is not None and height is not None:
-        properties["unit"] = "nm"
-        options |= {"resolution": (1 / width, 1 / height), "resolutionunit": "NONE"}
+        properties["unit"] = "micron"
+        options |= _resolution(image, "micron", "NONE")
     if display.frames and display.interval is not None:
         properties |= {"finterval": display.interval, "tunit": "sec"}
     elif spacing is not None:
-        properties["spacing"] = spacing
+        properties["spacing"] = spacing / UNITS["micron"]
     for axis, size, origin in zip("xyz", image.voxel_size[::-1], image.origin[::-1], strict=True):
         if origin and size:
             properties[f"{axis}origin"] = -origin / size
@@ -201,13 +204,13 @@ def _plain(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     } | _resolution(image)
 
 
-def _resolution(image: OutputImage) -> dict[str, Any]:
-    """Return the resolution tags, in pixels per centimeter."""
+def _resolution(image: OutputImage, unit: str = "cm", tag: str = "CENTIMETER") -> dict[str, Any]:
+    """Return the resolution in pixels per `unit`, which TIFF calls `tag`."""
     _, height, width = image.voxel_size
     if width is None or height is None:
         return {}
-    resolution = tuple(_rational(UNITS["cm"] / side) for side in (width, height))
-    return {"resolution": resolution, "resolutionunit": "CENTIMETER"}
+    resolution = tuple(_rational(UNITS[unit] / side) for side in (width, height))
+    return {"resolution": resolution, "resolutionunit": tag}
 
 
 def _rational(value: float) -> tuple[int, int]:

@@ -14,12 +14,16 @@ COMMANDS = {
     "Xvfb": ("Xvfb",),
     "Chromium": ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable"),
     "SLURM": ("sbatch",),
+    "Java": ("javac",),
 }
+IMAGEJ = Path("/usr/share/java/ij.jar")
 DATA = "EMDIFFUSE_DATA"
 REMEDIES = {
     "Xvfb": "apt-get install xvfb",
     "Chromium": "apt-get install chromium",
     "SLURM": "apt-get install slurm-wlm slurmdbd munge mariadb-server && make slurm-start",
+    "Java": "apt-get install default-jdk-headless",
+    "ImageJ": "apt-get install libij-java",
     "debootstrap": "apt-get install debootstrap",
     "micromamba": "install micromamba as its manual describes",
     "a CUDA build of PyTorch": "make env TORCH=cu130",
@@ -34,6 +38,8 @@ def cluster_status() -> int:
 
 def find(program: str) -> str | None:
     """Return the path of a program on PATH. SLURM counts only if the test cluster has been started."""
+    if program == "ImageJ":
+        return str(IMAGEJ) if IMAGEJ.exists() else None
     path = next(filter(None, map(shutil.which, COMMANDS[program])), None)
     return None if path and program == "SLURM" and cluster_status() == NOT_RUNNING else path
 

@@ -170,4 +170,4 @@ def test_imagej_finds_the_spacing_of_ome_slices_or_the_log_says_why_not(dtype, s
     log = run("enhance slices b.tif --model linear --voxel-size 20,10,10")
     with tifffile.TiffFile("b.tif") as file:
         spacing = (file.imagej_metadata or {}).get("spacing")
-    assert (spacing, "Bio-Formats" in log) == ((10, False) if dtype is np.uint8 else (None, True))
+    assert (spacing, "Bio-Formats" in log) == ((0.01, False) if dtype is np.uint8 else (None, True))

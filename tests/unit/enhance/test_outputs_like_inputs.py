@@ -203,7 +203,7 @@ def test_stale_pixel_metadata_are_dropped_and_slice_labels_kept(specimen, small_
         with tifffile.TiffFile(tmp_path / f"{name}_out.tif") as tif:
             result[name] = tif.imagej_metadata
     assert result["one"]["Labels"] == ["b", "", "", "", "", "", "c"] and "Labels" not in result["two"]
-    assert all(item["spacing"] == pytest.approx(10) and "ROI" not in item for item in result.values())
+    assert all(item["spacing"] == pytest.approx(0.01) and "ROI" not in item for item in result.values())
     assert result["two"]["Ranges"] == (20, 200), "those of the channel that is read"
 
 

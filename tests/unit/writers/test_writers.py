@@ -35,9 +35,9 @@ def of_tiff(path):
     with tifffile.TiffFile(path) as tif:
         metadata = tif.imagej_metadata
         x, y = (tif.pages.first.tags[key].value for key in ("XResolution", "YResolution"))
-        sizes = (metadata["spacing"], y[1] / y[0], x[1] / x[0])
+        sizes = 1000 * np.array([metadata["spacing"], y[1] / y[0], x[1] / x[0]])
         place = [-metadata[f"{axis}origin"] * size for axis, size in zip("zyx", sizes, strict=True)]
-        assert metadata["unit"] == "nm" and (metadata["min"], metadata["max"]) == (1000, 4000)
+        assert metadata["unit"] == "micron" and (metadata["min"], metadata["max"]) == (1000, 4000)
         return tif.asarray(), tif.series[0].axes, sizes, place
 
 
