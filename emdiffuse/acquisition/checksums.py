@@ -11,16 +11,16 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.state import files_in, state_of_files, status_of, unreadable
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.pairs import holds_pairs, open_pairs
-from emdiffuse.stores.provenance import SourceFile, digest, kept_copy
+from emdiffuse.stores.provenance import SourceFile, kept_copy
 from emdiffuse.stores.volume import open_volume
 
 THREADS = 4
@@ -67,8 +67,8 @@ def file_checksums(
     whole: bool = False,
 ) -> tuple[SourceFile, ...]:
     """Return path, size in bytes and SHA-256 of files and folders; with `whole`, none is hashed in pieces."""
-    contents = {path: sorted(_files(path)) for path in paths}
-    sizes = {file: _status(file).st_size for files in contents.values() for file in files}
+    contents = {path: sorted(files_in(path)) for path in paths}
+    sizes = {file: status_of(file).st_size for files in contents.values() for file in files}
     large = set() if whole else {path for path in paths if sizes.get(path, 0) > MAX_WHOLE}
     pieces = [piece for file, size in sizes.items() for piece in _pieces_of(file, size, file in large)]
 
@@ -109,13 +109,6 @@ def _of_text(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def _status(file: Path) -> os.stat_result:
-    try:
-        return file.stat()
-    except OSError as error:
-        raise _unreadable(file, error) from None
-
-
 def _sha256(file: Path, start: int, length: int) -> str:
     checksum = hashlib.sha256()
     try:
@@ -124,20 +117,8 @@ def _sha256(file: Path, start: int, length: int) -> str:
             for done in range(0, length, BUFFER):
                 checksum.update(content.read(min(BUFFER, length - done)))
     except OSError as error:
-        raise _unreadable(file, error) from None
+        raise unreadable(file, error) from None
     return checksum.hexdigest()
-
-
-def _unreadable(file: Path, error: OSError) -> DataError:
-    return DataError(f"{file}: cannot be read ({error.strerror}); check the file and its permissions")
-
-
-def _files(path: Path) -> Iterator[Path]:
-    """Yield a file, or all files in a folder."""
-    if path.is_dir():
-        yield from (file for file in path.rglob("*") if file.is_file())
-    else:
-        yield path
 
 
 def state_of(source: Source) -> str:
@@ -145,12 +126,6 @@ def state_of(source: Source) -> str:
     if not source.files:
         return hashlib.sha256(source.metadata).hexdigest()
     return state_of_files(source.files)
-
-
-def state_of_files(paths: Sequence[Path]) -> str:
-    """Return a fingerprint of the directory entries of files and folders."""
-    statuses = {str(file): _status(file) for path in paths for file in _files(path)}
-    return digest({name: (s.st_size, s.st_mtime_ns, s.st_ctime_ns) for name, s in statuses.items()})
 
 
 def require_state(paths: Sequence[Path], state: str, name: str) -> None:
@@ -165,7 +140,7 @@ def require_state(paths: Sequence[Path], state: str, name: str) -> None:
 
 def _may_be_lost(source: SourceFile) -> bool:
     path = Path(source.path)
-    return not path.exists() or sum(file.stat().st_size for file in _files(path)) < (source.bytes or 0)
+    return not path.exists() or sum(file.stat().st_size for file in files_in(path)) < (source.bytes or 0)
 
 
 def require_unchanged(store: Path) -> None:
@@ -180,7 +155,7 @@ def require_unchanged(store: Path) -> None:
         return
     for source in facts.sources:
         path = Path(source.path)
-        times = (max(status.st_mtime, status.st_ctime) for status in map(Path.stat, _files(path)))
+        times = (max(status.st_mtime, status.st_ctime) for status in map(Path.stat, files_in(path)))
         was_touched = any(time > since for time in times)
         if not was_touched:
             continue

@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.checksums import file_checksums, require_state, state_of_files
+from emdiffuse.acquisition.checksums import file_checksums, require_state
 from emdiffuse.acquisition.layouts import Pair, PairListing, find_pairs
 from emdiffuse.acquisition.pair_pixels import COARSER, PairImages
 from emdiffuse.acquisition.pair_purpose import check_sides
@@ -27,6 +27,7 @@ from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import source_text
+from emdiffuse.readers.state import state_of_files
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced
 from emdiffuse.runtime.mentions import announce

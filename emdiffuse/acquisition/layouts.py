@@ -32,7 +32,8 @@ from emdiffuse.config import Dataset
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.own_files import DERIVED_NAME, is_own, without_own_files
+from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files
 from emdiffuse.runtime.wording import natural_key, plural
 
 PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{role}_{field}.tif")

@@ -24,7 +24,8 @@ from emdiffuse.imaging.specimen import VOXEL_SIZE, simulate_specimen
 from emdiffuse.models.microscope import disturbed_slice
 from emdiffuse.readers.simulation import COPYRIGHT, DEGRADATION, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.stores.intensity import Scaling, cast_to
 
 Image = NDArray[np.uint8]

@@ -10,7 +10,7 @@ from emdiffuse.cli.app import START, TOOLS, app
 from emdiffuse.config import json_schema
 from emdiffuse.config.shipped import SHIPPED, model_folder, versions
 from emdiffuse.config.sources import ENDINGS, SUFFIXES
-from emdiffuse.runtime.files.outputs import is_own_file
+from emdiffuse.runtime.errors import DataError
 
 PURPOSES = {
     "emdiffuse-n": ("Removes noise from images and stacks. The default.", "scan.tif"),
@@ -88,14 +88,15 @@ def provenance(
 ) -> None:
     """Print how a result, store or model was made; a restored one begins with a methods paragraph."""
     from emdiffuse.evaluation.history import chain_of, paragraph_of
-    from emdiffuse.writers.stamps import file_history, folder_history, history_in, split_methods
+    from emdiffuse.runtime.files.manifest import Manifest
+    from emdiffuse.writers.stamps import description_of, split_methods
 
-    _, methods = split_methods(history_in(path))
-    is_file = path.suffix.lower() in SUFFIXES or (path.suffix.lower() in ENDINGS and is_own_file(path))
-    history = file_history(path) if is_file else folder_history(path)
-    if is_file or history:
+    _, methods = split_methods(Manifest(path).history)
+    if history := description_of(path):
         # one line for each entry; the description of the estimator may have semicolons of its own
         steps = re.sub(r"; (?!uncertainty from |learned from )", "\n", split_methods(history)[0])
+    elif path.is_file() and path.suffix.lower() in (*SUFFIXES, *ENDINGS):
+        raise DataError(f"{path}: emdiffuse did not make this file, so its provenance is not known", path)
     else:
         steps = chain_of(path, everything)
         methods = methods or paragraph_of(path)

@@ -78,7 +78,8 @@ def enhance(
     """Denoise or enlarge images, or fill in the missing slices of a volume."""
     from emdiffuse.enhance.many_files import assign_paths, enhance_several, keeps_names
     from emdiffuse.enhance.one_file import enhance as run
-    from emdiffuse.writers.stamps import history_in, split_methods
+    from emdiffuse.runtime.files.manifest import Manifest
+    from emdiffuse.writers.stamps import split_methods
 
     keep_freed_memory()
     if format and not (output or out):
@@ -94,7 +95,7 @@ def enhance(
         )
         if forecast:
             _log_time([forecast])
-        elif split_methods(history_in(result))[1]:
+        elif split_methods(Manifest(result).history)[1]:
             command = shell_command(["emdiffuse", "provenance", str(result)])
             logger.info("for a methods section, run: %s", command)
     elif uncertainty or format:

@@ -70,7 +70,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreE
 from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, remove, set_aside
-from emdiffuse.runtime.files.outputs import is_own_file
+from emdiffuse.runtime.files.outputs import is_own
 from emdiffuse.runtime.files.work_folders import require_short_path, resumed, work_folder
 from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
@@ -326,7 +326,7 @@ def _require_free(out: Path, inputs: list[Path], overwrite: bool) -> None:
     require_model_folder(out, inputs, overwrite)
     if out.exists() and not out.is_dir():
         raise OutputError(f"{out}: a file is in the way; move it, or choose another output")
-    replaceable = overwrite or is_own_file(out / DESCRIPTION_FILE)
+    replaceable = overwrite or is_own(out / DESCRIPTION_FILE)
     for file in sorted(out.iterdir()) if out.exists() else []:
         if not (replaceable and file.name in (*MODEL_FILES, CARD_FILE)):
             raise OutputError(

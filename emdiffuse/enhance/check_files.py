@@ -25,8 +25,10 @@ from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.planning.planner import chain_of_entry
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.manifest import UNSEALED, seal
 from emdiffuse.runtime.files.moving import set_aside
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import expand_wildcards
 from emdiffuse.stores.placement import known_size
@@ -78,7 +80,10 @@ def check_files(
         result.save(picture)
         stamp_picture(picture, stamp(file, picture))
         if json is not None:
-            write_json(json, {"program": PROGRAM, "stamp": str(stamp(file, json)), **result.as_json()})
+            write_json(
+                json, {"program": PROGRAM, "stamp": f"{UNSEALED}{stamp(file, json)}", **result.as_json()}
+            )
+            seal(json)
         answer = str(result)
         if restored.command:
             answer = answer.replace(RESTORE_AS_CHECKED, f"To restore it, run: {restored.command}")

@@ -47,6 +47,7 @@ from emdiffuse.readers.tissue import tissue_links
 from emdiffuse.restoration.planning.plan import restored_origin, restored_voxel_size
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.mentions import filtered, python_wording
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.array import Box
@@ -54,7 +55,6 @@ from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import ORIGIN
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.stamps import history_in
 
 
 def identity_of(source: Source) -> Link:
@@ -365,7 +365,7 @@ def _image_or_labels(given: Any, settings: Enhancement) -> Source:
         raise
     if image.stored.kind not in "iu" or image.stored.itemsize <= 2:
         return image
-    if "export-of:" in history_in(Path(given)):  # which may have been given `--labels`
+    if "export-of:" in Manifest(Path(given)).history:  # which may have been given `--labels`
         return open_labels(given, settings.reading)
     return open_segmentation(given, settings.reading) or image
 

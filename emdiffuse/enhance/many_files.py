@@ -20,8 +20,9 @@ from emdiffuse.readers import READABLE, open_source
 from emdiffuse.readers.continuity import holds_separate_images
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.disks import as_user_error
-from emdiffuse.runtime.files.outputs import is_marked
-from emdiffuse.runtime.files.own_files import is_own, without_own_files
+from emdiffuse.runtime.files.manifest import is_marked
+from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import fail, logger

@@ -205,10 +205,10 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str, overwr
     picture = _picture(plan, data, input_stamp)
     if "uncertainty" in outputs:
         path, kind = outputs["uncertainty"]
-        write(path, _uncertainty(plan, picture, data.stamp_for(path)), kind, overwrite)
+        write(path, _uncertainty(plan, picture, data.stamp_for(path)), kind, overwrite, identity=plan.hash)
     path, kind = outputs["restored"]
     if kind is not VolumeFormat.ome_zarr:
-        write(path, replace(picture, history=picture.history + methods), kind, overwrite)
+        write(path, replace(picture, history=picture.history + methods), kind, overwrite, identity=plan.hash)
         return
     stitch(plan, 1, 1)
     pyramid(plan, cited_origin(plan))
@@ -217,7 +217,7 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str, overwr
     stamp_store(plan.restored, input_stamp, methods)
     warn_of_lost_metadata(path, picture, kind)
     require_same_tissue(path, plan.restored, overwrite)
-    swap_in(plan.restored, path, overwrite)
+    swap_in(plan.restored, path, overwrite, sealed=True)
 
 
 def _has_results(work: Path) -> bool:

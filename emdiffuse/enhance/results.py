@@ -10,12 +10,13 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.readers import READABLE
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import replaced_file, write_json
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.manifest import Manifest, seal
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.provenance import read_record
 from emdiffuse.writers import ENDINGS
-from emdiffuse.writers.stamps import Stamp, history_in
+from emdiffuse.writers.png import save_png
+from emdiffuse.writers.stamps import Stamp
 
 LOSSY = (".jpg", ".jpeg")
 
@@ -52,14 +53,12 @@ def source_path(source: str) -> Path:
 
 
 def stamp_picture(picture: Path, input_stamp: Stamp) -> None:
-    """Add a stamp to a PNG figure."""
-    from PIL import Image, PngImagePlugin
+    """Give a PNG figure a manifest with a stamp."""
+    from PIL import Image
 
-    text = PngImagePlugin.PngInfo()
-    text.add_text("Software", PROGRAM)
-    text.add_text("Description", str(input_stamp))
     with replaced_file(picture) as partial, Image.open(picture) as image:
-        image.save(partial, "PNG", pnginfo=text, dpi=image.info.get("dpi"))
+        save_png(partial, image, str(input_stamp))
+    seal(picture)
 
 
 def stamp_store(store: Path, input_stamp: Stamp, methods: str = "") -> None:
@@ -75,5 +74,5 @@ def is_result(path: Path) -> bool:
     with suppress(EmdiffuseError):
         if path.is_dir() and read_record(path).get("stage") == "restored":
             return True
-    history = history_in(path)
+    history = Manifest(path).history
     return "result-of:" in history or RESTORED_PHRASE in history

@@ -39,7 +39,7 @@ from emdiffuse.runtime.files.disks import FULL, as_user_error
 from emdiffuse.runtime.files.leftovers import remove_leftovers
 from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.files.moving import move
-from emdiffuse.runtime.files.outputs import is_own_file, require_free
+from emdiffuse.runtime.files.outputs import is_own, require_free
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.interruption import accept_sigterm
 from emdiffuse.runtime.mentions import with_user_paths
@@ -152,10 +152,10 @@ def _images_in(folder: Path) -> list[FolderEntry]:
                 if stat.S_ISREG(status.st_mode):
                     entries[path] = FolderEntry(status.st_mtime_ns, path.name, status.st_size)
 
-    def is_own(path: Path) -> bool:
+    def is_output(path: Path) -> bool:
         return _is_output(path, entries[path].modified, entries[path].size)
 
-    return [entries[path] for path in without_own_files(list(entries), is_own)]
+    return [entries[path] for path in without_own_files(list(entries), is_output)]
 
 
 def _done(out: Path, image: FolderEntry) -> bool:
@@ -186,7 +186,7 @@ def output_name(name: str) -> str:
 @cache
 def _is_output(path: Path, modified: int, size: int) -> bool:
     """Return whether emdiffuse wrote an image, cached per state of the file."""
-    return is_own_file(path)
+    return is_own(path)
 
 
 def failure_of(out: Path, name: str) -> Path:

@@ -55,7 +55,8 @@ from emdiffuse.evaluation.tables import as_csv, csv_rows, table
 from emdiffuse.evaluation.trust import assess
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.outputs import HEADINGS, require_free
+from emdiffuse.runtime.files.embedded import HEADINGS
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Box

@@ -17,10 +17,11 @@ from emdiffuse.evaluation.procedure import (
 from emdiffuse.restoration.output.stitch import describe_origin
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.provenance import Link, file_or_copy, read_link
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.writers.stamps import history_in, methods_entry, split_methods
+from emdiffuse.writers.stamps import methods_entry, split_methods
 
 SHORT = 40
 """A chain of up to so many links is printed whole."""
@@ -51,7 +52,7 @@ def _was_finished_without_paragraph(plan: Plan) -> bool:
 def completed_description(store: Path) -> str:
     """Return that description for a result of an earlier version, which lacks it; nothing for other paths."""
     with suppress(EmdiffuseError):
-        if store.name == "restored.ome.zarr" and not split_methods(history_in(store))[1]:
+        if store.name == "restored.ome.zarr" and not split_methods(Manifest(store).history)[1]:
             procedure = procedure_of(store.resolve())
             origin = describe_origin(procedure.facts.but(weights=procedure.model.weights))
             return origin + methods_entry(procedure.paragraph())
@@ -62,7 +63,7 @@ def paragraph_of(path: Path) -> str:
     """Return the methods paragraph of a project's restored store, or nothing for any other path."""
     if path.name == "zarr.json":
         path = path.parent
-    if carried := split_methods(history_in(path))[1]:
+    if carried := split_methods(Manifest(path).history)[1]:
         return carried
     with suppress(EmdiffuseError):
         if open_volume(path).restoration.made:

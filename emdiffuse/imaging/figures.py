@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -37,8 +37,9 @@ from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.files.atomic import replaced_file, scratch
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.moving import set_aside
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.outputs import require_free
 
 SIDE = 64
 """Height and width of the test image in a package, and minimum image size of a package."""

@@ -8,18 +8,23 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.stores.provenance import digest, read_link
 from emdiffuse.writers import VolumeFormat
 
 
 def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
-    """Write a result in a format. A file that another program has written, or saved again, is refused."""
+    """Write a result in a format. A file that another program has written or changed is refused."""
     from emdiffuse.evaluation.history import completed_description
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
     from emdiffuse.writers.stamps import Stamp
 
     result = read_link(restored).hash
     stamp = Stamp("export", digest(restored.parts[-3:])[:12])  # which stays the same if the project moves
+    manifest = Manifest(out)
+    if str(stamp) in manifest.history and not manifest.is_ours:  # a folder that has lost its checksums
+        set_aside(out, why="cannot be checked for changes")
     export_volume(
         restored,
         out,
@@ -44,4 +49,5 @@ def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> st
         return "export changed"
     if result != read_link(restored).hash:
         return "its result changed"
-    return None if out.exists() else f"{out} was deleted"
+    lost = Manifest(out).missing()
+    return f"{lost} was deleted" if lost else None

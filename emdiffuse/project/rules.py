@@ -45,6 +45,10 @@ class Rule(NamedTuple):
     megabytes: int = 4000
 
 
+class Incomplete(str):
+    """The reason to make an intermediate store again that has only lost files, which changes no result."""
+
+
 CONVERSION, ALIGNMENT = Rate(1.7, 0.04, 56e-9), Rate(1.0, 0.04, 200e-9)
 MOTION = Rate(1.0, 0.02, 100e-9)
 """The part of an alignment that measures; see the `wide_stacks` benchmark."""

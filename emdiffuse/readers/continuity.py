@@ -15,7 +15,7 @@ from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import is_marked
+from emdiffuse.runtime.files.manifest import is_marked
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.wording import natural_key
 

@@ -37,7 +37,7 @@ from emdiffuse.readers.reasons import read_errors
 from emdiffuse.readers.selection import Stack, open_location
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import is_own_file
+from emdiffuse.runtime.files.outputs import is_own
 
 PIXEL_TOLERANCE = 0.01
 """Relative tolerance of the pixel sizes of slices."""
@@ -199,7 +199,7 @@ def _have_same_spacing(*parts: Source) -> bool:
 def _size_of_own_slices(files: Sequence[Path], depth: int) -> Size | None:
     """Return the voxel size of successive slices that emdiffuse wrote; others often state a dummy spacing."""
     first, last = (re.fullmatch(r"slice_(\d+)\.tif", file.name) for file in (files[0], files[-1]))
-    if not (first and last and int(last[1]) - int(first[1]) == depth - 1 and is_own_file(files[0])):
+    if not (first and last and int(last[1]) - int(first[1]) == depth - 1 and is_own(files[0])):
         return None
     from tifffile import TiffFile
 

@@ -24,6 +24,7 @@ from emdiffuse.registration.stacks.judging import describe_unrelated
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.files.manifest import UNSEALED, seal
 from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -88,11 +89,12 @@ def align_stack(
         write(out, image, overwrite=overwrite, keep=True)
     alignment.transforms.write(
         transforms_file,
-        stamp=str(input_stamp),
+        stamp=f"{UNSEALED}{input_stamp}",
         stack=path,
         method=options.method,
         conclusion=alignment.sentence,
     )
+    seal(transforms_file)
     draw_paths(stack.unaligned, stack, alignment.sentence, figure)
     logger.info("%s: %s", out, alignment.sentence)
     logger.info("%s", ", ".join(f"{file}: {outcomes[file]}" for file in outputs))

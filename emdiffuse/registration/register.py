@@ -16,6 +16,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.completeness import first_missing
 from emdiffuse.stores.provenance import (
     Link,
     kept_copy,
@@ -79,7 +80,8 @@ def move_slices(
         )
     quality = out.with_name(f"{out.name.removesuffix('.ome.zarr')}.quality.json")  # as in a project
     job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
-    if (out / "zarr.json").exists() and read_link(out).hash in (job.result.hash, job.provenance.hash):
+    is_complete = (out / "zarr.json").exists() and not first_missing(out)
+    if is_complete and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif alignment.method == "warp" and not is_widely_spaced(store):
         from emdiffuse.registration.stacks.flow_alignment import help_to_align
@@ -103,7 +105,7 @@ def _work_folder(out: Path) -> Path:
 def _up_to_date(provenance: Link, out: Path, quality: Path, figure: Path) -> bool:
     """Return whether the registration is up to date; if so, restore missing outputs from their copies."""
     copies = [kept_copy(path) for path in (out / "zarr.json", quality, figure)]
-    if not all(copy.is_file() for copy in copies):
+    if not all(copy.is_file() for copy in copies) or first_missing(out):
         return False
     report = restore_from_copy(quality, provenance)
     if report is None:

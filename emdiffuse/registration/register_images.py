@@ -9,7 +9,7 @@ import numpy as np
 from emdiffuse.core.boxes import central_box
 from emdiffuse.registration.figures import draw_gallery, overlay
 from emdiffuse.runtime.files.atomic import replaced, write_json
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.stores.array import link
 from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.provenance import made_by

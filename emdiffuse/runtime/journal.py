@@ -30,8 +30,8 @@ from emdiffuse.runtime.files.atomic import GRACE_SECONDS, replaced_file, short, 
 from emdiffuse.runtime.files.disks import full_disk
 from emdiffuse.runtime.files.leftovers import TEMPORARY
 from emdiffuse.runtime.files.locks import lock
+from emdiffuse.runtime.files.manifest import mark
 from emdiffuse.runtime.files.moving import discard, move
-from emdiffuse.runtime.files.outputs import mark
 from emdiffuse.runtime.files.work_folders import join_work_folder, resumed, work_folder
 from emdiffuse.runtime.memory import Memory, decode, encode
 from emdiffuse.runtime.progress import Progress, Stopped

@@ -26,6 +26,7 @@ from emdiffuse.runtime.files.additions import ADDED, added_attributes
 from emdiffuse.runtime.files.atomic import Check, as_json, write_atomically, write_json
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.completeness import first_missing
 
 Sha256 = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
@@ -190,13 +191,13 @@ def discard_record(path: Path) -> None:
 
 
 def reuse(path: Path, current_link: Callable[[], Link], names: Callable[[], dict[str, Any]] = dict) -> bool:
-    """Return whether a store is up to date; if so, restore its ``zarr.json``.
+    """Return whether a store is complete and up to date; if so, restore its ``zarr.json``.
 
     `current_link` may read all raw files, so it is called only if a store exists.
     For `names` see `restore_from_copy`.
     """
     file = path / "zarr.json"
-    if not kept_copy(file).exists():
+    if not kept_copy(file).exists() or first_missing(path):
         return False
     if restore_from_copy(file, current_link(), **names()) is None:
         logger.info("%s: made from other data or with other settings; recomputing it", path)

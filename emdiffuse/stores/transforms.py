@@ -30,7 +30,7 @@ from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.imaging.warping import Map, Matrix, about_centre, mapped, warp
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import replaced, write_json
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, create_array
 

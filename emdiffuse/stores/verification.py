@@ -25,11 +25,10 @@ from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.completeness import METADATA, members_of
 from emdiffuse.stores.damage import MISSING
 from emdiffuse.stores.provenance import forget
 
-METADATA = "zarr.json"
-PATCH_ARRAYS = ("condition", "target", "origin")
 Index = tuple[int, ...]
 
 
@@ -149,7 +148,7 @@ def _nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | None]]:
         if metadata["node_type"] == "array":
             yield path, None
             return
-        members |= _members(metadata)
+        members |= members_of(metadata)
     yield path, problem
     if path.is_dir():
         members |= {child.name for child in path.iterdir() if child.is_dir() and child.name[0] != "."}
@@ -163,15 +162,3 @@ def _metadata(path: Path) -> dict[str, Any]:
     if metadata["node_type"] not in ("array", "group"):
         raise ValueError(metadata["node_type"])
     return metadata
-
-
-def _members(metadata: dict[str, Any]) -> set[str]:
-    """Return the paths of the members named in a group's metadata."""
-    attributes = metadata.get("attributes", {})
-    images = attributes.get("ome", {}).get("multiscales", [])
-    paths = {level["path"] for image in images for level in image["datasets"]}
-    facts = attributes.get("emdiffuse", {})
-    for field in facts.get("fields", []):
-        moved = (field.get("quality") or {}).get("changed")
-        paths |= {f"{field['group']}/{role}" for role in ("moving", "fixed", *(["mask"] if moved else []))}
-    return paths | (set(PATCH_ARRAYS) if facts.get("stage") == "patches" else set())

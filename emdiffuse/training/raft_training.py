@@ -34,7 +34,8 @@ from emdiffuse.readers import open_source
 from emdiffuse.registration.pairs.raft import UPDATES, as_input, build
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
 from emdiffuse.training.optimizers import update, update_average

@@ -15,9 +15,10 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import placed
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.placement import Mapping
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.writers.stamps import history_in, stamp
+from emdiffuse.writers.stamps import stamp
 
 _FIRST_SOURCE = re.compile(r"; sources: (.+?) SHA-256 ")
 
@@ -56,7 +57,7 @@ def _recorded_sources(store: Path) -> Iterator[Path]:
 
 def _stamped_sources(result: Path) -> Iterator[Path]:
     """Yield the input of a file, which records no path, if it lies beside it or in the working directory."""
-    history = history_in(result)
+    history = Manifest(result).history
     for name in _FIRST_SOURCE.findall(history):
         for folder in (result.parent, Path()):
             holders = [path.parent for path in folder.glob(f"*/{glob.escape(Path(name).name)}")]

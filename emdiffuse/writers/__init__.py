@@ -5,27 +5,31 @@ Conventions
 * See `output_image` for what is written. Each format imports its library only when it writes, and
   this module none, since the command line loads it before `--threads` takes effect.
 * Voxels are read box by box and written at once: memory does not grow with the volume.
-* An output appears complete, or not at all; only outputs of emdiffuse are replaced, unless the user allows
-  it.
+* An output appears complete, or not at all; only unchanged outputs of emdiffuse are replaced, unless the user
+  allows it.
 """
 
 from __future__ import annotations
 
 import importlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import ConfigError, DataError, InUseError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import Grid
-from emdiffuse.runtime.files.atomic import scratch, swap_in
+from emdiffuse.runtime.files.atomic import NESTED, scratch, swap_in
+from emdiffuse.runtime.files.manifest import mark, seal
 from emdiffuse.runtime.files.moving import move, unused_name
-from emdiffuse.runtime.files.outputs import is_own_file, mark, require_free, require_own_folder
+from emdiffuse.runtime.files.outputs import is_own, require_free, require_own_folder, require_unchanged
 from emdiffuse.runtime.progress import logger
 
 if TYPE_CHECKING:
+    from emdiffuse.runtime.journal import Journal
     from emdiffuse.writers.output_image import OutputImage
 
 
@@ -93,17 +97,18 @@ def require_writable(
     overwrite: bool | None = False,
     format: VolumeFormat | None = None,
 ) -> None:
-    """Refuse an output that lacks its library, is an input, or would replace what emdiffuse did not write."""
+    """Refuse an output that lacks its library, is an input, or would replace what belongs to the user."""
     format = format or format_of(path)
     require_library(format, path)
     if format.folder:
         require_own_folder(path, inputs, overwrite=overwrite)
+        require_unchanged(path, overwrite)
     else:
         require_free(path, inputs, overwrite)
 
 
 def require_fitting(
-    path: Path, shape: Sequence[int], overwrite: bool = False, format: VolumeFormat | None = None
+    path: Path, shape: Sequence[int], overwrite: bool | None = False, format: VolumeFormat | None = None
 ) -> None:
     """Refuse a shape (z, y, x) that the format, or users' additions to an earlier output, cannot take."""
     from emdiffuse.writers import hdf5
@@ -111,7 +116,7 @@ def require_fitting(
     format = format or format_of(path)
     if format.folder:
         require_own_folder(path, grid=Grid(tuple(shape)), overwrite=overwrite)
-    elif format is VolumeFormat.hdf5 and not overwrite and is_own_file(path):
+    elif format is VolumeFormat.hdf5 and not overwrite and is_own(path):
         hdf5.require_fitting(path, tuple(shape))
     elif format is VolumeFormat.png and shape[0] != 1:
         raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")
@@ -121,14 +126,17 @@ def write(
     path: Path,
     image: OutputImage,
     format: VolumeFormat | None = None,
-    overwrite: bool = False,
+    overwrite: bool | None = False,
     keep: bool = False,
+    identity: str = "",
 ) -> str:
     """Write an image atomically, and return "written" or "replaced".
 
     The format defaults to that of the extension. Whatever users added to an earlier output, such as labels,
     is kept unless `overwrite` is set. Call `require_writable` before computing the image. If the earlier
     output is open in another program, `keep` saves the new one beside it, for callers that cannot resume.
+    An interrupted call for a large TIFF or MRC resumes if it has the same `identity`, which must change
+    whenever the image may.
     """
     format = format or format_of(path)
     module, name = _WRITERS[format]
@@ -137,11 +145,12 @@ def write(
     status = outcome(path)
     writer = getattr(importlib.import_module(f"emdiffuse.writers.{module}"), name)
     target = path.resolve() if format.folder else path
-    with scratch(target) as work:
+    is_resumable = format in (VolumeFormat.tiff, VolumeFormat.mrc)
+    with _workplace(target, image, identity if is_resumable else "") as (work, journal):
         result = work if format.folder else work / f"output{path.suffix}"
         if format.folder:
             mark(work)
-        writer(result, image, path)
+        writer(result, image, path, *([journal] if is_resumable else []))
         try:
             _publish(result, target, format, overwrite)
         except InUseError:
@@ -151,6 +160,23 @@ def write(
             move(result, spare)
             raise InUseError(path, f"the new result is kept as {spare}") from None
     return status
+
+
+@contextmanager
+def _workplace(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[Path, Journal]]:
+    """Yield a hidden folder beside an output, and a journal; both outlast a kill if that is worthwhile."""
+    from emdiffuse.runtime.journal import NO_JOURNAL, partial_store
+    from emdiffuse.runtime.memory import this_build
+    from emdiffuse.stores.provenance import digest
+    from emdiffuse.writers.bands import is_large
+
+    has_room = not (path.is_symlink() or system.is_too_long(path, 2 * NESTED))  # for a lasting folder
+    if identity and is_large(image) and has_room:
+        with partial_store(path, "writing", digest(this_build(), identity)) as store:
+            yield store.path, store.journal
+    else:
+        with scratch(path) as work:
+            yield work, NO_JOURNAL
 
 
 def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) -> None:
@@ -164,15 +190,17 @@ def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) 
         )
 
 
-def _publish(result: Path, path: Path, format: VolumeFormat, overwrite: bool) -> None:
-    """Move a finished output to its path, with what users added to the earlier one."""
+def _publish(result: Path, path: Path, format: VolumeFormat, overwrite: bool | None) -> None:
+    """Seal a finished output and move it to its path, with what users added to the earlier one."""
     if format.folder:
         from emdiffuse.stores.footprints import require_same_tissue
 
         require_same_tissue(path, result, overwrite)
-        swap_in(result, path, overwrite)
+        swap_in(result, path, overwrite, sealed=True)
         return
-    if format is VolumeFormat.hdf5 and not overwrite and is_own_file(path):
+    seal(result)
+    require_unchanged(path, overwrite)  # the user may have edited it meanwhile
+    if format is VolumeFormat.hdf5 and not overwrite and is_own(path):
         from emdiffuse.writers import hdf5
 
         hdf5.carry_over(path, result)

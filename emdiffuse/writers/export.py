@@ -25,8 +25,11 @@ from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import open_labels, open_segmentation, placed
 from emdiffuse.readers.ome_images import StoredImage, declares_image, find_images
 from emdiffuse.readers.placing import require_overlap
+from emdiffuse.readers.state import state_of_files
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.progress import logger, progress
+from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.facts import EMPTY_LAYER, Display
 from emdiffuse.stores.placement import RECORD, Placement, Step, known_size
 from emdiffuse.writers import VolumeFormat, require_writable, write
@@ -37,7 +40,6 @@ from emdiffuse.writers.output_image import OutputImage, Voxels
 from emdiffuse.writers.stamps import (
     OVERWRITE,
     Stamp,
-    history_in,
     methods_entry,
     require_replaceable,
     split_methods,
@@ -105,13 +107,15 @@ def export_volume(
         keeps_values = image.objects and not span
         image = _narrowed(image, bits, source) if keeps_values else with_bits(image, bits, span)
     image = replace(image, history=f"{input_stamp}; {image.history}")
-    outcome = write(out, image, format, bool(overwrite), keep=True)
+    request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
+    identity = state_of_files(image.files) + request if image.files else ""  # data at a URL may have changed
+    outcome = write(out, image, format, overwrite, keep=True, identity=identity)
     logger.info("%s: %s", out, outcome)
 
 
 def _with_methods(history: str, source: Path) -> str:
     """Return the history of a copy with the methods paragraph of its source, if that has one."""
-    _, methods = split_methods(history_in(source))
+    _, methods = split_methods(Manifest(source).history)
     return split_methods(history)[0] + methods_entry(methods) if methods else history
 
 
@@ -169,6 +173,8 @@ def _labels_like(
         history=f"{image.history} on the grid of {Path(like).name}",
         tiff_metadata=None,
         mrc_metadata=image.mrc_metadata,
+        block=(1, *volume.shape[1:]),
+        files=[*labels.files, *volume.files, *(canvas.files if canvas else ())],
     )
 
 
@@ -199,11 +205,13 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
         raise DataError(f"{path}: expected three axes (z, y, x); export one channel")
     display = Display()
     placement = None
+    block = CHUNK
     history = f"exported from {path.name}"
     with contextlib.suppress(EmdiffuseError):
         source = open_source(str(group))
         display = display_of(source)
         placement = source.placement.of_copy()
+        block = source.block
     with contextlib.suppress(LookupError, TypeError):  # our own volumes describe their provenance
         history = str(image.facts["ome"]["multiscales"][0]["metadata"]["description"])
     separate = (image.facts.get("emdiffuse") or {}).get("kind") == "images"  # z spacing is a dummy
@@ -225,6 +233,8 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
         coarser=levels[1:],
         scales=[(level[0], level[1], level[2]) for level in image.factors[1:]],
         placement=placement,
+        block=block,
+        files=[group / image.levels[0]],
     )
 
 

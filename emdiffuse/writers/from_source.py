@@ -40,4 +40,6 @@ def image_of_source(original: Source, path: Path, reading: Reading) -> OutputIma
         mrc_metadata=mrc_metadata_of(original, first_slice(reading)),
         bottom=None if original.upright or size[1] is None else original.translation[1],
         placement=source.placement.of_copy(),
+        block=source.block,
+        files=source.files,
     )

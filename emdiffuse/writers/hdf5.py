@@ -18,7 +18,7 @@ import numpy as np
 
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import refusal
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.footprints import Footprint
@@ -30,6 +30,7 @@ DATASET = "raw"
 ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
 ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST", RECORD}
 """Attributes of the dataset that are written here, or by HDF5."""
+FILE_ATTRIBUTES = {"program", "manifest"}
 KINDS = {"t": 8, "z": 2, "y": 2, "x": 2}
 """Types of axes in ``axistags``: time, space."""
 
@@ -39,7 +40,7 @@ def additions(file: Any) -> list[str]:
     attributes = file[DATASET].attrs if DATASET in file else ()
     return [
         *(name for name in file if name != DATASET),
-        *(f"@{key}" for key in file.attrs if key != "program"),
+        *(f"@{key}" for key in file.attrs if key not in FILE_ATTRIBUTES),
         *(f"{DATASET}@{key}" for key in attributes if key not in ATTRIBUTES),
     ]
 
@@ -68,7 +69,7 @@ def carry_over(old: Path, new: Path) -> None:
                 before.copy(name, after)
             else:
                 after[name] = link
-        for node, reserved in (("/", {"program"}), (DATASET, ATTRIBUTES)):
+        for node, reserved in (("/", FILE_ATTRIBUTES), (DATASET, ATTRIBUTES)):
             if node in before:
                 for key in set(before[node].attrs) - reserved:
                     after[node].attrs[key] = before[node].attrs[key]

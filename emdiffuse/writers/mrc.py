@@ -16,22 +16,26 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import require
-from emdiffuse.runtime.files.outputs import PROGRAM
-from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.manifest import UNSEALED
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.placement import MRC_MARK
+from emdiffuse.writers.bands import Place, begin_file, write_bands
 from emdiffuse.writers.mrc_metadata import COUNTS
-from emdiffuse.writers.output_image import OutputImage, slices_of
+from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import methods_entry, split_methods
 
 MODES = {"int8": 0, "int16": 1, "float32": 2, "uint8": 6, "uint16": 6, "float16": 12}
 LINE, LINES = 80, 10
 """Characters of a text line in the header, and number of lines."""
+HEADER_BYTES = 1024
 
 
-def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
+def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
     """Write an image as MRC; see `tiff.write_tiff`."""
     mrcfile = require("mrcfile", "formats", f"{destination}: writing MRC")
     shape, dtype = image.voxels.shape, image.voxels.dtype
@@ -40,31 +44,38 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
             f"{destination}: MRC does not support {dtype}; convert to {', '.join(MODES)}, "
             "such as by `--bits 16`"
         )
-    count = prod(shape)
-    total = 0.0
-    squares = 0.0
-    low = np.inf
-    high = -np.inf
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
     extended = np.frombuffer(b"".join(records) or _extended_text(image), "V1")
-    with mrcfile.new_mmap(path, shape, MODES[dtype.name], overwrite=True, extended_header=extended) as file:
-        planes = slices_of(image.voxels, lambda plane: plane[::-1])
-        for z, plane in enumerate(progress(planes, shape[0], f"writing {destination}", "slice")):
-            file.data[z] = plane
-            values = plane.astype(np.float64)
-            low, high = min(low, float(values.min())), max(high, float(values.max()))
-            total += float(values.sum())
-            squares += float((values**2).sum())
+    mode = MODES[dtype.name]
+    stored = mrcfile.utils.dtype_from_mode(mode)
+
+    def create(file: Path) -> None:
+        mrcfile.new_mmap(file, shape, mode, overwrite=True, extended_header=extended).close()
+
+    begin_file(path, create, journal)
+    size = prod(shape[1:]) * stored.itemsize
+    places = [Place(path, HEADER_BYTES + len(extended) + z * size) for z in range(shape[0])]
+    statistics = write_bands(
+        image,
+        places,
+        lambda band: band[:, ::-1].astype(stored),
+        destination,
+        journal,
+        upright=False,
+        summarise=_statistics,
+    )
+    lows, highs, totals, squares = zip(*statistics, strict=True)
+    with mrcfile.mmap(path, "r+") as file:
         if image.volume and not image.display.frames:
             file.set_volume()
         else:
             file.set_image_stack()
-        mean = total / count
+        mean = sum(totals) / prod(shape)
         header = file.header
-        header.dmin = low
-        header.dmax = high
+        header.dmin = min(lows)
+        header.dmax = max(highs)
         header.dmean = mean
-        header.rms = np.sqrt(max(squares / count - mean**2, 0))
+        header.rms = np.sqrt(max(sum(squares) / prod(shape) - mean**2, 0))
         z_size, y_size, x_size = image.voxel_size
         if y_size is not None and x_size is not None:
             file.voxel_size = (10 * x_size, 10 * y_size, 10 * (z_size or x_size))
@@ -74,6 +85,13 @@ def write_mrc(path: Path, image: OutputImage, destination: Path) -> None:
         header.origin.y = 10 * bottom
         header.origin.z = 10 * z_origin
         _describe(header, image, bool(records))
+
+
+def _statistics(band: NDArray[Any]) -> tuple[float, float, float, float]:
+    """Return the minimum, the maximum, the sum and the sum of the squares of some voxels."""
+    values = band.ravel()
+    squares = np.einsum("i,i", values, values, dtype=np.float64)  # which needs no copy in float64
+    return float(values.min()), float(values.max()), float(values.sum(dtype=np.float64)), float(squares)
 
 
 def _extended_text(image: OutputImage) -> bytes:
@@ -89,7 +107,7 @@ def _describe(header: Any, image: OutputImage, extended: bool) -> None:
     """Write the titles of the source and the history into a header, and the type of its extended header."""
     history, _ = split_methods(image.history)  # the header would cut that paragraph short
     original = image.mrc_metadata
-    text = f"{PROGRAM}: {history}".encode()
+    text = f"{PROGRAM}: {UNSEALED}{history}".encode()
     lines = [*original.titles, *(text[start : start + LINE] for start in range(0, len(text), LINE))][:LINES]
     header.label[: len(lines)] = lines
     header.nlabl = len(lines)

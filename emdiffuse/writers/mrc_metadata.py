@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.config.sources import kind_of
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 
 if TYPE_CHECKING:
     from emdiffuse.readers.base import Source

@@ -8,12 +8,10 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
-
-import numpy as np
-from numpy.typing import NDArray
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.stores.array import CHUNK
@@ -23,9 +21,6 @@ from emdiffuse.writers.mrc_metadata import MrcMetadata
 
 if TYPE_CHECKING:
     from emdiffuse.writers.tiff_facts import TiffFacts
-
-SLAB_BYTES = 2**28
-"""Maximum bytes of the slices that are read at once, unless a single one is larger."""
 
 
 @dataclass(frozen=True)
@@ -41,6 +36,8 @@ class OutputImage:
     * mrc_metadata: the same of a source in MRC, such as tilt angles.
     * bottom: y position of the lowest row, for sources that store it first (MRC).
     * placement: where the voxels lie in their raw data.
+    * block: the shape that the source decodes at once.
+    * files: the files and folders that the voxels are read from.
     """
 
     voxels: Voxels
@@ -58,6 +55,8 @@ class OutputImage:
     bottom: float | None = None
     mrc_metadata: MrcMetadata = field(default_factory=MrcMetadata)
     placement: Placement | None = None
+    block: tuple[int, ...] = CHUNK
+    files: Sequence[Path] = ()
 
     def __post_init__(self) -> None:
         line = " ".join(self.history.split()).encode("ascii", "backslashreplace").decode()
@@ -72,12 +71,3 @@ class OutputImage:
     def axes(self) -> str:
         """Letters of the axes: "zyx", or "tyx" for a movie."""
         return "tyx" if self.display.frames else "zyx"
-
-
-def slices_of(voxels: Voxels, transform: Callable[[NDArray[Any]], NDArray[Any]]) -> Iterator[NDArray[Any]]:
-    """Yield the transformed slices (y, x) of an array, reading several at a time if they are small."""
-    depth, height, width = voxels.shape
-    step = max(1, min(CHUNK[0], SLAB_BYTES // (height * width * voxels.dtype.itemsize)))
-    for z in range(0, depth, step):
-        slab = np.asarray(voxels[slice(z, min(z + step, depth)), slice(0, height), slice(0, width)])
-        yield from map(transform, slab)

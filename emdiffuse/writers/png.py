@@ -6,25 +6,35 @@ A PNG holds one image of 8 or 16 bits. Its text states the program and how the i
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.manifest import UNSEALED
 from emdiffuse.stores.placement import RECORD
-from emdiffuse.writers.output_image import OutputImage, slices_of
+from emdiffuse.writers.output_image import OutputImage
 
 
 def write_png(path: Path, image: OutputImage, destination: Path) -> None:
     """Write an image as PNG; see `tiff.write_tiff`."""
-    from PIL import Image, PngImagePlugin
+    from PIL import Image
 
     if image.voxels.dtype.name not in ("uint8", "uint16"):
         raise DataError(f"{destination}: a PNG does not support {image.voxels.dtype}; write .tif instead")
-    text = PngImagePlugin.PngInfo()
+    (pixels,) = np.asarray(image.voxels[tuple(slice(0, side) for side in image.voxels.shape)])
+    save_png(path, Image.fromarray(pixels), image.history, image.record)
+
+
+def save_png(path: Path, picture: Any, history: str, record: str = "") -> None:
+    """Save an image of Pillow with an unsealed manifest, and any `record` of its placement."""
+    from PIL.PngImagePlugin import PngInfo
+
+    text = PngInfo()
     text.add_text("Software", PROGRAM)
-    text.add_text("Description", image.history)
-    if image.record:
-        text.add_text(RECORD, image.record)
-    (pixels,) = slices_of(image.voxels, np.asarray)
-    Image.fromarray(pixels).save(path, "PNG", pnginfo=text)
+    text.add_text("Comment", UNSEALED)
+    text.add_text("Description", history)
+    if record:
+        text.add_text(RECORD, record)
+    picture.save(path, "PNG", pnginfo=text, dpi=picture.info.get("dpi"))

@@ -1,9 +1,10 @@
 """Tell from its metadata what an output was made from, so that only its own earlier version is replaced.
 
-An output carries a *stamp*, such as ``result-of:0123456789ab``: its kind, and a digest of its input's path,
-which does not reveal that path. For an input in the output's own folder only the name counts, so that the
-folder can be moved. A second digest follows if the input is one of several images in a file. For a series
-of files, their number and a digest of the first name follow, which show later whether some were lost.
+The history in an output's manifest has a *stamp*, such as ``result-of:0123456789ab``: its kind, and a digest
+of its input's path, which does not reveal that path. For an input in the output's own folder only the name
+counts, so that the folder can be moved. A second digest follows if the input is one of several images in a
+file. For a series of files, their number and a digest of the first name follow, which show later whether some
+were lost.
 """
 
 from __future__ import annotations
@@ -22,21 +23,16 @@ from emdiffuse.config.sources import SourceName, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.readers.arrivals import arrived_files
 from emdiffuse.runtime.errors import DataError, OutputError
-from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import SLICES
-from emdiffuse.runtime.files.outputs import is_own_file
-from emdiffuse.runtime.files.own_files import is_own
+from emdiffuse.runtime.files.embedded import METHODS
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
-from emdiffuse.writers import ENDINGS, VolumeFormat
 
-MRC_LABELS = slice(224, 1024)
-"""The bytes of text in the header of an MRC file."""
 OVERWRITE = "add `--overwrite` to replace it"
 _STAMP = re.compile(
     r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)-([0-9a-f]{6}))?"
 )
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
-_METHODS = re.compile(r'; methods: ([^;"]*)')
 _SAME: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
 """These tasks differ only in how they are trained."""
 _NOWHERE = digest("")[:12]
@@ -116,8 +112,9 @@ def require_replaceable(
     `task` is that of the model. An input that was moved, or has no path, is recognised if the earlier output
     mentions all of the `evidence`, such as the checksums of its files.
     """
-    history = history_in(output)
-    if not is_own(output) or (output.is_dir() and not history):  # an unfinished store holds no result
+    manifest = Manifest(output)
+    history = manifest.history
+    if not manifest.is_ours or (output.is_dir() and not history):  # an unfinished store holds no result
         return
     old = _stamp_in(history)
     old_task = next(iter(_TASK.findall(history)), None)
@@ -151,12 +148,12 @@ def _mentions(history: str, evidence: Iterable[str]) -> bool:
 
 def unstamped_conversion(source: Path | str, output: Path) -> list[str]:
     """Return the evidence that an earlier version, which recorded only a name, converted a source."""
-    return [] if _STAMP.search(history_in(output)) else [f"{CONVERTED_PHRASE}{Path(source).name}"]
+    return [] if _STAMP.search(Manifest(output).history) else [f"{CONVERTED_PHRASE}{Path(source).name}"]
 
 
 def names_its_input(path: Path) -> bool:
     """Return whether a file says what it was made from; figures, and checks of earlier versions, do not."""
-    return bool(_stamp_in(history_in(path)).kind)
+    return bool(_stamp_in(Manifest(path).history).kind)
 
 
 def methods_entry(paragraph: str) -> str:
@@ -166,28 +163,16 @@ def methods_entry(paragraph: str) -> str:
 
 def split_methods(history: str) -> tuple[str, str]:
     """Return a history without its paragraph for a methods section, and that paragraph, if any."""
-    return _METHODS.sub("", history), next(iter(_METHODS.findall(history)), "")
+    return METHODS.sub("", history), next(iter(METHODS.findall(history)), "")
 
 
-def history_in(path: Path) -> str:
-    """Return the part of an output's metadata in which emdiffuse records how it was made; none of others."""
-    with suppress(OSError, ValueError):
-        if path.is_dir() and is_own(path):
-            path = min(path.glob(SLICES), default=path)
-        if path.is_dir():
-            files = (path / name for name in ("zarr.json", ".zattrs", "info"))
-            return "".join(file.read_text(encoding="utf-8") for file in files if file.is_file())
-        if is_own_file(path):
-            return file_history(path)
-    return ""
-
-
-def folder_history(path: Path) -> str:
-    """Return the text in which a folder of emdiffuse says how it was made, unless it has a `Link`."""
-    if not (path.is_dir() and is_own(path)):
+def description_of(path: Path) -> str:
+    """Return the text in which an output says how it was made, unless it has a `Link`."""
+    manifest = Manifest(path)
+    if not manifest.is_ours:
         return ""
-    if any(path.glob(SLICES)):
-        return history_in(path)
+    if path.is_file() or any(path.glob(SLICES)):
+        return manifest.history
     with suppress(OSError, ValueError, LookupError):
         if (path / "info").is_file():
             return str(json.loads((path / "info").read_bytes())["description"])
@@ -200,25 +185,3 @@ def folder_history(path: Path) -> str:
             ome = attributes["ome"]
         return str(ome["multiscales"][0]["metadata"]["description"])
     return ""
-
-
-def file_history(path: Path) -> str:
-    """Return the text in which a file of emdiffuse says how it was made."""
-    if path.suffix.lower() in ENDINGS[VolumeFormat.tiff]:
-        from emdiffuse.writers.tiff_facts import history_of
-
-        return history_of(path)
-    if path.suffix.lower() in ENDINGS[VolumeFormat.hdf5]:
-        with require("h5py", "formats", f"{path}: reading HDF5").File(path) as file:
-            return " ".join(str(item.attrs.get("description", "")) for item in file.values())
-    if path.suffix.lower() in ENDINGS[VolumeFormat.png]:
-        from PIL import Image
-
-        with Image.open(path) as image:
-            return str(image.info.get("Description", ""))
-    with path.open("rb") as header:
-        text = header.read(8192).decode("latin-1")
-    if path.suffix.lower() == ".json":
-        return text
-    methods = _METHODS.match(text, MRC_LABELS.stop)
-    return text[MRC_LABELS].strip("\0 ") + (methods[0] if methods else "")

@@ -13,8 +13,10 @@ Conventions
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from fractions import Fraction
+from math import prod
 from pathlib import Path
 from typing import Any
 
@@ -23,14 +25,16 @@ import tifffile
 from numpy.typing import NDArray
 
 from emdiffuse.config.units import UNITS
-from emdiffuse.readers.formats.tiff_transform import PixelTransform
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import IMAGE_HISTORY, PROGRAM
+from emdiffuse.runtime.files.manifest import UNSEALED
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import TIFF_TAG
-from emdiffuse.writers.output_image import OutputImage, slices_of
-from emdiffuse.writers.tiff_facts import IMAGE_HISTORY, TiffFacts
+from emdiffuse.writers.bands import Place, bands_of, begin_file, in_whole_slices, is_large, write_bands
+from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.tiff_facts import TiffFacts
 
 ORIENTATION, X_POSITION, Y_POSITION = 274, 286, 287
 """Numbers of standard TIFF tags."""
@@ -43,53 +47,41 @@ CLASSIC_TIFF_BYTES = 2**32 - 2**25
 _NOT_XML = re.compile("[\\x00-\\x08\\x0b\\x0c\\x0e-\\x1f\\ud800-\\udfff\\ufffe\\uffff]")
 
 
-def write_tiff(path: Path, image: OutputImage, destination: Path) -> None:
+def write_tiff(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
     """Write a TIFF that preserves the metadata of its source.
 
     `path` is a temporary file; messages name `destination`.
     """
-    original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
-    stored = original.stored
-    dtype = stored if stored is not None and stored.name in ROUND_TRIP_TYPES else np.dtype(image.voxels.dtype)
-    depth, *sides = image.voxels.shape
-    shape = (depth, *(sides[::-1] if original.shown.orientation >= 5 else sides))
-    big = int(np.prod(shape)) * dtype.itemsize > CLASSIC_TIFF_BYTES
-    kind = _kind(destination, image, original, dtype, big)
-    if kind != "imagej" and depth > 1 and image.voxel_size[0] is not None:
-        _explain_spacing(destination, kind, dtype)
-    tags = [*original.tags, (IMAGE_HISTORY, 2, None, image.history, True)]
-    if image.record:
-        tags.append((TIFF_TAG, 2, None, image.record, True))
-    if original.shown.orientation != 1:
-        tags.append((ORIENTATION, 3, 1, original.shown.orientation, True))
-    options = {"imagej": _imagej, "ome": _ome, "plain": _plain}[kind](image, original)
-    options["extratags"] = (*tags, *options.get("extratags", ()))
-    planes = slices_of(image.voxels, lambda plane: _as_stored(plane, original.shown, dtype))
-    with tifffile.TiffWriter(path, bigtiff=big, imagej=kind == "imagej", ome=kind == "ome") as tif:
-        tif.write(
-            progress(planes, depth, f"writing {destination}", "slice") if depth > 1 else planes,
-            shape=shape,
-            dtype=dtype,
-            photometric="miniswhite" if original.shown.inverted else "minisblack",
-            compression="zlib" if original.compressed and kind != "imagej" else None,
-            software=PROGRAM,
-            **options,
+    layout = _Layout(image, destination)
+    depth = image.voxels.shape[0]
+    if layout.kind != "imagej" and depth > 1 and image.voxel_size[0] is not None:
+        _explain_spacing(destination, layout.kind, layout.dtype)
+    # Compression saves little of EM images, and would keep the bands of a large stack from their places.
+    is_worth_compressing = depth == 1 or image.objects or not is_large(image)
+    if layout.original.compressed and layout.kind != "imagej" and is_worth_compressing:
+        slabs = (np.asarray(image.voxels[band]) for band in bands_of(in_whole_slices(image)))
+        planes = (layout.as_stored(plane) for slab in slabs for plane in slab)
+        layout.create(
+            path, progress(planes, depth, f"writing {destination}", "slice") if depth > 1 else planes
         )
+        return
+    begin_file(path, layout.create, journal)
+    layout.fill(layout.places_in(path), destination, journal)
 
 
 def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
     """Write a folder of numbered TIFFs, each with the voxel size; the first holds the whole history."""
-    depth = image.voxels.shape[0]
+    depth, height, width = image.voxels.shape
     (first, y, x) = image.origin
     spacing = image.voxel_size[0]
     original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
     if spacing:  # which a plain TIFF cannot state
         original = replace(original, kind="imagej")
-    planes = slices_of(image.voxels, lambda plane: plane[None])
-    for z, plane in enumerate(progress(planes, depth, f"writing {destination}", "slice")):
+    places = []
+    for z in range(depth):
         single = replace(
             image,
-            voxels=plane,
+            voxels=np.broadcast_to(np.zeros((), image.voxels.dtype), (1, height, width)),
             origin=(first + z * (spacing or 0), y, x),
             labels=image.labels[z : z + 1],
             history=image.history.partition("; ")[0] if z else image.history,
@@ -97,7 +89,64 @@ def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
             placement=None,
         )
         path = folder / f"slice_{z:0{max(len(str(depth - 1)), 4)}}.tif"
-        write_tiff(path, single, path)
+        layout = _Layout(single, path)
+        layout.create(path)
+        places += layout.places_in(path)
+    _Layout(image, destination).fill(places, destination, NO_JOURNAL)
+
+
+class _Layout:
+    """How an `image` is stored in the TIFF file that will be called `name`."""
+
+    def __init__(self, image: OutputImage, name: Path) -> None:
+        self.image = image
+        self.original = original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
+        stored = original.stored
+        is_converted = stored is not None and stored.name in ROUND_TRIP_TYPES
+        self.dtype = np.dtype(stored if is_converted else image.voxels.dtype)
+        depth, *sides = image.voxels.shape
+        self.shape = (depth, *(sides[::-1] if original.shown.orientation >= 5 else sides))
+        self.big = prod(self.shape) * self.dtype.itemsize > CLASSIC_TIFF_BYTES
+        self.kind = _kind(name, image, original, self.dtype, self.big)
+
+    def create(self, path: Path, planes: Iterator[NDArray[Any]] | None = None) -> None:
+        """Write the metadata, and either compress some planes or leave room for uncompressed ones."""
+        image, original, kind = self.image, self.original, self.kind
+        tags = [*original.tags, (IMAGE_HISTORY, 2, None, UNSEALED + image.history, True)]
+        if image.record:
+            tags.append((TIFF_TAG, 2, None, image.record, True))
+        if original.shown.orientation != 1:
+            tags.append((ORIENTATION, 3, 1, original.shown.orientation, True))
+        options = {"imagej": _imagej, "ome": _ome, "plain": _plain}[kind](image, original)
+        options["extratags"] = (*tags, *options.get("extratags", ()))
+        with tifffile.TiffWriter(path, bigtiff=self.big, imagej=kind == "imagej", ome=kind == "ome") as tif:
+            tif.write(
+                planes,
+                shape=self.shape,
+                dtype=self.dtype,
+                photometric="miniswhite" if original.shown.inverted else "minisblack",
+                compression=None if planes is None else "zlib",
+                software=PROGRAM,
+                **options,
+            )
+
+    def places_in(self, path: Path) -> list[Place]:
+        """Return the places of the uncompressed slices in a file; they follow each other."""
+        with tifffile.TiffFile(path) as tif:
+            start = tif.pages.first.dataoffsets[0]
+        size = prod(self.shape[1:]) * self.dtype.itemsize
+        return [Place(path, start + z * size) for z in range(self.shape[0])]
+
+    def fill(self, places: Sequence[Place], destination: Path, journal: Journal) -> None:
+        """Write the uncompressed voxels; slices that are stored turned or mirrored are read whole."""
+        image = self.image if self.original.shown.orientation == 1 else in_whole_slices(self.image)
+        write_bands(image, places, self.as_stored, destination, journal)
+
+    def as_stored(self, values: NDArray[Any]) -> NDArray[Any]:
+        """Convert values (..., y, x) to the stored form of the input's file."""
+        if values.dtype != self.dtype:
+            values = cast_to(values.astype(np.float64), self.dtype)
+        return self.original.shown.undo(values)
 
 
 def _kind(path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[Any], big: bool) -> str:
@@ -216,11 +265,6 @@ def _resolution(image: OutputImage, unit: str = "cm", tag: str = "CENTIMETER") -
 def _rational(value: float) -> tuple[int, int]:
     """Return the nearest ratio of 32-bit integers; older versions of tifffile round large values coarsely."""
     return Fraction(value).limit_denominator(int((2**32 - 1) / max(value, 1))).as_integer_ratio()
-
-
-def _as_stored(plane: NDArray[Any], transform: PixelTransform, dtype: np.dtype[Any]) -> NDArray[Any]:
-    """Convert a plane to the stored form of the input's file."""
-    return transform.undo(plane if plane.dtype == dtype else cast_to(plane.astype(np.float64), dtype))
 
 
 def without_calibration(original: TiffFacts) -> TiffFacts:

@@ -26,14 +26,11 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.file_types import detect_type
 from emdiffuse.readers.formats.tiff_sizes import level_factors, ome_image, voxel_size
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
-from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import IMAGE_HISTORY
 from emdiffuse.stores.placement import TIFF_TAG
 
 KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
 """Tags that are kept: names, times and persons; and private tags (from 32768 on) not in `FORMAT_TAGS`."""
-IMAGE_HISTORY = 37395
-"""The TIFF tag ImageHistory, which lists what has been done to an image."""
 FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY, TIFF_TAG}
 """Private tags of the file's layout (Exif and GPS directories, ImageJ), the history and the placement."""
 KEPT_IMAGEJ = ("Info", "Properties", "cf", "c0", "c1", "vunit")
@@ -159,17 +156,3 @@ def spread(labels: Sequence[str], real: Sequence[int | None]) -> tuple[str, ...]
     if not labels:
         return ()
     return tuple("" if number is None else labels[number] for number in real)
-
-
-def history_of(path: Path) -> str:
-    """Return how a TIFF was made, as emdiffuse wrote it into the tag ImageHistory."""
-    try:
-        with tifffile.TiffFile(path) as tif:
-            tag = tif.pages.first.tags.get(IMAGE_HISTORY)
-            history = "" if tag is None else str(tag.value)
-            is_own = tif.pages.first.software == PROGRAM
-    except (OSError, tifffile.TiffFileError) as error:
-        raise DataError(f"{path}: cannot be read as a TIFF ({error}); check the path", path) from None
-    if not (PROGRAM in history or (is_own and history)):
-        raise DataError(f"{path}: emdiffuse did not make this file, so its provenance is not known", path)
-    return history

@@ -17,7 +17,7 @@ from PIL import Image, ImageDraw, ImageFont, PngImagePlugin
 from emdiffuse.evaluation.checks.left_out import BLOCK
 from emdiffuse.imaging.figures import ScaleBar, scale_bar
 from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.paths import local_path
 
 WIDTH, MARGIN = 1200, 4

@@ -13,7 +13,7 @@ from emdiffuse.evaluation.findings import file_name
 from emdiffuse.evaluation.report.tables import as_text
 from emdiffuse.evaluation.tables import as_csv
 from emdiffuse.imaging.cell_grid import CellGrid
-from emdiffuse.runtime.files.outputs import SLICES_HEADING
+from emdiffuse.runtime.files.embedded import SLICES_HEADING
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.placement import Placement

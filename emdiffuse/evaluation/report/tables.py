@@ -16,7 +16,7 @@ from emdiffuse.evaluation.metrics import MEASURES
 from emdiffuse.evaluation.report.files import label_of
 from emdiffuse.evaluation.tables import as_csv, csv_rows
 from emdiffuse.evaluation.verdict import FORMATS, POINTS
-from emdiffuse.runtime.files.outputs import REPORT_HEADING
+from emdiffuse.runtime.files.embedded import REPORT_HEADING
 
 MAIN_METRICS = (
     "psnr",

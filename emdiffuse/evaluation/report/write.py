@@ -37,7 +37,8 @@ from emdiffuse.evaluation.report.stacks import all_findings, reserved_characters
 from emdiffuse.evaluation.report.tables import heading, report_table
 from emdiffuse.evaluation.verdict import against_shipped, percent
 from emdiffuse.runtime.files.atomic import finite, write_atomically, write_json
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.wording import significant
 
 IMAGE_BUDGET, MIN_RESTORATION_BUDGET = 14_000_000, 4_000_000

@@ -32,7 +32,8 @@ from emdiffuse.models.finite_weights import invalid_weight, read_errors, require
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically
-from emdiffuse.runtime.files.outputs import PROGRAM, is_own_file, require_free
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.outputs import is_own, require_free
 from emdiffuse.stores.provenance import SourceFile, file_sha256
 
 SCHEDULE_BUFFERS = (
@@ -72,7 +73,7 @@ def save_model(directory: Path | str, network: nn.Module, description: Descripti
 def require_model_folder(directory: Path, inputs: Iterable[Path] = (), overwrite: bool = False) -> None:
     """Refuse a folder in which a model's files would replace an input or foreign files."""
     inputs = list(inputs)
-    replaceable = is_own_file(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
+    replaceable = is_own(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
     for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
         require_free(directory / name, inputs, overwrite or replaceable)
 

@@ -17,6 +17,7 @@ from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.completeness import first_missing
 from emdiffuse.stores.provenance import file_or_copy, read_link, read_record
 
 NO_TRANSFORMS = "the transforms of its alignment are not saved anywhere else"
@@ -121,11 +122,5 @@ def _has_transforms(store: Path, quality: Path) -> bool:
 
 
 def _is_complete(store: Path) -> bool:
-    """Return whether a volume or a store of pairs has all its shards; a purge may have reached it too."""
-    try:
-        read_link(store)
-        paths = [store / "0"] if (store / "0").exists() else store.glob("[0-9]*/*/0")
-        arrays = list(map(Array, paths))
-    except EmdiffuseError:
-        return False
-    return bool(arrays) and all(array.has_slab(slab) for array in arrays for slab in range(array.grid[0]))
+    """Return whether a store is finished and has all its shards; a purge may have reached it too."""
+    return (store / "zarr.json").is_file() and not first_missing(store)

@@ -6,8 +6,8 @@ gone, and no public interface turns them off for single rules. So `DAG.reason` i
 Snakemake lacks what this needs, its own triggers decide, after a warning.
 
 Snakemake also reruns every job behind one that runs. An intermediate store that is made again only because it
-was deleted changes no result, so `DAG.update_needrun` is wrapped to hide the jobs behind it. If
-that is impossible, those jobs run, also after a warning.
+was deleted, wholly or in part, changes no result, so `DAG.update_needrun` is wrapped to hide the jobs behind
+it. If that is impossible, those jobs run, also after a warning.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, Literal, NamedTuple
 
 from snakemake.logging import logger
 
-from emdiffuse.project.rules import INTERMEDIATE, PARTS, RULES
+from emdiffuse.project.rules import INTERMEDIATE, PARTS, RULES, Incomplete
 
 Changes = Literal["nothing", "execution", "result"]
 """What a user has changed with ``use rule ... with:``. Inputs and parameters change the result."""
@@ -128,7 +128,7 @@ class Reruns:
                     and not _is_forced(dag, job)
                     and not lacks_a_result(job)
                     and all(is_unchanged(dag, earlier) for earlier in dag.job_dependencies(job))
-                    and not judged(job).judge()
+                    and isinstance(judged(job).judge(), Incomplete | None)
                 )
             return unchanged[key]
 

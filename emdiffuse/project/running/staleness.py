@@ -5,7 +5,8 @@ the provenance that its result should have. A job and the workflow both compare 
 times and Snakemake's metadata play no part, and a project can be copied or moved.
 
 A missing result is not out of date: Snakemake makes it if something needs it. An intermediate store that was
-deleted is judged by the provenance that later results keep of it.
+deleted is judged by the provenance that later results keep of it. A store that has lost some of its files is
+made again, since other programs would read them as black.
 """
 
 from __future__ import annotations
@@ -35,14 +36,16 @@ from emdiffuse.models.importing import import_link, imported_version, is_copy
 from emdiffuse.patches.provenance import patches_link
 from emdiffuse.project.completion import complete
 from emdiffuse.project.exports import reason_to_export
-from emdiffuse.project.rules import PARTS
+from emdiffuse.project.rules import PARTS, Incomplete
 from emdiffuse.project.running.raw_inputs import RawInput
+from emdiffuse.project.running.remaking import Remaking
 from emdiffuse.readers.tissue import is_placed, tissue_links
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
 from emdiffuse.restoration.planning.begun import settings_as_begun
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.stores.completeness import first_missing
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import open_volume
@@ -83,6 +86,7 @@ class Staleness:
         self.results = folder / layout.RESULTS
         self.config = with_decisions(complete(config), self.results)
         self._notify = cache(notify)
+        self._lost_file = cache(lambda store: first_missing(store) if _is_finished(store) else None)
         self._raw_file = cache(raw_file)
         self._tissue_links = cache(tissue_links)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
@@ -100,11 +104,27 @@ class Staleness:
             if rule in ("restore", "stitch"):
                 return self._worker(outputs[0], **names)
             judge: Callable[..., str | None] = getattr(self, PARTS.get(rule, rule))
-            return judge(**names)  # the markers of parts do not say what they were made for
+            # the markers of parts do not say what they were made for
+            return judge(**names) or self._incomplete(PARTS.get(rule, rule), names)
         except (EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError):
             if not exists or self._has_lost_an_input(wildcards):
                 return None
             return "it is unfinished" if rule in PARTS else "an input is missing, or a record is unreadable"
+
+    def _incomplete(self, rule: str, names: Mapping[str, str]) -> Incomplete | None:
+        """Return which file the intermediate store of a job has lost, if that store can be made again."""
+        stores = []
+        if rule in ("acquire", "keep_every", "degrade"):
+            stores = [layout.acquired(self.results, names["dataset"])]
+        elif rule in ("register", "split_pairs"):
+            parts = ("",) if rule == "register" else ("/input", "/truth")
+            stores = [layout.registered(self.results, names["dataset"] + part) for part in parts]
+        elif rule == "patches":
+            stores = [layout.patches(self.results, names["model"])]
+        for store in stores:
+            if (lost := self._lost_file(store)) and not self._remaking.obstacle(store):
+                return Incomplete(f"{lost} was deleted")
+        return None
 
     def _has_lost_an_input(self, wildcards: Mapping[str, str]) -> bool:
         """Return whether a mask or transforms are gone with the raw data, so that a job could only fail."""
@@ -233,11 +253,12 @@ class Staleness:
             return reason
         if item.calibration:
             expected = intervals_link(expected, read_link(layout.calibration(self.results, dataset, model)))
+        lost = self._lost_file(plan.restored) if plan.restored.exists() else plan.restored
         checks = {
             "calibration changed": plan.hash != expected.hash,
             "reliable changed": plan.reliable != item.reliable,
             "it was renamed": (plan.facts.dataset, plan.facts.model) != (dataset, item.model),
-            f"{plan.restored} was deleted": not plan.restored.exists(),
+            f"{lost} was deleted": bool(lost),
         }
         return next((reason for reason, applies in checks.items() if applies), None)
 
@@ -368,6 +389,10 @@ class Staleness:
         if item.real_slices:
             return self._restored(item.dataset, item.real_slices)
         return self._registered(self.config.input_store(item))
+
+    @cached_property
+    def _remaking(self) -> Remaking:
+        return Remaking(self.config, self.folder)
 
     @cached_property
     def _remembered(self) -> dict[str, Link]:

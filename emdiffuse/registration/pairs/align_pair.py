@@ -25,8 +25,10 @@ from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.pairs.register_pairs import averaged
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import scratch, write_json
+from emdiffuse.runtime.files.embedded import IMAGE_HISTORY, PROGRAM
+from emdiffuse.runtime.files.manifest import UNSEALED, seal
 from emdiffuse.runtime.files.moving import move, set_aside
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
 
@@ -68,11 +70,14 @@ def align(
         tiff_options: dict[str, Any] = {
             "compression": "zlib",
             "software": PROGRAM,
+            "extratags": [(IMAGE_HISTORY, 2, None, UNSEALED, True)],
             **(_resolution(voxel_size, 1) if voxel_size else _resolution(reference[1], scale)),
         }
         tifffile.imwrite(folder / out.name, result.moving, **tiff_options)
         tifffile.imwrite(folder / f"{stem}.flow.tif", result.displacement, **tiff_options)
         tifffile.imwrite(folder / f"{stem}.mask.tif", result.mask.astype(np.uint8) * 255, **tiff_options)
+        for file in folder.iterdir():
+            seal(file)
         report = {
             "program": PROGRAM,
             "stamp": str(stamp(moving, out, kind="alignment")),

@@ -32,7 +32,8 @@ from emdiffuse.registration.pairs.pair import (
 from emdiffuse.registration.provenance import link_of_weights
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
-from emdiffuse.runtime.files.outputs import PROGRAM, require_free
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.array import link, write_plane
 from emdiffuse.stores.facts import PairField, VolumeFacts, require_made

@@ -28,7 +28,7 @@ from emdiffuse.registration.stacks.solving import Settings, smallest_field
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array, link

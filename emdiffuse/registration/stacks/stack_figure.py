@@ -19,7 +19,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.registration.figures import overlay
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.stores.transforms import Transforms
 
 SIDE = 360

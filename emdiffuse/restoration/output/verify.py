@@ -10,7 +10,8 @@ from pathlib import Path
 
 from emdiffuse.restoration.planning.plan import create_output, read_plan
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.verification import METADATA, losses, report_losses
+from emdiffuse.stores.completeness import METADATA
+from emdiffuse.stores.verification import losses, report_losses
 from emdiffuse.stores.volume import open_volume
 
 PLAN = "plan.json"

@@ -31,8 +31,9 @@ from emdiffuse.restoration.planning.plan import (
     work_folder,
 )
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import Grid, grid_of, refusal
+from emdiffuse.runtime.files.additions import MANIFEST, Grid, grid_of, refusal
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.manifest import mark
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import first_addition, prepare_output_folder, require_own_folder
 from emdiffuse.runtime.progress import logger
@@ -42,13 +43,14 @@ from emdiffuse.stores.digests import UNKNOWN, Digests, read_digests, write_diges
 from emdiffuse.stores.facts import EMPTY_LAYER
 from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.metadata import read_metadata
-from emdiffuse.stores.provenance import discard_record, kept_copy
+from emdiffuse.stores.provenance import discard_record, file_or_copy, kept_copy, read_link
 from emdiffuse.stores.pyramid import level_scales
 from emdiffuse.stores.volume import Volume
 
 
 def renew_store(plan: Plan, volume: Volume) -> None:
     """Make the restored volume that of a plan, whose input is `volume`, unless it already is."""
+    _mend(plan, volume)
     of_input = read_digests(volume.array.path)
     pixels = of_input.of_inputs if of_input else ()
     digests = slab_digests(plan, volume, slab_depth(plan.shape)).but(inputs=pixels)
@@ -91,6 +93,21 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     create_output(plan, "restored", volume.array.dtype, digests)
     if earlier is not None or earlier_hash is not None:
         logger.info("%s: %s", plan.restored, _what_is_kept(earlier, digests, len(finished), volume))
+
+
+def _mend(plan: Plan, volume: Volume) -> None:
+    """Write again what a purge takes first from a finished result: its manifest and level 0's metadata."""
+    try:
+        made = read_link(file_or_copy(plan.restored / "zarr.json"))
+    except StoreError:
+        return
+    if made.hash != plan.hash:
+        return
+    if not (plan.restored / MANIFEST).exists():
+        mark(plan.restored)
+    for name in plan.outputs:
+        if not (plan.restored / name / "0" / "zarr.json").exists():
+            create_output(plan, name, volume.array.dtype)
 
 
 def _unchanged_slabs(earlier: Digests | None, digests: Digests) -> set[int]:

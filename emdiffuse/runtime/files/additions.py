@@ -1,6 +1,6 @@
 """Preserve what users add to a result, such as labels in a restored volume, when the result is replaced.
 
-A folder that is written in one go lists its groups and arrays in its `MARKER` file. A folder without this
+A folder that is written in one go lists its groups and arrays in its `manifest`. A folder without this
 list was written in steps or by an earlier version; its nodes match `STANDARD_NODES`. Every other group,
 array, file or attribute is an addition.
 
@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.links import link_tree
 
-MARKER = ".emdiffuse"
+MANIFEST = ".emdiffuse"
 SLICES = "slice_*.tif"
 STANDARD_NODES = re.compile(
     r"\d+|restored|uncertainty|lower|upper|empty|fixed|moving|mask|condition|target|origin|positions"
@@ -207,13 +207,13 @@ def _is_below(path: Path, folders: Collection[Path]) -> bool:
 
 
 def remove_ours(folder: Path, written: Collection[str], kept: Collection[Path] = ()) -> None:
-    """Delete what emdiffuse wrote in a folder, except for the marker, all additions and the `kept` paths."""
+    """Delete what emdiffuse wrote in a folder, except for the manifest, additions and the `kept` paths."""
     added = list(additions(folder, written))
     staying = {*added, *kept}
     attributes = {node: added_attributes(folder / node) for node in ("", *nodes(folder))}
 
     def remove(path: Path) -> int:
-        if path in staying or path.name == MARKER:
+        if path in staying or path.name == MANIFEST:
             return 0
         if path.is_symlink() or not path.is_dir():
             path.unlink(missing_ok=True)

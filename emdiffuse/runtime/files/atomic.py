@@ -32,8 +32,9 @@ from emdiffuse.runtime.files.additions import carry_over, nodes
 from emdiffuse.runtime.files.disks import full_disk
 from emdiffuse.runtime.files.leftovers import remove_leftovers, temporary_name
 from emdiffuse.runtime.files.locks import lock_file
+from emdiffuse.runtime.files.manifest import Manifest, mark, seal
 from emdiffuse.runtime.files.moving import move, remove
-from emdiffuse.runtime.files.outputs import mark, require_own_folder, written_in
+from emdiffuse.runtime.files.outputs import require_own_folder, require_unchanged
 from emdiffuse.runtime.status import require_latest_run
 
 GRACE_SECONDS = 0.5
@@ -155,13 +156,16 @@ def replaced(path: Path, inputs: Iterable[Path | str] = (), overwrite: bool | No
         swap_in(partial, path, overwrite)
 
 
-def swap_in(partial: Path, path: Path, overwrite: bool | None = None) -> None:
+def swap_in(partial: Path, path: Path, overwrite: bool | None = None, sealed: bool = False) -> None:
     """Move a folder to `path` atomically, even while other processes do the same.
 
     The old folder ends up at `partial`, for the caller to remove. User additions are carried over. A folder
-    that emdiffuse did not write raises `OutputError`.
+    that emdiffuse did not write, or that was edited, raises `OutputError`. A folder for the user is
+    `sealed`: its manifest has a checksum of each file.
     """
-    if partial.exists():
+    if sealed:
+        seal(partial)
+    elif partial.exists():
         mark(partial, nodes(partial))
     path.parent.mkdir(parents=True, exist_ok=True)
     name = hidden_name(path)
@@ -181,7 +185,8 @@ def swap_in(partial: Path, path: Path, overwrite: bool | None = None) -> None:
             except OSError as error:  # without locks, another process may be faster
                 if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
                     raise
-        carry_over(path, partial, written_in(path), overwrite)
+        require_unchanged(path, overwrite)
+        carry_over(path, partial, Manifest(path).nodes, overwrite)
         if not system.exchange(partial, path):
             _exchange_in_steps(partial, path, previous)
 

@@ -79,8 +79,10 @@ def unused_name(path: Path, tag: str = "", first: int = 2) -> Path:
     return next(candidate for candidate in paths if not candidate.exists())
 
 
-def set_aside(path: Path, how: Callable[[Path, Path], None] = move) -> None:
-    """Keep an output of other inputs under an unused name, and say where."""
+def set_aside(
+    path: Path, how: Callable[[Path, Path], None] = move, why: str = "was made from something else"
+) -> None:
+    """Keep an earlier output under an unused name, and say where."""
     aside = unused_name(path if path.name else path.resolve(), "-earlier", 1)
     how(path, aside)
-    announce("%s: the earlier one was made from something else, and is kept as %s", path, aside)
+    announce("%s: the earlier one %s, and is kept as %s", path, why, aside)

@@ -2,47 +2,23 @@
 
 Conventions
 -----------
-* A folder made by emdiffuse (a Zarr store) contains the file `MARKER` from the start. A folder without it is
-  foreign: it is refused and left unchanged. An empty folder may be filled. `additions` says what happens to
-  what others put into a folder of ours.
-* A file that emdiffuse writes for a user is identified by its metadata: the software tag of a TIFF or PNG,
-  the metadata of safetensors, a key of JSON, the header of a model card, the comment of a ZIP, the generator
-  of HTML, or the headings of a table. Any other existing file is replaced only if the user asks for it
-  (``--overwrite``).
+* The `manifest` of an output says whether it is ours and unchanged. Anything else belongs to the user, and is
+  replaced only on request (``--overwrite``); a foreign folder never is. A folder without files may be filled.
+  `additions` says what happens to what others put into a folder of ours.
 * An output is never an input, contains one, or is inside one. Paths are compared by device and inode, so
   that neither links nor mounts hide that two are the same.
 """
 
 from __future__ import annotations
 
-import json
 import os
-import struct
-import zipfile
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
-from functools import partial
+from collections.abc import Collection, Hashable, Iterable, Iterator
 from pathlib import Path
-from typing import Any
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.additions import MARKER, NO_GRID, Grid, additions, grid_of, refusal, remove_ours
+from emdiffuse.runtime.files.additions import NO_GRID, Grid, additions, grid_of, refusal, remove_ours
+from emdiffuse.runtime.files.manifest import Manifest, is_marked, mark
 from emdiffuse.runtime.paths import absolute
-
-PROGRAM = "emdiffuse"
-MARKED = (
-    "This folder was made by emdiffuse. When it is made again, the following is replaced; what you added "
-    "stays, or nothing is replaced.\n"
-)
-"""First line of the marker; each further line is the relative path of a group or array."""
-_MEASURES = "plane,measure,unit,method,mean,low,high,identical"
-_SCORES = f"dataset,model,truth,{_MEASURES}"
-REPORT_HEADING = f"{_SCORES},verdict,findings,open_findings,result"
-SLICES_HEADING = (
-    "slice,file,tissue,brightness,contrast,noise,sharpness,damage,match,shift,move,"
-    "finding,action,result_slice"
-)
-HEADINGS = (_MEASURES, _SCORES, REPORT_HEADING, SLICES_HEADING, SLICES_HEADING.replace("damage,", ""))
-"""First lines of the tables that emdiffuse writes or once wrote; the first is that of an evaluation."""
 
 
 def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:
@@ -93,7 +69,7 @@ def require_own_folder(
         return
     if not folder.is_dir():
         raise OutputError(f"{folder}: a file is in the way; move it, or choose another output")
-    if not any(folder.iterdir()):
+    if all(path.is_dir() and not path.is_symlink() for path in folder.rglob("*")):  # as a purge leaves it
         return
     if not is_marked(folder):
         raise OutputError(
@@ -109,24 +85,7 @@ def require_own_folder(
 
 def first_addition(folder: Path) -> Path | None:
     """Return a group, array or file that a user has added to a result, if there is any."""
-    return next(additions(folder, written_in(folder)), None)
-
-
-def is_marked(folder: Path) -> bool:
-    """Return whether a folder, or the store that contains it, was made by emdiffuse."""
-    path = absolute(folder)
-    return any((parent / MARKER).is_file() for parent in (path, *path.parents[:3]))
-
-
-def mark(folder: Path, written: Iterable[str] = ()) -> None:
-    """Mark a folder as written by emdiffuse, and record the relative paths of its groups and arrays."""
-    (folder / MARKER).write_text(MARKED + "".join(f"{node}\n" for node in written), encoding="utf-8")
-
-
-def written_in(folder: Path) -> set[str]:
-    """Return the groups and arrays that emdiffuse wrote in a folder; none if that was not recorded."""
-    marker = folder / MARKER
-    return set(marker.read_text(encoding="utf-8").splitlines()[1:]) if marker.is_file() else set()
+    return next(additions(folder, Manifest(folder).nodes), None)
 
 
 def prepare_output_folder(
@@ -138,96 +97,36 @@ def prepare_output_folder(
     """
     require_own_folder(folder, inputs, grid or NO_GRID)
     folder.mkdir(parents=True, exist_ok=True)
+    remove_ours(folder, Manifest(folder).nodes, kept)
     if not is_marked(folder):
         mark(folder)
-    remove_ours(folder, written_in(folder), kept)
     return folder
 
 
 def require_free(file: Path, inputs: Iterable[Path | str] = (), overwrite: bool | None = False) -> None:
-    """Raise `OutputError` if a file to be written is an input, a folder, or not written by emdiffuse.
+    """Raise `OutputError` if a file to be written is an input, a folder, foreign or edited.
 
-    `overwrite` allows a foreign file to be replaced; None means that the caller has no such option.
+    `overwrite` allows the latter two to be replaced; None means that the caller has no such option.
     """
     require_apart(file, inputs)
     if file.is_dir() or not file.name:
         raise OutputError(f"{file}: a folder is in the way; choose another output")
-    if os.path.lexists(file) and not overwrite and not is_own_file(file):
-        remedy = "move it" if overwrite is None else "add `--overwrite` to replace it"
-        raise OutputError(
-            f"{file}: this file was not written by emdiffuse; {remedy}, or choose another output"
-        )
+    if os.path.lexists(file) and not overwrite and not is_own(file):
+        raise OutputError(f"{file}: this file was not written by emdiffuse; {_remedy(overwrite)}")
+    require_unchanged(file, overwrite)
 
 
-def is_own_file(file: Path) -> bool:
-    """Return whether the metadata of a file name emdiffuse as its writer."""
-    has_signature = _SIGNATURE_CHECKS.get(file.suffix.lower())
-    if has_signature is None or not file.is_file():
-        return False
-    try:
-        return has_signature(file)
-    except Exception:  # a file that a reader cannot parse is not ours
-        return False
+def require_unchanged(output: Path, overwrite: bool | None = False) -> None:
+    """Raise `OutputError` if an output of emdiffuse was edited, unless the user allows it to be replaced."""
+    if not overwrite and (file := Manifest(output).changed()):
+        raise OutputError(f"{file}: this was changed after emdiffuse wrote it; {_remedy(overwrite)}")
 
 
-def _signed_tiff(file: Path) -> bool:
-    import tifffile
-
-    with tifffile.TiffFile(file) as tif:
-        return bool(tif.pages.first.software == PROGRAM)
+def _remedy(overwrite: bool | None) -> str:
+    first = "move it" if overwrite is None else "add `--overwrite` to replace it"
+    return f"{first}, or choose another output"
 
 
-def _has_bytes(signature: str, start: int, stop: int, file: Path) -> bool:
-    with file.open("rb") as binary:
-        return signature.encode() in binary.read(stop)[start:]
-
-
-def _has_text(signature: str, file: Path) -> bool:
-    with file.open(encoding="utf-8") as text:
-        return signature in text.read(4096)
-
-
-def _signed_json(file: Path) -> bool:
-    with file.open(encoding="utf-8") as text:
-        content: dict[str, Any] = json.loads(text.read(2**26))
-    signed = content.get("program") == PROGRAM or content.get("format") == f"{PROGRAM}-model"
-    return signed or any("stage" in (content.get(key) or {}) for key in ("made", "restored_by"))
-
-
-def _signed_safetensors(file: Path) -> bool:
-    with file.open("rb") as weights:
-        (length,) = struct.unpack("<Q", weights.read(8))
-        header: dict[str, Any] = json.loads(weights.read(min(length, 2**26)))
-    return bool(header["__metadata__"]["program"] == PROGRAM)
-
-
-def _signed_csv(file: Path) -> bool:
-    with file.open(encoding="utf-8") as text:
-        return text.readline().strip() in HEADINGS
-
-
-def _signed_zip(file: Path) -> bool:
-    with zipfile.ZipFile(file) as archive:
-        return archive.comment.partition(b" ")[0] == PROGRAM.encode()
-
-
-def _signed_hdf5(file: Path) -> bool:
-    import h5py
-
-    with h5py.File(file) as hdf5:
-        return bool(hdf5.attrs["program"] == PROGRAM)
-
-
-_SIGNATURE_CHECKS: dict[str, Callable[[Path], bool]] = {
-    **dict.fromkeys((".tif", ".tiff", ".btf", ".tf8"), _signed_tiff),
-    ".png": partial(_has_bytes, f"tEXtSoftware\0{PROGRAM}", 0, 4096),
-    ".json": _signed_json,
-    ".md": partial(_has_text, f"library_name: {PROGRAM}\n"),  # the header of a model card
-    ".html": partial(_has_text, f'<meta name="generator" content="{PROGRAM}">'),
-    ".csv": _signed_csv,
-    ".safetensors": _signed_safetensors,
-    **dict.fromkeys((".zip", ".pt2"), _signed_zip),
-    # the text lines of the header
-    **dict.fromkeys((".mrc", ".rec", ".map", ".st"), partial(_has_bytes, f"{PROGRAM}: ", 224, 1024)),
-    **dict.fromkeys((".h5", ".hdf5", ".hdf"), _signed_hdf5),
-}
+def is_own(path: Path) -> bool:
+    """Return whether emdiffuse wrote a file or a folder."""
+    return Manifest(path).is_ours

@@ -15,17 +15,11 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
 
-from emdiffuse.runtime.files.additions import MARKER
-from emdiffuse.runtime.files.outputs import is_own_file
+from emdiffuse.runtime.files.outputs import is_own
 from emdiffuse.runtime.mentions import announce
 
 DERIVED_NAME = re.compile(r"(_restored|\.check|\.uncertainty)\.")
 """What emdiffuse adds to the name of an input."""
-
-
-def is_own(path: Path) -> bool:
-    """Return whether emdiffuse wrote a file or a store."""
-    return is_own_file(path) or (path / MARKER).is_file()
 
 
 def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is_own) -> list[Path]:

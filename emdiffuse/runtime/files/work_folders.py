@@ -15,11 +15,13 @@ from pathlib import Path
 
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import OutputError
+from emdiffuse.runtime.files.additions import MANIFEST
 from emdiffuse.runtime.files.atomic import NESTED, hidden_name
 from emdiffuse.runtime.files.disks import LONG_PATH
 from emdiffuse.runtime.files.locks import lock_file
+from emdiffuse.runtime.files.manifest import mark
 from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.files.outputs import MARKER, mark, require_own_folder
+from emdiffuse.runtime.files.outputs import require_own_folder
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger
 
@@ -43,7 +45,7 @@ def require_short_path(folder: Path, output: Path, nested: int = NESTED) -> None
     """
     if not system.is_too_long(folder, nested):
         return
-    if not any((outer / MARKER).is_file() for outer in absolute(folder).parents):
+    if not any((outer / MANIFEST).is_file() for outer in absolute(folder).parents):
         raise OutputError(f"{output}: cannot be written: {LONG_PATH}")
 
 
@@ -58,7 +60,7 @@ def resumed(
     work = work_folder(output, activity)
     require_short_path(work, output)
     renamed = work.with_name(f"{work.name}-done")  # as earlier versions did before removing it
-    if (renamed / MARKER).is_file():
+    if (renamed / MANIFEST).is_file():
         remove(renamed)
     with _locked(work, activity, output):
         if (work / OBSOLETE).exists():
@@ -76,7 +78,7 @@ def resumed(
 def join_work_folder(work: Path) -> Path:
     """Create a work folder that several processes use at once, without its lock, and return it."""
     _create(work)
-    if not (work / MARKER).is_file():
+    if not (work / MANIFEST).is_file():
         mark(work)
     return work
 
@@ -109,7 +111,7 @@ def _create(work: Path) -> None:
     with suppress(FileNotFoundError, NotADirectoryError):
         names = {path.name for path in work.iterdir()}
     broken_link = work.is_symlink() and not work.exists()
-    has_foreign_files = bool(names - {LOCK}) and MARKER not in names
+    has_foreign_files = bool(names - {LOCK}) and MANIFEST not in names
     if work.is_file() or broken_link or has_foreign_files:
         require_own_folder(work)
     work.parent.mkdir(parents=True, exist_ok=True)
@@ -128,7 +130,7 @@ def _clear(work: Path) -> None:
     with suppress(OSError):  # on a full disk, removing the files matters more
         (work / OBSOLETE).touch()
     for path in work.iterdir():
-        if path.name not in (LOCK, OBSOLETE, MARKER):
+        if path.name not in (LOCK, OBSOLETE, MANIFEST):
             remove(path)
     remove(work / OBSOLETE)
-    remove(work / MARKER)
+    remove(work / MANIFEST)

@@ -30,7 +30,7 @@ from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.pairs.align_pair import align
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import PROGRAM
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.work_folders import mark
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.training.train import train

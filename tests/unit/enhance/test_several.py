@@ -12,7 +12,7 @@ import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.enhance.many_files import beside, enhance_several, output_name
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.outputs import is_own_file
+from emdiffuse.runtime.files.outputs import is_own
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +48,7 @@ def test_png_output_is_written_beside_its_source(denoiser, specimen, tmp_path):
     Image.fromarray(specimen[0, :48, :64]).save(tmp_path / "scan.png")
     enhance(denoiser, tmp_path / "scan.png")
     result = tmp_path / "scan_restored.png"
-    assert np.array(Image.open(result)).shape == (48, 64) and is_own_file(result)
+    assert np.array(Image.open(result)).shape == (48, 64) and is_own(result)
 
 
 def test_files_and_folders_are_restored_one_by_one(denoiser, specimen, tmp_path):

@@ -10,7 +10,7 @@ import zarr
 from restoring import run
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.additions import MARKER, grid_of, nodes
+from emdiffuse.runtime.files.additions import MANIFEST, grid_of, nodes
 from emdiffuse.runtime.files.outputs import prepare_output_folder
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.output_image import OutputImage
@@ -71,7 +71,7 @@ def test_user_additions_are_kept_or_replacement_is_refused(tmp_path, name):
     format = VolumeFormat.ome_zarr_old if name.startswith("old") else None
     write(path, picture(1), format)
     if name == "a.ome.zarr":  # as earlier versions marked it, without a list
-        (path / MARKER).write_text("This folder was made by emdiffuse.\n")
+        (path / MANIFEST).write_text("This folder was made by emdiffuse.\n")
     nothing = added(path)
     add(path)
     something = added(path)

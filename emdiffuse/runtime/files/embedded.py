@@ -1,0 +1,112 @@
+"""Where each format holds the manifest of a file: the name of the program, and any checksum and history."""
+
+from __future__ import annotations
+
+import json
+import re
+import struct
+import zipfile
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+PROGRAM = "emdiffuse"
+IMAGE_HISTORY = 37395
+"""The TIFF tag ImageHistory, which lists what has been done to an image."""
+HDF5 = (".h5", ".hdf5", ".hdf")
+METHODS = re.compile(r'; methods: ([^;"]*)')
+"""The entry of a history that holds a paragraph for a methods section."""
+MRC_LABELS = slice(224, 1024)
+"""The bytes of text in the header of an MRC file."""
+_MEASURES = "plane,measure,unit,method,mean,low,high,identical"
+_SCORES = f"dataset,model,truth,{_MEASURES}"
+REPORT_HEADING = f"{_SCORES},verdict,findings,open_findings,result"
+SLICES_HEADING = (
+    "slice,file,tissue,brightness,contrast,noise,sharpness,damage,match,shift,move,"
+    "finding,action,result_slice"
+)
+HEADINGS = (_MEASURES, _SCORES, REPORT_HEADING, SLICES_HEADING, SLICES_HEADING.replace("damage,", ""))
+"""First lines of the tables that emdiffuse writes or once wrote; the first is that of an evaluation."""
+
+
+def embedded_text(file: Path) -> str | None:
+    """Return what emdiffuse recorded in a file, which may be nothing; None if another program wrote it."""
+    try:
+        return _READERS[file.suffix.lower()](file) if file.is_file() else None
+    except Exception:  # a file that no reader can parse is not ours
+        return None
+
+
+def _tiff(file: Path) -> str | None:
+    import tifffile
+
+    with tifffile.TiffFile(file) as tif:
+        page = tif.pages.first
+        return str(page.tags.valueof(IMAGE_HISTORY, "")) if page.software == PROGRAM else None
+
+
+def _png(file: Path) -> str | None:
+    from PIL.PngImagePlugin import PngImageFile
+
+    with PngImageFile(file) as picture:
+        texts = picture.info
+    return texts.get("Comment", "") + texts.get("Description", "") if texts["Software"] == PROGRAM else None
+
+
+def _mrc(file: Path) -> str | None:
+    header = _beginning(file)
+    labels = header[MRC_LABELS].strip("\0 ")
+    methods = METHODS.match(header, MRC_LABELS.stop)
+    return labels + (methods[0] if methods else "") if f"{PROGRAM}: " in labels else None
+
+
+def _hdf5(file: Path) -> str | None:
+    import h5py
+
+    with h5py.File(file) as hdf5:
+        history = hdf5.get("raw", hdf5).attrs.get("description", "")
+        return f"{hdf5.attrs.get('manifest', '')}{history}" if hdf5.attrs["program"] == PROGRAM else None
+
+
+def _json(file: Path) -> str | None:
+    with file.open(encoding="utf-8") as text:
+        content: dict[str, Any] = json.loads(text.read(2**26))
+    is_named = content.get("program") == PROGRAM or content.get("format") == f"{PROGRAM}-model"
+    has_provenance = any("stage" in (content.get(key) or {}) for key in ("made", "restored_by"))
+    return str(content.get("stamp", "")) if is_named or has_provenance else None
+
+
+def _safetensors(file: Path) -> str | None:
+    with file.open("rb") as weights:
+        (length,) = struct.unpack("<Q", weights.read(8))
+        header: dict[str, Any] = json.loads(weights.read(min(length, 2**26)))
+    return "" if header["__metadata__"]["program"] == PROGRAM else None
+
+
+def _zip(file: Path) -> str | None:
+    with zipfile.ZipFile(file) as archive:
+        return "" if archive.comment.partition(b" ")[0] == PROGRAM.encode() else None
+
+
+def _text(pattern: str, file: Path) -> str | None:
+    return "" if re.search(pattern, _beginning(file)) else None
+
+
+def _beginning(file: Path) -> str:
+    with file.open("rb") as binary:
+        return binary.read(8192).decode("latin-1")
+
+
+_READERS: dict[str, Callable[[Path], str | None]] = {
+    **dict.fromkeys((".tif", ".tiff", ".btf", ".tf8"), _tiff),
+    **dict.fromkeys((".mrc", ".rec", ".map", ".st"), _mrc),
+    **dict.fromkeys(HDF5, _hdf5),
+    **dict.fromkeys((".zip", ".pt2"), _zip),
+    ".png": _png,
+    ".json": _json,
+    ".safetensors": _safetensors,
+    ".md": partial(_text, f"library_name: {PROGRAM}\r?\n"),  # the header of a model card
+    ".html": partial(_text, f'<meta name="generator" content="{PROGRAM}">'),
+    ".csv": partial(_text, f"^({'|'.join(HEADINGS)})\r?\n"),
+}

@@ -1,0 +1,205 @@
+"""The manifest of an output says whether it is ours, unchanged and complete.
+
+Conventions
+-----------
+* A file carries its manifest in its metadata, so that it can be moved and sent alone: the name of the
+  program, a checksum, and its history, which begins with what it was made from (`writers.stamps`). A writer
+  puts `UNSEALED` before the history, and `seal` fills it in. The checksum covers every other byte, except in
+  HDF5, where users may add to the file.
+* A folder has the file `MANIFEST` from the start. Once the folder is finished, each line after the first
+  names a group or an array, or else a file and, after a tab, its checksum. Files of Zarr's metadata have
+  none, because users add attributes to them.
+* Earlier versions wrote the same without checksums, as reports and models still do. What has no checksum
+  counts as unchanged.
+* The stores of a project list no files, since their metadata name all shards (`stores.verification`).
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import re
+import zlib
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from functools import cached_property, lru_cache
+from pathlib import Path
+from typing import TypeVar
+
+import xxhash
+
+from emdiffuse.runtime.files.additions import KEPT, MANIFEST, SLICES, nodes
+from emdiffuse.runtime.files.embedded import HDF5, embedded_text
+from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.progress import progress
+
+HEADING = (
+    "This folder was made by emdiffuse. When it is made again, the following is replaced; what you added "
+    "stays, or nothing is replaced."
+)
+NO_CHECKSUM = "0" * 16
+UNSEALED = f"checksum:{NO_CHECKSUM}; "
+_CHECKSUM = re.compile("checksum:([0-9a-f]{16}); ?")
+CRC_BYTES = 4
+"""Length of the CRC that follows the checksum in a PNG, and depends on it."""
+BLOCK = 2**24
+"""Bytes that are read at once."""
+FEW = 64
+"""Number of blocks or files up to which no progress is shown."""
+Part = TypeVar("Part")
+
+
+class Manifest:
+    """What the file or folder at a `path` records about itself; nothing, unless emdiffuse wrote it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether emdiffuse wrote it, even if it was edited since."""
+        if self.path.is_dir():  # a purge may leave only the later of the two
+            return (self.path / MANIFEST).is_file() or (self.path / KEPT).is_file()
+        return self._text is not None
+
+    @property
+    def history(self) -> str:
+        """The part of its metadata that says how it was made."""
+        if not self.path.is_dir():
+            return _CHECKSUM.sub("", self._text or "")
+        if first := min(self.path.glob(SLICES), default=None):
+            return Manifest(first).history
+        with suppress(OSError, ValueError):
+            files = (self.path / name for name in ("zarr.json", ".zattrs", "info"))
+            return "".join(file.read_text(encoding="utf-8") for file in files if file.is_file())
+        return ""
+
+    @property
+    def nodes(self) -> set[str]:
+        """The groups, arrays and slices that emdiffuse wrote in a folder; none if that was not recorded."""
+        return {line for line in self._lines if "\t" not in line}
+
+    def changed(self) -> Path | None:
+        """Return a file that differs from what emdiffuse wrote, if there is any."""
+        if self._checksum != NO_CHECKSUM:
+            return None if _checksum_of(self.path, self._checksum) == self._checksum else self.path
+        files = {self.path / name: checksum for name, checksum in self._pieces.items() if checksum}
+        existing = (file for file in _with_progress(files, self.path) if file.exists())
+        return next((file for file in existing if _checksum_of(file) != files[file]), None)
+
+    def missing(self) -> Path | None:
+        """Return a part that is gone, if there is any. This opens no file but the manifest."""
+        if not (self.path / MANIFEST if self.path.is_dir() else self.path).exists():
+            return self.path
+        lost = self._pieces.keys() - _files_in(self.path) - self.nodes
+        lost |= {node for node in self.nodes if not (self.path / node).exists()}
+        return self.path / min(lost) if lost else None
+
+    @cached_property
+    def _text(self) -> str | None:
+        return embedded_text(self.path)
+
+    @property
+    def _checksum(self) -> str:
+        return next(iter(_CHECKSUM.findall(self._text or "")), NO_CHECKSUM)
+
+    @cached_property
+    def _lines(self) -> list[str]:
+        file = self.path / MANIFEST
+        return file.read_text(encoding="utf-8").splitlines()[1:] if file.is_file() else []
+
+    @property
+    def _pieces(self) -> dict[str, str]:
+        return dict(line.split("\t") for line in self._lines if "\t" in line)
+
+
+def is_marked(folder: Path) -> bool:
+    """Return whether a folder, or the store that contains it, was made by emdiffuse."""
+    path = absolute(folder)
+    return any(Manifest(parent).is_ours for parent in (path, *path.parents[:3]) if parent.is_dir())
+
+
+def mark(folder: Path, lines: Iterable[str] = ()) -> None:
+    """Write the manifest of a folder."""
+    (folder / MANIFEST).write_text("\n".join([HEADING, *lines, ""]), encoding="utf-8")
+
+
+def seal(path: Path) -> None:
+    """Complete the manifest of a finished output, before it gets its final name."""
+    if path.is_dir():
+        _seal_folder(path)
+        return
+    earlier = Manifest(path)._checksum  # an interrupted call may have sealed it
+    field = f"checksum:{_checksum_of(path, earlier)}; "
+    if path.suffix.lower() in HDF5:
+        import h5py
+
+        with h5py.File(path, "r+") as hdf5:
+            hdf5.attrs["manifest"] = field
+        return
+    start = _position_of(path, earlier)
+    with path.open("r+b") as file:
+        file.seek(start)
+        file.write(field.encode())
+        if path.suffix.lower() == ".png":
+            file.write(zlib.crc32(f"tEXtComment\0{field}".encode()).to_bytes(CRC_BYTES))
+
+
+def _seal_folder(folder: Path) -> None:
+    lines = nodes(folder)
+    for name in _with_progress(sorted(set(_files_in(folder)) - {MANIFEST}), folder):
+        is_metadata = name.endswith("zarr.json") or "/." in f"/{name}"
+        lines.append(f"{name}\t{'' if is_metadata else _checksum_of(folder / name)}")
+    mark(folder, lines)
+
+
+def _files_in(folder: Path) -> Iterator[str]:
+    """Yield the relative paths of the files below a folder."""
+    for parent, _, names in os.walk(folder):
+        prefix = "".join(f"{part}/" for part in Path(parent).relative_to(folder).parts)
+        yield from (prefix + name for name in names)
+
+
+def _checksum_of(file: Path, recorded: str | None = None) -> str:
+    """Return the checksum of a file, leaving out the place in which one is `recorded`."""
+    status = file.stat()
+    return _compute_checksum(file, recorded, (status.st_ino, status.st_size, status.st_mtime_ns))
+
+
+@lru_cache(4096)
+def _compute_checksum(file: Path, recorded: str | None, state: object) -> str:
+    """Read a file once for each `state`, as it is checked both before and after the work on its successor."""
+    checksum = xxhash.xxh3_64()
+    for block in _dataset_blocks(file) if file.suffix.lower() in HDF5 else _file_blocks(file, recorded):
+        checksum.update(block)
+    return checksum.hexdigest()
+
+
+def _file_blocks(path: Path, recorded: str | None) -> Iterator[bytes]:
+    start = _position_of(path, recorded) if recorded else -1
+    with path.open("rb") as file:
+        if start >= 0:
+            yield file.read(start)
+            file.seek(len(UNSEALED) + CRC_BYTES, os.SEEK_CUR)
+        for _ in _with_progress(range(file.tell(), path.stat().st_size, BLOCK), path):
+            yield file.read(BLOCK)
+
+
+def _dataset_blocks(path: Path) -> Iterator[bytes]:
+    """Yield the grid and the compressed chunks of the dataset in an HDF5 file."""
+    import h5py
+
+    with h5py.File(path) as file, suppress(KeyError, TypeError, RuntimeError):  # the user has replaced it
+        data = file["raw"]
+        yield from (bytes(data.attrs.get(key, b"")) for key in ("element_size_um", "resolution", "offset"))
+        for box in _with_progress(list(data.iter_chunks()), path):
+            yield data.id.read_direct_chunk([side.start for side in box])[1]
+
+
+def _position_of(path: Path, recorded: str) -> int:
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        return content.find(f"checksum:{recorded}; ".encode())
+
+
+def _with_progress(parts: Collection[Part], path: Path) -> Iterable[Part]:
+    return progress(parts, len(parts), f"checksum of {path.name}", "part") if len(parts) > FEW else parts

@@ -1,0 +1,107 @@
+"""Copy an image into uncompressed files, band by band.
+
+A band is some rows of some slices, in their whole width. It consists of whole blocks of the source, so that
+each block is decoded once, and it is written straight to its places in the files. With a journal, the bands
+that an interrupted call has written are kept.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from math import prod
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import Box, cells_in
+from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.journal import Journal
+from emdiffuse.writers.output_image import OutputImage
+
+BAND_VOXELS = 2**24
+"""Voxels of a band, unless a single row of blocks has more."""
+MAX_BYTES = 2**28
+"""Bytes of a band, unless a single slice of it has more."""
+
+
+class Place(NamedTuple):
+    """The `file` that holds a slice, and the `offset` of its first stored row in bytes."""
+
+    file: Path
+    offset: int
+
+
+def is_large(image: OutputImage) -> bool:
+    """Return whether an image has more voxels than a band."""
+    return prod(image.voxels.shape) > BAND_VOXELS
+
+
+def bands_of(image: OutputImage) -> list[Box]:
+    """Return the bands (z, y, x) that cover an image."""
+    shape = image.voxels.shape
+    _, height, width = shape
+    depth, rows, _ = np.minimum(image.block, shape).tolist()
+    # First take more rows of blocks, and then, if the slices are small, more slices.
+    rows = min(rows * max(BAND_VOXELS // (depth * rows * width), 1), height)
+    depth *= max(BAND_VOXELS // (depth * rows * width), 1)
+    # Very large blocks are rather decoded several times than held in memory.
+    depth = min(depth, max(MAX_BYTES // (rows * width * image.voxels.dtype.itemsize), 1))
+    whole = tuple(slice(0, length) for length in shape)
+    return [band for _, band in cells_in(whole, (depth, rows, width), shape)]
+
+
+def in_whole_slices(image: OutputImage) -> OutputImage:
+    """Return an image whose bands are whole slices."""
+    return replace(image, block=(image.block[0], *image.voxels.shape[1:]))
+
+
+def begin_file(path: Path, create: Callable[[Path], object], journal: Journal) -> None:
+    """Create a file with its header and room for the voxels, unless the journal's work has begun one."""
+    if journal.folder is not None:
+        if path.exists():
+            return
+        remove(journal.folder / "bands")  # they describe a file that is gone
+    with replaced_file(path) as temporary:
+        create(temporary)
+
+
+def write_bands(
+    image: OutputImage,
+    places: Sequence[Place],
+    as_stored: Callable[[NDArray[Any]], NDArray[Any]],
+    destination: Path,
+    journal: Journal,
+    upright: bool = True,
+    summarise: Callable[[NDArray[Any]], Any] = len,
+) -> list[Any]:
+    """Write each slice of an image to its place, and return what `summarise` says of each band.
+
+    `as_stored` converts a band to the form of the file. Unless that is `upright`, the last row comes first.
+    """
+    bands = bands_of(image)
+    height = image.voxels.shape[1]
+
+    def write_some(numbers: range) -> Iterator[Any]:
+        for slices, rows, columns in (bands[number] for number in numbers):
+            values = np.asarray(image.voxels[slices, rows, columns])
+            first_row = rows.start if upright else height - rows.stop
+            _put(as_stored(values), places[slices], first_row, durable=journal.folder is not None)
+            yield summarise(values)
+
+    return journal.map("bands", write_some, len(bands), f"writing {destination}", "part")
+
+
+def _put(band: NDArray[Any], places: Sequence[Place], first_row: int, durable: bool) -> None:
+    """Write a band. If it is `durable`, it reaches the disk before the journal can record it."""
+    for place, rows in zip(places, band, strict=True):
+        with place.file.open("r+b") as file:
+            file.seek(place.offset + first_row * rows[0].nbytes)
+            file.write(np.ascontiguousarray(rows).data)
+            if durable and place == places[-1]:
+                file.flush()
+                os.fsync(file.fileno())

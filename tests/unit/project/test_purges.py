@@ -1,0 +1,105 @@
+"""A scratch file system deletes the oldest files. What is lost is noticed, and only that is made again."""
+
+import shutil
+from pathlib import Path
+
+import direct_project
+import pytest
+from direct_project import ACQUIRED, LABELS, REGISTERED, RESTORED
+
+from emdiffuse.project.exports import export_result, reason_to_export
+from emdiffuse.project.rules import Incomplete
+from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.completeness import first_missing
+
+NAMES = {"acquire": {"dataset": "a"}, "register": {"dataset": "a"}, "plan": {"dataset": "a", "model": "m"}}
+FIRST_SHARD = "0/c/0/0/0"
+
+
+@pytest.fixture(scope="module")
+def finished(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("finished")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(folder)
+        direct_project.save(*range(34))  # two shards of the result
+        direct_project.run()
+    return folder
+
+
+@pytest.fixture(autouse=True)
+def project(finished, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(finished, tmp_path / "project"))
+
+
+def reasons() -> dict:
+    staleness = Staleness(direct_project.configured(), Path(), print)
+    found = {rule: staleness.reason(rule, names, [Path()]) for rule, names in NAMES.items()}
+    return {rule: reason for rule, reason in found.items() if reason}
+
+
+def visible_files(store: Path) -> list[Path]:
+    return [path for path in store.rglob("*") if path.is_file() and "/." not in path.as_posix()]
+
+
+def test_every_lost_file_of_a_store_is_noticed_without_reading_voxels(monkeypatch):
+    monkeypatch.delattr(Array, "__getitem__")
+    assert not reasons()
+    for store in (ACQUIRED, REGISTERED, RESTORED):
+        for file in set(visible_files(store)) - {store / "zarr.json"}:
+            hidden = file.rename(file.with_name(".hidden"))
+            assert first_missing(store) == file
+            hidden.rename(file)
+
+
+@pytest.mark.parametrize(
+    "bookkeeping", [(), (".emdiffuse", "restored/0/zarr.json", "../plan.json", "../.plan.json.kept")]
+)
+def test_only_the_lost_shard_of_a_result_is_restored_again(bookkeeping):
+    direct_project.add_labels()
+    lost, kept = (RESTORED / f"restored/0/c/{slab}/0/0" for slab in (0, 1))
+    content, written = lost.read_bytes(), kept.stat().st_mtime_ns
+    lost.unlink()
+    assert reasons() == {"plan": f"{lost} was deleted"}
+    for name in bookkeeping:
+        (RESTORED / name).unlink(missing_ok=True)
+    direct_project.run()
+    assert not reasons() and LABELS.exists()
+    assert (lost.read_bytes(), kept.stat().st_mtime_ns) == (content, written)
+
+
+def test_result_that_has_lost_its_manifest_is_renewed_for_more_slices():
+    (RESTORED / ".emdiffuse").unlink()
+    direct_project.save(34)
+    direct_project.run()
+    assert len(direct_project.measured_slices()) == 35 and not reasons()
+
+
+def test_intermediate_stores_are_made_again_without_changing_the_result():
+    for store in (ACQUIRED, REGISTERED):
+        (store / FIRST_SHARD).unlink()
+    assert {rule: type(reason) for rule, reason in reasons().items()} == dict.fromkeys(
+        ("acquire", "register"), Incomplete
+    )
+    direct_project.run()
+    assert not reasons()
+
+
+def test_incomplete_store_stays_if_it_cannot_be_made_again():
+    (ACQUIRED / FIRST_SHARD).unlink()
+    direct_project.file_of(3).unlink()
+    assert not reasons()
+
+
+@pytest.mark.parametrize("with_manifest", [False, True])
+def test_lost_slice_of_an_export_is_written_again(with_manifest):
+    out = Path("exported")
+    job = (RESTORED, out, "tiff-slices", Path("done"))
+    export_result(*job)
+    (out / "slice_0000.tif").unlink()
+    if with_manifest:
+        (out / ".emdiffuse").unlink()
+    assert "was deleted" in reason_to_export(*job)
+    export_result(*job)
+    assert reason_to_export(*job) is None and (out / "slice_0000.tif").exists()
+    assert Path("exported-earlier-1").exists() == with_manifest
