@@ -18,8 +18,9 @@ from numpy.typing import NDArray
 from emdiffuse.config.slice_numbers import runs_of
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.measures import Measures
+from emdiffuse.stores.cells import Record
 from emdiffuse.stores.findings import MAX_BRIDGED, Finding, Region, slices_of
-from emdiffuse.stores.record import PART, Record
+from emdiffuse.stores.record import PART
 
 Series = NDArray[np.floating[Any]]
 Run = tuple[int, int]

@@ -33,8 +33,8 @@ from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import Link, write_and_keep
 from emdiffuse.stores.tissue import TissueMask
 
-if TYPE_CHECKING:
-    from emdiffuse.stores.record import Record
+if TYPE_CHECKING:  # it would load the measures, which most jobs do not need
+    from emdiffuse.stores.cells import Record
 
 ORIGIN = (0.0, 0.0, 0.0)
 

@@ -20,8 +20,9 @@ from torch import Tensor
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.measures import Measures
 from emdiffuse.models.devices import upload
+from emdiffuse.stores.cells import LEAST_TISSUE
 from emdiffuse.stores.intensity import to_unit
-from emdiffuse.stores.record import LEAST_TISSUE, record_of
+from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
 FILLED = (0.65, 0.85)

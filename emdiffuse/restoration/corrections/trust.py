@@ -34,7 +34,8 @@ from emdiffuse.imaging.polarity import BRIGHT
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
 from emdiffuse.restoration.running.conditions import trusted_around
-from emdiffuse.stores.record import LEAST_TISSUE, Record, StoredRecord, record_of
+from emdiffuse.stores.cells import LEAST_TISSUE, Record
+from emdiffuse.stores.record import StoredRecord, record_of
 from emdiffuse.stores.volume import Volume
 
 REPLACE = (0.19, 0.33)

@@ -10,7 +10,8 @@ import numpy as np
 
 from emdiffuse.imaging.measures import Measures
 from emdiffuse.models.description import Description
-from emdiffuse.stores.record import LEAST_TISSUE, record_of
+from emdiffuse.stores.cells import LEAST_TISSUE
+from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
 NOISIER = 1.4

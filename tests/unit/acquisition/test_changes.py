@@ -8,8 +8,8 @@ from emdiffuse.acquisition.evidence import foremost
 from emdiffuse.acquisition.findings import with_rest
 from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.measures import Measures
+from emdiffuse.stores.cells import Record
 from emdiffuse.stores.findings import Finding, findings_for
-from emdiffuse.stores.record import Record
 
 
 class GivenRecord(Record):

@@ -37,7 +37,7 @@ from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import journal
 from emdiffuse.runtime.errors import DataError, OutputError, ReplacedError
-from emdiffuse.stores import array, record
+from emdiffuse.stores import array, cells, record
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import ATTRIBUTE
 from emdiffuse.stores.provenance import discard_record
@@ -495,7 +495,7 @@ def test_only_the_slices_around_a_change_are_measured_again(tmp_path):
     project = Project(tmp_path, model_folder("vemdiffuse"), denoiser="emdiffuse-n", thickness=1.0)
 
     def plan_counting() -> int:
-        with mock.patch.object(record, "measure_cell", side_effect=record.measure_cell) as measure:
+        with mock.patch.object(cells, "measure_cell", side_effect=cells.measure_cell) as measure:
             project.plan()
         return measure.call_count
 
