@@ -22,6 +22,8 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.brightness import Evened
 from emdiffuse.acquisition.checksums import checksums, require_state, state_of
+from emdiffuse.acquisition.evidence import FILE as PICTURES
+from emdiffuse.acquisition.evidence import load_arrays, save_arrays
 from emdiffuse.acquisition.examination import examined
 from emdiffuse.acquisition.provenance import Conversion, selection, thinning_link
 from emdiffuse.acquisition.ranges import ENDS, with_particles
@@ -207,6 +209,9 @@ def convert(
             facts = facts.but(made=provenance, survey=survey)
             if consecutive or conversion.aligned_by or not conversion.images:
                 facts = examined(Volume(store.path, array, size, facts), slices, reading.crop)
+            if slices.archived:  # only the earlier pictures show their findings as they were measured
+                pictures = load_arrays(store.path / PICTURES) | load_arrays(out / PICTURES)
+                save_arrays(store.path / PICTURES, pictures)
             write_image(store.path, name, size, facts, _origin(slices, size, reading))
             require_state(slices.files, state, slices.name)
             require_same_tissue(out, store.path)

@@ -47,7 +47,10 @@ def checksums(
         sha256 = hashlib.sha256(source.metadata).hexdigest()
         return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=sha256),)
     whole = store is not None and _hashed_whole(store)
-    return file_checksums(source.files, name, source.checksums, journal, whole)
+    files = list(file_checksums(source.files, name, source.checksums, journal, whole))
+    for position, file in source.archived.items():
+        files.insert(position, file)
+    return tuple(files)
 
 
 def _hashed_whole(store: Path) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from emdiffuse.acquisition.counts import avoid_rounding
@@ -24,14 +25,16 @@ class Findings(NamedTuple):
     float32: bool
 
 
-def inspect_dataset(dataset: Dataset, with_survey: bool) -> Findings:
+def inspect_dataset(
+    dataset: Dataset, with_survey: bool, open_source: Callable[[], Source] | None = None
+) -> Findings:
     """Return what the conversion and the decision need to know about a dataset that has a `source`."""
     with_survey = with_survey and not dataset.images
     if not (with_survey or dataset.float32 == "auto"):
         return Findings(None, bool(dataset.float32))
 
     with silenced():  # the conversion opens the source too, and reports on it
-        source = open_dataset(dataset)
+        source = open_source() if open_source else open_dataset(dataset)
     float32 = avoid_rounding(source) if dataset.float32 == "auto" else bool(dataset.float32)
     if not with_survey:
         return Findings(None, float32)

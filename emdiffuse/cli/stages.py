@@ -81,7 +81,6 @@ def acquire(
 
 def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | None, survey: bool) -> None:
     from emdiffuse.acquisition.acquire import convert, warn_of_lost_tilt_angles
-    from emdiffuse.acquisition.frames.sources import open_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
     from emdiffuse.acquisition.provenance import Conversion
     from emdiffuse.acquisition.surveying import inspect_dataset
@@ -115,14 +114,14 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
     elif dataset.source is not None:
         require_apart(out, [parse_source(dataset.source).path])
         work = work_folder(out, "aligning")
-        findings = inspect_dataset(dataset, with_survey=survey and share is None)
+        findings = inspect_dataset(dataset, survey and share is None, raw.open)
         dataset = dataset.but(float32=findings.float32)
         if dataset.aligned_by:
             from emdiffuse.enhance.inputs import aligned_images
 
             source = aligned_images(dataset, work, share)
         else:
-            source = open_dataset(dataset)
+            source = raw.open()
         convert(source, Conversion.of(dataset), out, name, share, findings.survey)
         if dataset.aligned_by and share is None:
             shutil.rmtree(work, ignore_errors=True)
@@ -517,6 +516,7 @@ def report(
     out: Path,
     settings: Settings,
     failures: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "[]",
+    left_out: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "{}",
 ) -> None:
     """Write the report: one HTML file with images, tables and parameters."""
     from emdiffuse.decision.record import with_decisions
@@ -526,7 +526,8 @@ def report(
     config = parse(Config, settings)
     if not config.lists_all_models:  # those of the workflow do
         config = complete(config)
-    write_report(with_decisions(config, results), results, experiments, out, json.loads(failures))
+    config = with_decisions(config, results)
+    write_report(config, results, experiments, out, json.loads(failures), json.loads(left_out))
 
 
 def _as_decided(decision: Path, item: Restoration, model: Path) -> tuple[Restoration, Path, Path | None]:

@@ -111,9 +111,8 @@ def open_stack(
     canvas: bool = False,
 ) -> Source:
     """Open the files of a source, without the options of `apply_reading`."""
-    from emdiffuse.readers.arrivals import UNFINISHED, arrived_files
+    from emdiffuse.readers.arrivals import arrived_files
     from emdiffuse.readers.contents import Location
-    from emdiffuse.readers.reasons import warn_once
     from emdiffuse.readers.selection import open_location
 
     source = source_text(source)
@@ -128,11 +127,7 @@ def open_stack(
         )
     location = Location(source, as_posix(path), kind, name.inside, reading.raw, labels=labels, canvas=canvas)
     if kind == "image":
-        files = image_files(path)
-        if not labels:
-            files, unfinished = arrived_files(source, files, reading)
-            if unfinished:
-                warn_once("%s: %s", unfinished, UNFINISHED)
+        files = arrived_files(source, image_files(path), reading)
         if len(files) > 1 or (reading.step is not None and file.is_dir()):
             from emdiffuse.readers.series import open_series
 

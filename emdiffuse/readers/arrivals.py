@@ -1,25 +1,30 @@
 """Tell which files of a stack have arrived, while the microscope goes on writing.
 
-The workflow asks at every start, so a file is opened only if it is recent.
+Only a project waits for the others, because its next run takes them. It asks at every start, so only the
+latest files are opened. Everything else reads all files, and fails on an incomplete one.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from pathlib import Path
 
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
-from emdiffuse.config.sources import kind_of
+from emdiffuse.readers import open_stack
 from emdiffuse.readers.names import sort_slices
+from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.progress import silenced
 
 WRITING_SECONDS = 3600
 """An unreadable file that has not changed for this long is damaged, and no longer being written."""
-UNFINISHED = "this last file is incomplete, so it is left out; start again when it has been written"
+MAX_COMPLETE = 16
+"""The search for incomplete files, from the latest one backwards, ends after so many complete ones."""
+LAST_COMPLETE = Path()
+"""Makes `ending_at` end each stack where a project would."""
 
 _last_file: ContextVar[Path | None] = ContextVar("last_file", default=None)
 
@@ -34,16 +39,40 @@ def ending_at(last: Path | str | None) -> Iterator[None]:
         _last_file.reset(token)
 
 
-def arrived_files(source: str, files: list[Path], reading: Reading) -> tuple[list[Path], Path | None]:
-    """Return those `files` of a source that are to be read, and a last one that is still being written."""
-    ordered = in_order(source, files)
+def arrived_files(source: str, files: list[Path], reading: Reading) -> list[Path]:
+    """Return the `files` of a source, without those that `ending_at` excludes."""
     last = _last_file.get()
-    if last in ordered:
-        later = set(ordered[ordered.index(last) + 1 :])
-        return [file for file in files if file not in later], None
-    if len(ordered) > 1 and _last_is_unfinished(ordered, reading):
-        return [file for file in files if file != ordered[-1]], ordered[-1]
-    return files, None
+    later = []
+    if last == LAST_COMPLETE and (later := waiting_files(source, files, reading)):
+        warn_once("%s", describe_waiting(later))
+    elif last in files and (ordered := in_order(source, files)):
+        later = ordered[ordered.index(last) + 1 :]
+    return sorted(set(files).difference(later))
+
+
+def waiting_files(
+    source: str,
+    files: Sequence[Path],
+    reading: Reading,
+    is_converted: Callable[[Path], bool] = lambda _: False,
+) -> list[Path]:
+    """Return the first new file of a stack that is still being written, and all that follow it."""
+    ordered = in_order(source, files)
+    incomplete = [file for file in _incomplete_files(ordered, reading) if not is_converted(file)]
+    first = min(map(ordered.index, incomplete), default=0)
+    if not first or any(map(is_converted, ordered[first:])):
+        return []
+
+    # The earlier files must be readable, or else the fault is in the settings, and must still form a stack.
+    previous = ordered[first - 1]
+    has_stack = is_converted(previous) or first * readable_slices(previous, reading) > 1
+    return ordered[first:] if has_stack else []
+
+
+def describe_waiting(files: Sequence[Path]) -> str:
+    """Return the warning about some `waiting_files`."""
+    others = f", as do the {len(files) - 1} after it" if files[1:] else ""
+    return f"{files[0]}: this file is incomplete, so it waits for the next run{others}"
 
 
 def in_order(source: str, files: Sequence[Path]) -> list[Path]:
@@ -54,25 +83,26 @@ def in_order(source: str, files: Sequence[Path]) -> list[Path]:
     return []
 
 
-def _last_is_unfinished(files: Sequence[Path], reading: Reading) -> bool:
-    *earlier, last = files
-    is_recent = time.time() - last.stat().st_mtime < WRITING_SECONDS
-    if not is_recent or _readable_slices(last, reading):
-        return False
-    # The others must be readable, or else the fault is in the settings, and they must still form a stack.
-    return len(earlier) * _readable_slices(earlier[-1], reading) > 1
+def _incomplete_files(files: Sequence[Path], reading: Reading) -> Iterator[Path]:
+    """Yield those of the latest files that cannot be read to their end."""
+    modified = {file: file.stat().st_mtime for file in files}
+    complete = 0
+    for file in sorted(files, key=modified.__getitem__)[::-1]:
+        if complete == MAX_COMPLETE or time.time() - modified[file] > WRITING_SECONDS:
+            return
+        if readable_slices(file, reading):
+            complete += 1
+        else:
+            yield file
 
 
-def _readable_slices(file: Path, reading: Reading) -> int:
-    """Return the number of slices in a file; 0 if it cannot be read to its end."""
-    from emdiffuse.readers.contents import Location
-    from emdiffuse.readers.selection import open_location
-
-    location = Location(str(file), str(file), kind_of(file.name), "", reading.raw)
-    if reading.channel == ALL_CHANNELS:
-        reading = reading.but(channel=0)
-    with suppress(EmdiffuseError), silenced(), closing(open_location(location, reading)) as source:
+def readable_slices(file: Path | str, reading: Reading) -> int:
+    """Return the number of slices in one file of a stack; 0 if it cannot be read to its end."""
+    channel = 0 if reading.channel == ALL_CHANNELS else reading.channel
+    reading = reading.but(channel=channel, step=None)
+    with suppress(EmdiffuseError), silenced(), closing(open_stack(file, reading)) as source:
         source.masked = True  # NaN is no sign of an unfinished file
+        source.require_chunks(reading.missing_chunks == "fill")
         depth, height, _ = source.shape
         source.read(depth - 1, depth, slice(height - 1, height))
         return depth

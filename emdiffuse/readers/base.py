@@ -34,6 +34,7 @@ from emdiffuse.stores.placement import Placement, Step, VoxelGrid
 
 if TYPE_CHECKING:
     from emdiffuse.readers.formats.tiff_transform import PixelTransform
+    from emdiffuse.stores.provenance import SourceFile
 
 DTYPES = ("uint8", "uint16", "int16", "float32")
 CONVERSIONS = {"bool": "uint8", "int8": "int16"} | dict.fromkeys(
@@ -57,7 +58,7 @@ INHERITED = (
     "stored", "masked", "voxel_size", "start", "bar", "upright", "shown", "display_range", "channel",
     "channel_count", "missing", "evenly_spaced", "labels", "declared_labels", "separate", "flat", "frames",
     "interval", "odd_slices", "particles", "corrected", "auto_correct", "damage", "repair", "placement",
-    "findings",
+    "findings", "archived",
 )  # fmt: skip
 """Attributes that a source takes from the one that it wraps."""
 
@@ -68,6 +69,7 @@ class Source(ABC):
     * dtype: one of `DTYPES`, in native byte order; `stored` is that of the file.
     * block: shape (z, y, x) that is decoded at once; reading less costs as much.
     * files: files of the source; empty for a URL. A folder stands for all its content.
+    * archived: the records of further files that are gone, by their position among all files.
     * voxel_size: (z, y, x) in nanometers as stated by the file; None where unknown.
     * missing: missing slices, for which a neighbour is read.
     * labels, declared_labels: whether it was opened as a mask or as labels, and whether the file says so.
@@ -111,6 +113,7 @@ class Source(ABC):
         self.shape = (z, y, x)
         self.block = block
         self.files = list(files)
+        self.archived: dict[int, SourceFile] = {}
         self.voxel_size = voxel_size
         self.missing = tuple(missing)
         self.labels = labels
@@ -352,6 +355,9 @@ class Source(ABC):
                 problem = "infinite values" if self.masked else "NaN or infinite values"
                 remedy = "" if self.masked else ", or set `nan: mask` if NaN marks voxels without data"
                 raise DataError(f"{self.where(z)}: there are {problem}; replace them by numbers{remedy}")
+
+    def close(self) -> None:  # noqa: B027
+        """Close the file, if one is held open."""
 
     def where(self, z: int) -> str:
         """Return the name of a slice, for messages."""

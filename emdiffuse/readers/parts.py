@@ -20,6 +20,7 @@ from emdiffuse.core.boxes import central_box
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.continuity import COMPARED, RELATED, SMALLEST, WINDOW, similarity
 from emdiffuse.readers.names import Numbered, marked_pattern
+from emdiffuse.readers.reasons import perhaps_incomplete
 from emdiffuse.runtime.errors import DataError
 
 
@@ -63,19 +64,22 @@ class JoinedParts(Source):
         slabs = []
         for number, (start, stop) in enumerate(pairwise(self.starts)):
             if start < z1 and z0 < stop:
-                slabs.append(self._part(number)._read(max(z0, start) - start, min(z1, stop) - start, y, x))
+                with perhaps_incomplete(start):
+                    slabs.append(
+                        self._part(number)._read(max(z0, start) - start, min(z1, stop) - start, y, x)
+                    )
         return np.concatenate(slabs)
 
 
-def require_one_stack(stack: JoinedParts, numbers: Numbered) -> None:
-    """Refuse files that are separate volumes, or between which one is missing."""
+def require_one_stack(stack: JoinedParts, numbers: Numbered, was_joined: bool = False) -> None:
+    """Refuse files between which one is missing, or separate volumes, unless the stack `was_joined`."""
     steps = np.diff([numbers[file] for file in stack.parts])
     depths = np.diff(stack.starts)
     # A name may have the number of its first slice, or of its last.
     counted = max(steps == depths[:-1], steps == depths[1:], key=np.count_nonzero)
     counts_slices = counted.mean() >= 0.5 and steps.max() > 1
     is_marked = NUMBER in stack.name
-    if not (counts_slices or is_marked or stack.labels or _continues(stack)):
+    if not (was_joined or counts_slices or is_marked or stack.labels or _continues(stack)):
         raise DataError(
             f"{stack.name}: these files have several pages each, and seem to be separate volumes; give each "
             f"on its own, or join them into one stack with '{marked_pattern(stack.parts)}'"

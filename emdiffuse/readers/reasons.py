@@ -61,6 +61,17 @@ def read_errors(subject: str, format_name: str) -> Iterator[None]:
         raise DataError(f"{subject}: {reason}") from None
 
 
+@contextmanager
+def perhaps_incomplete(earlier: int) -> Iterator[None]:
+    """Add to an error about a file of a stack how to read only the `earlier` slices, if they are a stack."""
+    try:
+        yield
+    except DataError as error:
+        if earlier > 1:
+            error.args = (f"{error}, or leave out this and all later files with `crop: z=0:{earlier}`",)
+        raise
+
+
 def reason_of(error: Exception, format_name: str, file: Path) -> str:
     """Return the cause of a library's exception and a remedy."""
     text = " ".join(str(error).split())

@@ -11,9 +11,8 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from functools import partial
+from collections.abc import Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +32,7 @@ from emdiffuse.readers.canvas import (
 )
 from emdiffuse.readers.contents import Location, times
 from emdiffuse.readers.names import number_parts, sort_slices
-from emdiffuse.readers.reasons import read_errors
+from emdiffuse.readers.reasons import perhaps_incomplete, read_errors
 from emdiffuse.readers.selection import Stack, open_location
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
@@ -61,6 +60,7 @@ class NumberedSlices(Source):
         height, width = canvas_shape(shapes.values())
         large = height * width * first.stored.itemsize > LARGE_SLICE_BYTES
         self._shapes = shapes
+        self._file_type = first.stored  # a conversion may set `stored` to float32
         self._canvas = (height, width)
         self._in_bands = large and first.block[1:] != first.shape[1:]
         super().__init__(
@@ -87,33 +87,18 @@ class NumberedSlices(Source):
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         planes = []
         is_whole = (y.stop - y.start, x.stop - x.start) == self._canvas and not self._in_bands
-        for file in self._file_of[z0:z1]:
-            with _perhaps_unfinished(file, self._file_of[-1]), read_errors(str(file), "image"):
+        for z, file in enumerate(self._file_of[z0:z1], z0):
+            with perhaps_incomplete(z), read_errors(str(file), "image"):
                 content = None
                 if kind_of(file.name) == "image" and is_whole:
                     content = file.read_bytes()
                     self.checksums[file] = (len(content), hashlib.sha256(content).hexdigest())
                 image = _open(file, self._reading, self.labels, content)
-                if image.shape[1:] != self._shapes[file] or image.stored != self.stored:
+                if image.shape[1:] != self._shapes[file] or image.stored != self._file_type:
                     raise DataError(f"{file}: changed while being read; start again")
                 planes.append(_on_canvas(image, y, x))
                 image.close()
         return np.stack(planes)
-
-
-@contextmanager
-def _perhaps_unfinished(file: Path, last: Path) -> Iterator[None]:
-    """Add to an error about the last file of a stack that the microscope may not have finished it."""
-    try:
-        yield
-    except DataError as error:
-        if file != last:
-            raise
-        raise DataError(
-            f"{error}, or, if the microscope is still writing this last file, start again when it has "
-            "finished; all results so far are kept",
-            file,
-        ) from None
 
 
 def _on_canvas(image: Stack, y: slice, x: slice) -> NDArray[Any]:
@@ -125,10 +110,29 @@ def _open(file: Path, reading: Reading, labels: bool, content: bytes | None = No
     return open_location(location, reading)
 
 
+def _header(file: Path, earlier: int, reading: Reading, labels: bool) -> Stack | None:
+    """Describe the file that follows some `earlier` slices; None if it is unreadable, and beyond the crop."""
+    try:
+        with perhaps_incomplete(earlier), closing(_open(file, reading, labels)) as header:
+            return header
+    except DataError:
+        if reading.crop and reading.crop.z and reading.crop.z[1] <= earlier:
+            return None
+        raise
+
+
 def open_series(
-    location: Location, files: Sequence[Path], reading: Reading, repair: bool, images: bool
+    location: Location,
+    files: Sequence[Path],
+    reading: Reading,
+    repair: bool,
+    images: bool,
+    archived: Mapping[Path, int] = {},
 ) -> Source:
-    """Open a folder or pattern of files as one stack; on a canvas, the sizes of slices may differ."""
+    """Open a folder or pattern of files as one stack; on a canvas, the sizes of slices may differ.
+
+    `archived` has the number of slices of further files. These take their places, but cannot be read.
+    """
     source, labels = location.name, location.labels
     first = _open(files[0], reading, labels)
     if len(first.files) > 1 and kind_of(files[0].name) == "image":  # an OME-TIFF, which states their order
@@ -138,18 +142,24 @@ def open_series(
                 f"folder has {len(files)}; keep only those of one image in it"
             )
         return first
-    if first.shape[0] > 1 and not reading.step:
+    stand_ins = dict.fromkeys(archived, files[0])
+    files = [*archived, *files]
+    if max(first.shape[0], *archived.values(), 1) > 1 and not reading.step:
         numbers = number_parts(source, files)
-        if _open(next(iter(numbers)), reading, labels).shape[0] > 1:  # `{z}` may have left out the first file
-            return _open_parts(source, numbers, reading, labels)
+        lowest = next(iter(numbers))  # `{z}` may have left out the first file
+        if (archived.get(lowest) or _open(lowest, reading, labels).shape[0]) > 1:
+            return _open_parts(source, numbers, reading, labels, archived)
     slices = sort_slices(source, files, repair, reading.step, images)
     present = [file for file in slices if file is not None]
-    first = _open(present[0], reading, labels)
+    first = _open(stand_ins.get(present[0], present[0]), reading, labels)
     shapes = {}
-    for file in present:
-        with _perhaps_unfinished(file, present[-1]):
-            image = _open(file, reading, labels)
-        image.close()
+    for z, file in enumerate(slices):
+        if file is None:
+            continue
+        image = _header(stand_ins.get(file, file), z, reading, labels)
+        if image is None:
+            slices = slices[:z]
+            break
         if image.shape[0] > 1:
             raise DataError(
                 f"{file}: there are {image.shape[0]} pages, but this stack has one slice per file; move it"
@@ -158,36 +168,42 @@ def open_series(
         shapes[file] = image.shape[1:]
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)
-    stack.voxel_size = _size_of_own_slices(present, len(slices)) or stack.voxel_size
+    stack.voxel_size = _size_of_own_slices(list(shapes), len(slices)) or stack.voxel_size
     if len(set(shapes.values())) > 1 and not labels:
         warn_of_canvas(source, stack.shape[1:])
     return stack
 
 
-def _open_parts(source: str, numbers: dict[Path, int], reading: Reading, labels: bool) -> Source:
+def _open_parts(
+    source: str, numbers: dict[Path, int], reading: Reading, labels: bool, archived: Mapping[Path, int]
+) -> Source:
     """Open numbered files with several slices each."""
     from emdiffuse.readers.parts import JoinedParts, require_one_stack
 
     files = list(numbers)
-    open_part = partial(_open, reading=reading, labels=labels)
+    stand_ins = dict.fromkeys(archived, next(file for file in files if file not in archived))
+
+    def open_part(file: Path) -> Stack:
+        return _open(stand_ins.get(file, file), reading, labels)
+
     first = open_part(files[0])
-    if len(files) == 1:
-        return first
     first.close()
-    depths = {}
+    depths: dict[Path, int] = {}
     for file in files:
-        with _perhaps_unfinished(file, files[-1]):
-            part = open_part(file)
-        part.close()
+        part = _header(stand_ins.get(file, file), sum(depths.values()), reading, labels)
+        if part is None:
+            break
         if part.shape[1:] != first.shape[1:] or not _have_same_spacing(part, first):
             raise DataError(
                 f"{source}: '{files[0].name}' and '{file.name}' are volumes whose pages differ in size or "
                 "spacing, so they are not one stack; give each on its own"
             )
         _require_same_format(part, first, canvas=False)
-        depths[file] = part.shape[0]
+        depths[file] = archived.get(file) or part.shape[0]
+    if len(depths) == 1:
+        return open_part(files[0])
     stack = JoinedParts(source, depths, open_part)
-    require_one_stack(stack, numbers)
+    require_one_stack(stack, numbers, was_joined=bool(archived))
     return stack
 
 

@@ -2,27 +2,31 @@
 
 Labels refer to voxels. An equal or longer grid does not keep them on their tissue: slices may have been
 inserted, removed or exchanged, or aligned in another way. Slices that are not recognised count as others.
+A slice without labels may be aligned anew, as the last ones of a growing stack are.
 """
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import refusal
-from emdiffuse.runtime.files.outputs import first_addition
+from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.runtime.files.additions import additions, refusal
+from emdiffuse.runtime.files.outputs import written_in
 from emdiffuse.stores.digests import read_digests
-from emdiffuse.stores.placement import RECORD, Placement, nearest
+from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, nearest
 from emdiffuse.stores.provenance import digest, file_or_copy, read_record
+
+if TYPE_CHECKING:
+    from emdiffuse.readers.base import Source
 
 MAX_SHIFT = 1.0
 """Pixels by which tissue may move under its labels; the default tolerance of an alignment."""
@@ -66,12 +70,12 @@ class Footprint:
                 return cls.of_facts(facts, digests.of_inputs if digests else ())
         return cls.of_facts({RECORD: _exported_placement(folder)})
 
-    def movement(self, new: Footprint) -> str | None:
-        """Return how the tissue of this image lies elsewhere in a new one, or None if it stays."""
-        return self._other_slices(new) or self.displacement(new)
+    def movement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
+        """Return how the tissue of this image, or that under what was `added`, moves in a new one."""
+        return self._other_slices(new) or self.displacement(new, added)
 
-    def displacement(self, new: Footprint) -> str | None:
-        """Return how a new image takes its voxels from other places of the raw slices, if it does."""
+    def displacement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
+        """Return how a new image takes these voxels from other places of the raw slices, if it does."""
         known = self.placement or new.placement
         if known is None or self.placement == new.placement:
             return None
@@ -84,13 +88,15 @@ class Footprint:
         rows, columns = (np.linspace(0, side - 1, POINTS) for side in (height, width))
         points = np.meshgrid(rows, columns, indexing="ij")
         replaced = self._replaced_slices(new)
+        labels = _label_arrays(added, before)
         for z in range(min(depth, after.shape[0])):
             old_slice, old_points = _origin(before, z, points)
             new_slice, new_points = _origin(after, z, points)
             if abs(new_slice - old_slice) > MAX_SLIP:
                 return f"slice {z} would come from another depth"
             shift = np.hypot(*(new_points - old_points)).max()
-            if shift > MAX_SHIFT and int(nearest(old_slice)) not in replaced:
+            has_moved = shift > MAX_SHIFT and int(nearest(old_slice)) not in replaced
+            if has_moved and (not labels or any(_has_labels(array, z) for array in labels)):
                 return f"the tissue of slice {z} would move by {shift:.1f} pixels"
         return None
 
@@ -119,9 +125,53 @@ class Footprint:
 
 def require_same_tissue(old: Path, new: Path, overwrite: bool | None = None) -> None:
     """Refuse a finished replacement for a folder if users' additions would lie on other tissue in it."""
-    addition = None if overwrite else first_addition(old)
-    if addition and (movement := Footprint.of_folder(old).movement(Footprint.of_folder(new))):
-        raise refusal(addition, old, overwrite, movement)
+    if not overwrite:
+        require_labels_in_place(old, Footprint.of_folder(new), overwrite)
+
+
+def require_labels_in_place(folder: Path, new: Footprint, overwrite: bool | None = None) -> None:
+    """Refuse a `new` image for a folder if users' additions would lie on other tissue in it."""
+    added = list(additions(folder, written_in(folder)))
+    if added and (movement := Footprint.of_folder(folder).movement(new, added)):
+        raise refusal(added[0], folder, overwrite, movement)
+
+
+def _label_arrays(added: Sequence[Path], image: Placement) -> list[Source]:
+    """Return the finest arrays in some additions; none, unless they alone tell which slices are labelled."""
+    from emdiffuse.readers.labels import open_labels  # the readers import this package
+
+    try:
+        arrays = [open_labels(path) for addition in added for path in _finest_arrays(addition)]
+    except (DataError, OSError):  # such as a table of points
+        return []
+    return arrays if all(_begins_like(array, image) for array in arrays) else []
+
+
+def _finest_arrays(node: Path) -> Iterator[Path]:
+    """Yield the arrays below a Zarr group, without coarser levels, and whatever else it ends in."""
+    is_array = any(node.glob(".zarray")) or (node / "c").is_dir()
+    members = [] if is_array else [path for path in node.glob("[!.]*") if path.name != "zarr.json"]
+    if not members:
+        yield node
+    for member in members:
+        is_coarser = member.name.isdigit() and member.name != "0" and node / "0" in members
+        if not is_coarser:
+            yield from _finest_arrays(member)
+
+
+def _begins_like(labels: Source, image: Placement) -> bool:
+    """Return whether labels have the voxels of an image, perhaps without the slices that it gained later."""
+    *earlier, grid = image.grids
+    spacings = (labels.voxel_size and labels.voxel_size[0], grid.voxel_size[0])
+    if all(spacings):
+        has_its_slices = np.isclose(*spacings, rtol=TOLERANCE)
+    else:  # they may have been drawn on the measured slices alone
+        has_its_slices = labels.shape[0] not in {each.shape[0] for each in earlier} - {grid.shape[0]}
+    return bool(has_its_slices) and labels.shape[1:] == grid.shape[1:]
+
+
+def _has_labels(labels: Source, z: int) -> bool:
+    return z < labels.shape[0] and bool(labels.read(z, z + 1).any())
 
 
 def _numbers(names: Sequence[str]) -> dict[str, int]:

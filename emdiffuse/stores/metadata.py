@@ -20,7 +20,7 @@ def read_metadata(path: Path, kind: str) -> dict[str, Any]:
         if isinstance(error, AccessError):
             raise
         raise StoreError(
-            f"{path}/zarr.json: not readable as JSON; delete the store and recreate it"
+            f"{path}/zarr.json: not readable as JSON; move the store elsewhere, and make it again"
         ) from None
     if not isinstance(metadata, dict) or metadata.get("node_type") != kind:
         raise StoreError(f"{path}: not a Zarr {kind}")

@@ -21,7 +21,6 @@ from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, unstamped_kind
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import SourceName, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.readers.arrivals import arrived_files
 from emdiffuse.runtime.errors import DataError, OutputError
 from emdiffuse.runtime.files.additions import SLICES
 from emdiffuse.runtime.files.embedded import METHODS
@@ -93,7 +92,7 @@ def _names_of_series(source: SourceName, reading: Reading) -> tuple[str, ...]:
     with suppress(DataError, OSError):  # the reader says what is wrong
         files: list[Path] = []
         if source.kind == "image":
-            files, _ = arrived_files(source.path, image_files(source.path), reading)
+            files = image_files(source.path)
         elif reading.missing_chunks == "fill":
             files = sorted(filter(Path.is_file, Path(source.path).rglob("*")))
         return tuple(digest(file.name)[:6] for file in files if file.stat().st_size)

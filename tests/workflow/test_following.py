@@ -34,10 +34,12 @@ def test_each_run_takes_the_files_that_were_complete_at_its_start(tmp_path, monk
     assert_exported(6)
     assert f"Exported files:\n  {EXPORTED}" in done.stderr
 
-    save(7)
+    file_of(0).unlink()  # it was archived
+    save(7, 8)
     os.truncate(file_of(7), 600)
-    assert "07.tif: this last file is incomplete" in project.run().stderr
+    assert "07.tif: this file is incomplete" in project.run().stderr
     assert_exported(7)
+    assert "stack/07.tif, stack/08.tif" in Path("results/report.html").read_text(encoding="utf-8")
 
     EXPORTED.unlink()
     assert project.pending() == {"export_result a m"}

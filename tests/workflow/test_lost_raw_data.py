@@ -25,6 +25,11 @@ def test_only_forcing_its_store_converts_what_is_left_of_a_dataset(project):
     file_of(0).unlink()
     assert "acquire a" not in project.pending("--forceall")
 
+    save(20)  # which does not continue the stack
+    done = project.run(*UNTIL, check=False)
+    assert done.returncode and "its new files are left out" in done.stderr
+    file_of(20).unlink()
+
     project.config["datasets"]["a"]["invert"] = True
     done = project.run(*UNTIL, check=False)
     assert done.returncode and "undo the change" in done.stderr

@@ -1,4 +1,5 @@
 # The parameters of the rules' commands: one function each, in pipeline order.
+import json
 import shlex
 
 from emdiffuse.training.slurm import gpu_count
@@ -181,3 +182,8 @@ def exported_file(wildcards):
 def report_settings(wildcards):
     """Return the whole configuration; a function, as Snakemake takes braces in strings for wildcards."""
     return as_argument(CONFIG.canonical())
+
+
+def left_out_option(wildcards):
+    files = RUN.left_out
+    return [f"--left-out={as_argument(json.dumps(files))}"] if files else []

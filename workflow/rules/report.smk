@@ -36,10 +36,11 @@ rule report:
         **requests("report"),
     params:
         settings=report_settings,
+        left_out=left_out_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} report "
         + prefixed(RESULTS)
         + " "
         + prefixed("experiments")
         + " {output.html:q}"
-        " --settings {params.settings:q}"
+        " --settings {params.settings:q} {params.left_out:q}"

@@ -10,7 +10,7 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import cache
@@ -46,11 +46,17 @@ IMAGE_BUDGET, MIN_RESTORATION_BUDGET = 14_000_000, 4_000_000
 
 
 def write_report(
-    config: Config, results: Path, experiments: Path, out: Path, failures: Sequence[dict[str, str]] = ()
+    config: Config,
+    results: Path,
+    experiments: Path,
+    out: Path,
+    failures: Sequence[dict[str, str]] = (),
+    left_out: Mapping[str, Sequence[str]] = {},
 ) -> None:
     """Write the report as HTML, with its numbers as ``.json`` and its tables as ``.csv`` beside it.
 
     `failures` are the jobs that failed in a run, each with ``name``, ``stage``, ``reason`` and ``log``.
+    `left_out` has the raw files of each dataset that the run did not take.
     """
     require_free(out, overwrite=None)
     for suffix in (".html", ".csv", ".json"):
@@ -75,6 +81,7 @@ def write_report(
         "program": PROGRAM,
         "title": config.title,
         **({"failures": failures} if failures else {"inputs": report_hash(config, results)}),
+        **({"left_out": left_out} if left_out else {}),
         "findings": as_json(findings),
         "evaluations": evaluations,
         **({"checks": checks} if checks else {}),
@@ -91,6 +98,7 @@ def write_report(
     page = _template().render(
         title=config.title,
         failures=failures,
+        left_out=left_out,
         overview=urgent_first(restorations),
         stacks=stacks,
         findings=findings,

@@ -34,6 +34,7 @@ from emdiffuse.project.creation.write import (
     slurm_profile,
     write_folder,
 )
+from emdiffuse.readers.arrivals import LAST_COMPLETE, ending_at
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
@@ -74,6 +75,7 @@ class InitOptions:
     opening: Opening = PLAINLY
 
 
+@ending_at(LAST_COMPLETE)
 def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
     """Write a workflow folder without replacing any file; without `ask`, missing information is an error."""
     _require_extras(options.cluster)

@@ -32,6 +32,7 @@ from emdiffuse.models.specs import UnetSpec
 from emdiffuse.project.completion import complete
 from emdiffuse.project.estimation.workload import FEW_DATASETS
 from emdiffuse.readers import open_source
+from emdiffuse.readers.arrivals import LAST_COMPLETE, ending_at
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.tissue import read_tissue_mask
 from emdiffuse.restoration.corrections.tissue_border import FADING_SLICES
@@ -171,6 +172,7 @@ class Estimate:
     training_runs: tuple[TrainingCost, ...]
 
 
+@ending_at(LAST_COMPLETE)
 def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     """Count the work of a configuration.
 

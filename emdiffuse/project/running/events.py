@@ -38,7 +38,7 @@ from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.scheduling import Scheduling
 from emdiffuse.project.running.snapshot import as_argument
 from emdiffuse.project.running.waiting import queue_watch
-from emdiffuse.readers.arrivals import UNFINISHED, ending_at
+from emdiffuse.readers.arrivals import describe_waiting, ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.slurm.jobs import own_state, query_job, requeue
 from emdiffuse.runtime.status import SUPERSEDED, earlier_log, is_superseded
@@ -170,8 +170,10 @@ class MainProcess(Listener):
                 logger.warning(f"datasets.{name}: there is no '{raw.location}'; its results are kept")
             if not raw.missing and (refusal := self.run.refusal(name)):
                 logger.warning(f"warning: {refusal}")
-            elif raw.unfinished:
-                logger.warning(f"warning: {raw.unfinished}: {UNFINISHED}")
+            elif raw.archived and not self.run.confirms_loss(name):
+                logger.info(f"datasets.{name}: {raw.loss}, so the converted store stands in for what is lost")
+            if raw.waiting:
+                logger.warning(f"warning: {describe_waiting(raw.waiting)}")
         try:
             require_held_out(config)
             self.scheduling.require_valid_resources()
@@ -237,8 +239,15 @@ class MainProcess(Listener):
         refusals, self._refusals = self._refusals, {}
         if refusals and self.invocation.is_dry_run:
             stop("\nerror: ".join(dict.fromkeys(refusals.values())))
-        if not self._jobs:
-            return
+        if self._jobs:
+            self._conclude()
+        has_begun, self._has_begun = self._has_begun, False
+        for name in self.run.left_out if has_begun else ():
+            if self.run.refusal(name) and self.run.raw(name).new_files:  # nobody reads a scheduled run's log
+                stop(f"{self.run.refusal(name)}; until then, its new files are left out")
+
+    def _conclude(self) -> None:
+        """Record the last jobs, and list the results and the failures."""
         for number in self._jobs.keys() - self.invocation.unfinished():
             if self._jobs[number].state == "submitted":  # --quiet drops the event
                 self._finish(self._jobs[number])
@@ -306,7 +315,7 @@ class MainProcess(Listener):
                 continue
             if job.rule not in CONVERSIONS or not run.raw(job.name).loss:
                 forced.append(job)
-            elif not run.refusal(job.name):  # the store stays whole until its replacement is finished
+            elif run.confirms_loss(job.name):  # the store stays whole until its replacement is finished
                 run.raw(job.name).confirm_loss()
         for notice in discard_forced(forced, run.config, run.folder):
             logger.warning(notice)
@@ -322,7 +331,7 @@ class MainProcess(Listener):
         require_continuable(self.run.folder)
         back_up_records(self.run.folder)
         # These become a part of the snapshot when they are computed.
-        self.scheduling.workload, self.scheduling.gpus, self.run.last_files  # noqa: B018
+        self.scheduling.workload, self.scheduling.gpus, self.run.last_files, self.run.left_out  # noqa: B018
         self.invocation.snapshot.save()
         if self.invocation.uses_slurm:
             self._queue.add(self.run, self.scheduling.destinations)
@@ -376,6 +385,7 @@ class MainProcess(Listener):
         report = layout.report(results)
         command = ["emdiffuse", "--threads", "1", "report", results, self.run.folder / "experiments", report]
         command += ["--settings", as_argument(settings), "--failures", as_argument(json.dumps(failures))]
+        command += ["--left-out", as_argument(json.dumps(self.run.left_out))]
         subprocess.run(list(map(str, command)), check=True)
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)

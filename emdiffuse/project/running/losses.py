@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.acquisition.provenance import selection
 from emdiffuse.config import Dataset
-from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
-from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.readers.arrivals import readable_slices
 from emdiffuse.stores.provenance import SourceFile
 
 MAX_HASHED_BYTES = 2**28
@@ -71,28 +68,14 @@ def _files(path: Path) -> list[Path]:
 
 def _is_whole(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bool:
     """Return whether a file or a store of another size was replaced, and did not merely lose a part."""
+    name = dataset.source if dataset.source and selection(dataset.source) else path
     if not path.is_dir():
-        return not has_shrunk or _readable_slices(dataset, path) >= slices
+        return readable_slices(name, dataset.reading) >= (slices if has_shrunk else 1)
     if has_shrunk and dataset.reading.missing_chunks == "fill":  # otherwise its reader counts the chunks
         return False
     if any(file.name[0].isdigit() and not _size(file) for file in _files(path)):
         return False
-    return _readable_slices(dataset, path) >= slices
-
-
-def _readable_slices(dataset: Dataset, path: Path) -> int:
-    """Return the number of slices in one file of a dataset; 0 if it cannot be read to its end."""
-    from emdiffuse.readers import open_source
-
-    of_stack = {"crop", "step", "without", "positions", "damage_mask", "frames"}
-    reading = Reading.model_validate(dataset.reading.model_dump(exclude=of_stack))
-    name = dataset.source if dataset.source and selection(dataset.source) else path
-    with suppress(EmdiffuseError), silenced():
-        source = open_source(name, reading=reading, images=True)
-        depth, height, _ = source.shape
-        source.read(depth - 1, depth, slice(height - 1, height))
-        return depth
-    return 0
+    return readable_slices(name, dataset.reading) >= slices
 
 
 def _other_files(dataset: Dataset, absent: Sequence[SourceFile], present: Sequence[Path]) -> set[Path]:

@@ -10,20 +10,19 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
 from math import prod
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from emdiffuse.acquisition.provenance import Conversion, conversion_link, selection
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
-from emdiffuse.project.running.losses import INCOMPLETE, MAX_HASHED_BYTES, lost_files, sha256_of
-from emdiffuse.readers.arrivals import arrived_files, in_order
+from emdiffuse.project.running.losses import MAX_HASHED_BYTES, lost_files, sha256_of
+from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, waiting_files
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
 from emdiffuse.runtime.progress import silenced
@@ -37,6 +36,9 @@ from emdiffuse.stores.provenance import (
     read_record,
 )
 
+if TYPE_CHECKING:
+    from emdiffuse.readers.base import Source
+
 MAX_TRIED_VOXELS = 2**23
 """Larger raw data are only opened, and not read, to find out whether they can be converted."""
 RULE_OUTPUT = ".snakemake_timestamp"
@@ -47,7 +49,7 @@ class RawInput:
     """The raw data of a dataset as they are now, and the `store` that they are converted to.
 
     `files` are those that were found, `summary` describes image pairs, and `missing` is the error if there
-    are none. A last file that is still being written is `unfinished`, and not among them.
+    are none. The first new file that is still being written is `waiting` instead, with all that follow it.
     """
 
     def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
@@ -60,7 +62,7 @@ class RawInput:
         self._consent = store.parent / f".{digest(store.name)}.confirmed"
         self.missing: EmdiffuseError | None = None
         self.files: list[Path] = []
-        self.unfinished: Path | None = None
+        self.waiting: list[Path] = []
         self.summary = ""
         try:
             self._list_files()
@@ -90,8 +92,18 @@ class RawInput:
     @property
     def last_file(self) -> Path | None:
         """The file with which a stack ends at present; None for other data, or if a rule makes them."""
-        ordered = in_order(self.location, self.inputs()) if self.dataset.source else []
-        return ordered[-1] if ordered else None
+        ordered = in_order(self.location, self.inputs() + self.waiting) if self.dataset.source else []
+        return ordered[-1 - len(self.waiting)] if ordered else None
+
+    @property
+    def left_out(self) -> list[Path]:
+        """The files that a run does not take: the waiting ones, and all new ones if it refuses to convert."""
+        return [*(self.new_files if self.refusal else ()), *self.waiting]
+
+    @property
+    def new_files(self) -> list[Path]:
+        """The complete files that have arrived since the last conversion."""
+        return [path for path in self.paths if not self._has_converted(path)]
 
     def state(self) -> RawFiles | None:
         """Return the directory entries of the files; None if they are missing."""
@@ -112,29 +124,56 @@ class RawInput:
         return None
 
     @cached_property
+    def _sources(self) -> list[SourceFile]:
+        """The raw files of the last conversion."""
+        return (
+            list(map(SourceFile.model_validate, read_record(self.record)["sources"])) if self.record else []
+        )
+
+    @cached_property
+    def _recorded_names(self) -> set[str]:
+        return {Path(source.path).name for source in self._sources}
+
+    def _has_converted(self, file: Path) -> bool:
+        return file.name in self._recorded_names
+
+    @cached_property
+    def _lost(self) -> dict[str, str]:
+        """What happened to each lost file, by its path."""
+        if self.record is None or not self.paths:  # or a URL
+            return {}
+        has_moved = self._is_in_project and not Path(self._sources[0].path).exists()
+        if has_moved and self.difference() is None:  # its receipt saves reading the files in every run
+            return {}
+        placement = read_record(self.record).get("placement")
+        slices = placement["raw"]["shape"][0] if placement else 1
+        return lost_files(self.dataset, self._sources, self.paths, slices)
+
+    @property
+    def archived(self) -> list[Path]:
+        """The lost files, if new ones have arrived and the conversion takes their slices from its store."""
+        dataset = self.dataset
+        # Their slices could not be told from the store again, or would be filtered twice.
+        is_filtered = dataset.repairs_stripes or dataset.repairs_brightness or dataset.square_pixels
+        if is_filtered or dataset.combines or dataset.aligned_by or dataset.pairs:
+            return []
+        if not (self._lost and self.new_files and self.can_continue()) or self._is_confirmed():
+            return []
+        lost = list(map(Path, self._lost))
+        return lost if in_order(self.location, list({*lost, *self.files})) else []
+
+    @property
     def loss(self) -> str | None:
         """What is lost of the raw data of the last conversion, as a clause; None if nothing is."""
-        if self.record is None:
-            return None
-        if self.missing:
+        if self.missing and self.record:
             return "its raw data are missing"
-        if not self.paths:  # a URL
-            return None
-        facts = read_record(self.record)
-        sources = list(map(SourceFile.model_validate, facts["sources"]))
-        has_moved = self._is_in_project and not Path(sources[0].path).exists()
-        if has_moved and self.difference() is None:  # its receipt saves reading the files in every run
-            return None
-        slices = facts["placement"]["raw"]["shape"][0] if facts.get("placement") else 1
-        lost = lost_files(self.dataset, sources, self.paths, slices)
-        if any(Path(source.path) == self.unfinished for source in sources):
-            lost.setdefault(str(self.unfinished), INCOMPLETE)
+        lost = self._lost
         if not lost:
             return None
         path = min(lost)
         if len(lost) == 1:
             return f"its raw file {path} {lost[path]}"
-        return f"{len(lost)} of its {len(sources)} raw files are lost ({path} {lost[path]})"
+        return f"{len(lost)} of its {len(self._sources)} raw files are lost ({path} {lost[path]})"
 
     def difference(self) -> str | None:
         """Return why a new conversion might not give the last one again; None if it would."""
@@ -151,16 +190,13 @@ class RawInput:
     @property
     def refusal(self) -> str | None:
         """Why the data must not be converted again, and the remedy; None if they may."""
-        if self.loss is None or self._is_confirmed():
+        if self.loss is None or self._is_confirmed() or self.archived:
             return None
         remedy = f"bring back '{self.location}' as it was"
         if self._is_converted() and not self.can_continue():
             remedy += ", or undo the change of its settings"
-        if not self.missing and self._is_in_project:
-            option = f"--forcerun {shlex.quote(str(self.store / 'zarr.json'))}"
-            remedy += f", or confirm an intended removal by adding `{option}` to the Snakemake command"
-        elif not self.missing:
-            remedy += f", or confirm an intended removal by deleting {self.store}"
+        if not self.missing:
+            remedy += ", or convert the remaining files under another name"
         return f"datasets.{self.name}: {self.loss}, so it keeps what it has; for a new conversion, {remedy}"
 
     def confirm_loss(self) -> None:
@@ -201,17 +237,25 @@ class RawInput:
         path = Path(parse_source(self.location).path)
         return next(part for part in (path, *path.parents) if part.exists() or not is_pattern(str(part)))
 
+    def open(self) -> Source:
+        """Open the `source` for its conversion."""
+        from emdiffuse.acquisition.archived import open_continued
+        from emdiffuse.acquisition.frames.sources import open_dataset
+
+        if archived := self.archived:
+            return open_continued(self.dataset, [*self.files, *self.waiting], archived, self.store)
+        return open_dataset(self.dataset)
+
     def seems_convertible(self) -> bool:
         """Return whether the data can be opened and, if they are small, have readable voxels that differ."""
         from emdiffuse.acquisition.acquire import canonical_source
-        from emdiffuse.acquisition.frames.sources import open_dataset
 
         dataset = self.dataset
         if dataset.source is None or dataset.combines:  # only their jobs can tell
             return True
         asked = Conversion.of(dataset)
-        with suppress(Exception), silenced():  # its job reports what is wrong
-            source = open_dataset(dataset)
+        with suppress(Exception), silenced(), ending_at(self.last_file):  # its job reports what is wrong
+            source = self.open()
             canonical_source(source, asked.voxel_size, asked.images, asked.reading, asked.override)
             if prod(source.shape) > MAX_TRIED_VOXELS:
                 return True
@@ -246,8 +290,10 @@ class RawInput:
         from emdiffuse.acquisition.layouts import pairs_of
 
         if self.dataset.pairs is None:
-            files = source_files(self.location)
-            self.files, self.unfinished = arrived_files(self.location, files, self.dataset.reading)
+            reading = self.dataset.reading
+            files = arrived_files(self.location, source_files(self.location), reading)
+            self.waiting = waiting_files(self.location, files, reading, self._has_converted)
+            self.files = sorted(set(files).difference(self.waiting))
         else:
             listing = pairs_of(self.dataset)
             self.files = [Path(file) for file in listing.files()]

@@ -10,6 +10,7 @@ import re
 import sys
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 from snakemake.io import contains_wildcard, local
 from snakemake.logging import logger
 
+from emdiffuse.config import layout
+from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.completion import Project
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, stop
 from emdiffuse.project.running.containers import ContainerDidNotStart, Image, require_same_build
@@ -95,6 +98,21 @@ class Run:
 
         return dict(self.invocation.snapshot.frozen(f"last files of {self.folder}", find))
 
+    @cached_property
+    def left_out(self) -> dict[str, list[str]]:
+        """The raw files of each dataset that were there when the run began, but that it does not take."""
+
+        def find() -> dict[str, list[str]]:
+            names = [name for name, dataset in self.config.datasets.items() if dataset.source]
+            return {
+                name: list(map(str, self.raw(name).left_out))
+                for name in names
+                if not self.confirms_loss(name)
+            }
+
+        files = self.invocation.snapshot.frozen(f"files left out of {self.folder}", find)
+        return {name: paths for name, paths in files.items() if paths}
+
     def find_jobs(self) -> None:
         """Take note of the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
         planned = self.invocation.jobs()
@@ -125,10 +143,13 @@ class Run:
         return inputs
 
     def refusal(self, name: str) -> str | None:
-        """Return why a dataset is not converted again. Only forcing its very store confirms a loss."""
+        """Return why a dataset is not converted again."""
+        return None if self.confirms_loss(name) else self.raw(name).refusal
+
+    def confirms_loss(self, name: str) -> bool:
+        """Return whether the user gives up the lost files of a dataset, by forcing its very store."""
         raw = self.raw(name)
-        is_confirmed = not raw.missing and self.invocation.forces_file(raw.store / "zarr.json")
-        return None if is_confirmed else raw.refusal
+        return not raw.missing and self.invocation.forces_file(raw.store / "zarr.json")
 
     def can_fetch(self, raw: RawInput) -> bool:
         """Return whether raw data are absent, and a user's rule makes them."""
@@ -206,8 +227,18 @@ class Run:
 
         return Staleness(self.config, self.folder, logger.info)
 
+    def _other_files_wait(self) -> str | None:
+        """Return why the report is out of date, if it names other files as left out."""
+        with suppress(EmdiffuseError):
+            numbers = read_json(layout.report(self.folder / layout.RESULTS).with_suffix(".json"))
+            if numbers and numbers.get("left_out", {}) != self.left_out:
+                return "other raw files are left out"
+        return None
+
     def _judge(self, rule: str, wildcards: Mapping[str, str], outputs: list[Path]) -> str | None:
         cause = self._staleness.reason(rule, wildcards, outputs) if self.invocation.is_main else None
+        if rule == "report" and self.invocation.is_main and not cause:
+            cause = self._other_files_wait()
         if cause:
             self.causes.add(f"{subject(wildcards) or rule}: {cause}")
         return cause

@@ -31,17 +31,17 @@ from emdiffuse.restoration.planning.plan import (
     work_folder,
 )
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import MANIFEST, Grid, grid_of, refusal
+from emdiffuse.runtime.files.additions import MANIFEST, Grid, grid_of
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.manifest import mark
 from emdiffuse.runtime.files.moving import move
-from emdiffuse.runtime.files.outputs import first_addition, prepare_output_folder, require_own_folder
+from emdiffuse.runtime.files.outputs import prepare_output_folder, require_own_folder
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.digests import UNKNOWN, Digests, read_digests, write_digests
 from emdiffuse.stores.facts import EMPTY_LAYER
-from emdiffuse.stores.footprints import Footprint
+from emdiffuse.stores.footprints import Footprint, require_labels_in_place
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.provenance import discard_record, file_or_copy, kept_copy, read_link
 from emdiffuse.stores.pyramid import level_scales
@@ -70,8 +70,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     if earlier_grid is not None and grid.continues(earlier_grid):
         grid = earlier_grid  # what users have added still lies on the same voxels
     require_own_folder(plan.restored, inputs, grid)
-    if (addition := first_addition(plan.restored)) and (movement := before.movement(after)):
-        raise refusal(addition, plan.restored, None, movement)
+    require_labels_in_place(plan.restored, after)
 
     unchanged = _unchanged_slabs(earlier, digests)
     earlier_hash = _hash_of(plan.finest_level)

@@ -6,6 +6,7 @@ import shutil
 from contextlib import chdir
 from pathlib import Path
 
+import mrcfile
 import numpy as np
 import pytest
 import tifffile
@@ -47,6 +48,7 @@ from emdiffuse.stores.array import Array
 from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.transforms import Transforms
+from emdiffuse.stores.volume import open_volume
 
 SLICES = range(3, 9)
 SHARD = "0/c/0/0/0"
@@ -92,7 +94,6 @@ LOSSES = {
     "emptied": (lambda: file_of(5).write_bytes(b""), "05.tif is empty"),
     "truncated": (lambda: cut(file_of(5)), "05.tif is incomplete"),
     "last truncated": (lambda: cut(file_of(8)), "08.tif is incomplete"),
-    "while new ones arrive": (lambda: (purge(3), save(9, 10)), "03.tif is gone"),
     "only others are left": (lambda: (purge(*SLICES), save(20)), "6 of its 6"),
 }
 
@@ -127,6 +128,70 @@ def test_after_a_loss_nothing_deletes_or_replaces_the_converted_store(kind):
         ACQUIRED, REGISTERED, QUALITY, QUALITY.with_suffix(".png"), configured().alignment("a").canonical()
     )
     assert snapshot(ACQUIRED) == before
+
+
+def save_as(layout, *numbers):
+    """Save scans, one of them blank, as single slices, as MRC files or in parts of two slices."""
+    Path(layout).mkdir(exist_ok=True)
+    for z in numbers:
+        image = scan(z) * (z != 4)
+        if layout == "mrc":
+            mrcfile.write(f"mrc/{z:02}.mrc", image.astype(np.uint16))
+        else:
+            tifffile.imwrite(f"{layout}/{z:02}.tif", [image, scan(z + 20)] if layout == "parts" else image)
+
+
+@pytest.mark.parametrize(
+    ("layout", "keys"),
+    [
+        ("slices", {"without": [2], "float32": True}),
+        ("mrc", {"crop": "y=2:28,x=4:32"}),
+        ("parts", {"source": "parts/{z}.tif"}),
+    ],
+)
+def test_stack_grows_from_its_store_while_old_files_are_archived(layout, keys):
+    keys = {"source": layout} | keys
+    shutil.rmtree("results")
+    save_as(layout, *range(3, 12))
+    convert(**keys)
+    whole = open_volume(ACQUIRED)
+    voxels = whole.array[:, :, :]
+    shutil.rmtree("results")
+    microscope = Path(layout).rename("microscope")
+    Path(layout).mkdir()
+
+    def arrive(count):
+        for file in sorted(microscope.iterdir())[:count]:
+            file.rename(Path(layout, file.name))
+
+    arrive(5)
+    convert(**keys)
+    first, second, *others = sorted(Path(layout).iterdir())
+    first.unlink()
+    second.write_bytes(b"")
+    arrive(2)
+    assert reason_to_convert(**keys)
+    convert(**keys)
+    assert reason_to_convert(**keys) is None
+    for file in (second, *others):
+        file.unlink()
+    arrive(2)
+    (ACQUIRED / "zarr.json").unlink()  # as Snakemake does
+    convert(**keys)
+
+    grown = open_volume(ACQUIRED)
+    np.testing.assert_array_equal(grown.array[:, :, :], voxels)
+    assert (grown.facts.sources, grown.facts.missing) == (whole.facts.sources, whole.facts.missing)
+    assert set(grown.facts.findings) == set(whole.facts.findings)
+    assert "are lost" in kept(configured(**keys))[ACQUIRED]
+
+
+def test_new_files_are_left_out_where_the_store_cannot_stand_in():
+    convert(repair="brightness")
+    purge(3)
+    save(9)
+    refused = raw(repair="brightness")
+    assert refused.refusal and refused.left_out == [file_of(9)]
 
 
 @pytest.mark.parametrize("deleted", ["metadata", "converted store", "both stores", "by clean"])
@@ -220,7 +285,7 @@ def test_changed_settings_need_the_lost_files():
 
 def test_confirmation_holds_for_one_loss_and_one_conversion():
     purge(3)
-    assert f"`--forcerun {ACQUIRED / 'zarr.json'}`" in raw().refusal
+    assert "under another name" in raw().refusal and "--forcerun" not in raw().refusal
     raw().confirm_loss()
     purge(4)
     assert raw().refusal
@@ -283,7 +348,7 @@ def test_lost_pair_is_noticed_also_outside_a_project():
     stages.acquire("p", Path("p.zarr"), dataset)
     for file in Path("pairs").glob("*/0.tif"):
         file.unlink()
-    with pytest.raises(DataError, match=r"2 of its 6 raw files .* by deleting p\.zarr"):
+    with pytest.raises(DataError, match=r"2 of its 6 raw files .* under another name"):
         stages.acquire("p", Path("p.zarr"), dataset)
 
 

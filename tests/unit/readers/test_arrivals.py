@@ -1,6 +1,7 @@
-"""A last file that the microscope is still writing counts as not yet there."""
+"""A project waits for the files that the microscope is still writing; everything else refuses them."""
 
 import os
+import re
 
 import mrcfile
 import numpy as np
@@ -8,9 +9,10 @@ import pytest
 import tifffile
 from PIL import Image
 
+from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
-from emdiffuse.readers.arrivals import ending_at
-from emdiffuse.runtime.errors import DataError, OutputError
+from emdiffuse.readers.arrivals import LAST_COMPLETE, ending_at
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.writers.export import export_volume
 
 STACK = np.random.default_rng(0).integers(0, 127, (12, 40, 48), np.uint8)
@@ -29,8 +31,8 @@ def save(folder, kind="plain.tif", parts=STACK):
     return files
 
 
-def read(folder):
-    source = open_source(folder)
+def read(folder, **keys):
+    source = open_source(folder, reading=Reading(**keys))
     return source.read(0, source.shape[0])
 
 
@@ -40,25 +42,46 @@ def cut(file, share=0.5):
 
 @pytest.mark.parametrize("share", [0, 0.01, 0.5, 0.95])
 @pytest.mark.parametrize("kind", WRITERS)
-def test_unfinished_last_file_is_left_out_with_a_warning(kind, share, tmp_path, caplog):
+def test_incomplete_file_is_refused_with_advice_that_leaves_it_out(kind, share, tmp_path):
     last = save(tmp_path, kind)[-1]
     cut(last, share)
-    assert open_source(tmp_path).shape == STACK[:-1].shape
-    assert f"{last}: this last file is incomplete" in caplog.text
+    with pytest.raises(DataError, match=last.name) as refusal:
+        read(tmp_path)
+    crop = re.search("`crop: (.*)`", str(refusal.value))[1]
+    np.testing.assert_array_equal(read(tmp_path, crop=crop), STACK[:-1])
+    with ending_at(LAST_COMPLETE):
+        np.testing.assert_array_equal(read(tmp_path), STACK[:-1])
 
 
-def test_unfinished_part_of_a_stack_is_left_out(tmp_path):
-    cut(save(tmp_path, parts=np.split(STACK, 2))[-1])
-    np.testing.assert_array_equal(read(tmp_path), STACK[:6])
+@pytest.mark.parametrize("count", [2, 6])
+def test_incomplete_part_of_a_stack_is_refused_or_waits(count, tmp_path):
+    cut(save(tmp_path, parts=np.split(STACK, count))[-1])
+    complete = STACK[: -len(STACK) // count]
+    source = tmp_path / "{z}_plain.tif"
+    with pytest.raises(DataError, match=f"`crop: z=0:{len(complete)}`"):
+        read(source)
+    np.testing.assert_array_equal(read(source, crop={"z": (0, len(complete))}), complete)
+    with ending_at(LAST_COMPLETE):
+        np.testing.assert_array_equal(read(source), complete)
 
 
-@pytest.mark.parametrize(("count", "damaged", "is_old"), [(12, 9, False), (12, 11, True), (2, 1, False)])
-def test_other_damage_is_refused(count, damaged, is_old, tmp_path):
+@pytest.mark.parametrize("incomplete", [[10, 11], [7, 9], range(2, 12)])
+def test_project_takes_the_files_before_the_first_incomplete_one(incomplete, tmp_path, caplog):
+    files = save(tmp_path)
+    for number in incomplete:
+        cut(files[number])
+    with ending_at(LAST_COMPLETE):
+        np.testing.assert_array_equal(read(tmp_path), STACK[: incomplete[0]])
+    assert f"{files[incomplete[0]]}: this file is incomplete" in caplog.text
+
+
+@pytest.mark.parametrize(("count", "damaged", "is_old"), [(12, 0, False), (12, 11, True), (2, 1, False)])
+def test_project_refuses_other_damage(count, damaged, is_old, tmp_path):
     file = save(tmp_path, parts=STACK[:count])[damaged]
     cut(file)
     if is_old:
         os.utime(file, (0, 0))
-    with pytest.raises(DataError, match=file.name):
+    with pytest.raises(DataError, match=file.name), ending_at(LAST_COMPLETE):
         read(tmp_path)
 
 
@@ -73,5 +96,6 @@ def test_output_keeps_a_slice_whose_file_was_cut_short_later(tmp_path_factory, t
     files = save(tmp_path)
     export_volume(tmp_path, out)
     cut(files[-1])
-    with pytest.raises(OutputError, match="cannot be made again"):
+    with pytest.raises(DataError, match=files[-1].name):
         export_volume(tmp_path, out)
+    np.testing.assert_array_equal(tifffile.imread(out), STACK)

@@ -3,6 +3,7 @@
 import h5py
 import numpy as np
 import pytest
+import zarr
 
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.stores.footprints import Footprint
@@ -99,3 +100,30 @@ def test_labels_stop_an_export_with_another_alignment(tmp_path, name):
     with pytest.raises(OutputError, match=r"labels.* would move by 2\.5 pixels"):
         export(placed(3.0))
     export(placed(3.0), overwrite=True)
+
+
+@pytest.mark.parametrize("zarr_format", [2, 3])
+@pytest.mark.parametrize(
+    ("labelled", "shape", "other_file", "may_move"),
+    [
+        (1, (5, 20, 20), None, True),
+        (1, (2, 20, 20), None, True),
+        (2, (5, 20, 20), None, False),
+        (1, (5, 10, 10), None, False),
+        (1, (5, 20, 20), "points.csv", False),
+    ],
+)
+def test_only_a_slice_without_labels_may_move(labelled, shape, other_file, may_move, zarr_format, tmp_path):
+    image = Placement(raw={"shape": (5, 20, 20)})
+    transforms = Transforms.still(5, (20, 20))
+    transforms.matrices[2, 0, 2] = 3
+    moved = image.then(Step(shape=image.shape, alignment=transforms.packed()))
+    labels = np.zeros(shape, np.uint32)
+    labels[labelled, 3, 4] = 7
+    cells = zarr.create_group(tmp_path / "labels", zarr_format=zarr_format).create_group("cells")
+    cells.create_array("0", data=labels)
+    cells.create_array("1", data=labels[::2, ::2, ::2])
+    if other_file:
+        (tmp_path / "labels" / other_file).write_text("1,2,3", encoding="utf-8")
+    movement = Footprint(image).movement(Footprint(moved), [tmp_path / "labels"])
+    assert (movement is None) == may_move
