@@ -44,8 +44,8 @@ def open(source: Any, *, voxel_size: Any = None, **settings: Any) -> Scan:
     **settings
         Keys of a dataset in a configuration. `series`, `channel`, `timepoint`, `level`, `axes` and `crop`
         select what is read. `frames=True` averages repeated scans of one field, and `channel="all"` combines
-        detectors. `without` lists slices to leave out, and `positions` gives the positions of unevenly spaced
-        slices in nanometres.
+        detectors. Other settings, such as `align`, `without` and `positions`, change no voxel here, as a
+        warning says; they apply when the array is passed to `restore`.
 
     Returns
     -------

@@ -135,7 +135,8 @@ class Application(typer.Typer):
 
     def command(self, name: str | None = None, **options: Any) -> Callable[[Function], Function]:
         """Return the decorator that registers a command."""
-        register = super().command(name, cls=Command, **options)
+        any_case = {"token_normalize_func": str.lower}  # of choices
+        register = super().command(name, cls=Command, context_settings=any_case, **options)
 
         def decorate(command: Function) -> Function:
             @functools.wraps(command)

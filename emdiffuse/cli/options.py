@@ -300,7 +300,7 @@ def viewing_options(
     """Return the settings of `view`, for which the model is optional."""
     if not (model or denoiser or fields["instrument"]):
         restoring = [key.name for key in SAMPLER_KEYS]
-        restoring += ["even", "uncertainty", "thickness", "repair", "tissue_mask", "device"]
+        restoring += ["even", "uncertainty", "thickness", "repair", "tissue_mask", "device", "align", "drift"]
         warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
     is_open = not was_given(context, "even")
     if uncertainty and sampler.samples == 1:

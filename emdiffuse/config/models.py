@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import Field, field_validator, model_validator
+from pydantic import AfterValidator, Field, field_validator, model_validator
 
 from emdiffuse.config.augmentation import Augmentation
 from emdiffuse.config.datasets import Factor, Thickness, ends
@@ -26,6 +26,11 @@ Reach = Annotated[int, Field(ge=0, le=16)]
 Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
 Multipliers = Annotated[tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(min_length=1, max_length=8)]
 Blocks = Annotated[int, Field(ge=1, le=16)]
+BUILT_IN = ("native", "unet", "unet3d", "mse", "difficulty", "even")
+BuiltInOrPlugIn = Annotated[
+    str, AfterValidator(lambda name: name.lower() if name.lower() in BUILT_IN else name)
+]
+"""The name of a network or a loss; letter case matters only in that of a plug-in."""
 
 
 class Patches(Section):
@@ -105,7 +110,7 @@ class MeanNetwork(Section):
 class Network(Section):
     """The network."""
 
-    architecture: str = Field(
+    architecture: BuiltInOrPlugIn = Field(
         "native",
         pattern=NAME_PATTERN,
         description="`native`: the efficient network; `unet`: the published U-Net; `unet3d`: that U-Net in "
@@ -194,7 +199,7 @@ class Training(Section):
     warmup: int = Field(100, ge=0, description="Steps of linear warm-up, before the cosine decay.")
     weight_decay: float = Field(1e-4, ge=0, description="Decoupled weight decay, as in AdamW.")
     ema: float = Field(0.999, ge=0, lt=1, description="Decay of the moving average of the weights.")
-    loss: str = Field(
+    loss: BuiltInOrPlugIn = Field(
         "mse",
         pattern=NAME_PATTERN,
         description="`mse`: the squared error; `difficulty`: the published difficulty-aware loss (U-Nets); "

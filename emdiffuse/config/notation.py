@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
 
 _RAW = re.compile(
@@ -14,7 +15,8 @@ _RAW = re.compile(
 
 def parse_crop(text: str, prefix: str = "--crop: ") -> dict[str, tuple[int, int]]:
     """Parse ``z=10:50,y=0:884`` into the keys of `Crop`."""
-    matches = [re.fullmatch(r"([zyx])=(\d{1,18}):(\d{1,18})", part.strip()) for part in text.split(",")]
+    parts = without_digit_groups(text).lower().split(",")
+    matches = [re.fullmatch(r"([zyx])=(\d{1,18}):(\d{1,18})", part.strip()) for part in parts]
     crop = {match[1]: (int(match[2]), int(match[3])) for match in matches if match}
     if len(crop) != len(matches):
         raise ConfigError(f"{prefix}'{text}' is not of the form z=START:STOP,y=START:STOP,x=START:STOP")
@@ -23,7 +25,7 @@ def parse_crop(text: str, prefix: str = "--crop: ") -> dict[str, tuple[int, int]
 
 def parse_raw(text: str, prefix: str = "--raw: ") -> dict[str, Any]:
     """Parse ``Z,Y,X,TYPE[,big|little][,OFFSET]`` into the keys of `Raw`. TYPE may be a code such as >u2."""
-    match = _RAW.fullmatch(text.replace(" ", ""))
+    match = _RAW.fullmatch("".join(text.lower().split()))
     if match is None:
         raise ConfigError(
             f"{prefix}'{text}' is not of the form Z,Y,X,TYPE, such as 100,768,1024,uint16; the byte order "

@@ -143,6 +143,11 @@ class Reading(Section):
         parse = parse_crop if info.field_name == "crop" else parse_raw
         return parse(value, prefix="")  # the key is added to the message later
 
+    @field_validator("channel")
+    @classmethod
+    def _all_in_any_case(cls, channel: int | str | None) -> int | str | None:
+        return ALL_CHANNELS if str(channel).lower() == ALL_CHANNELS else channel
+
     @field_validator("damage_mask", mode="wrap")
     @classmethod
     def _keep_array(cls, mask: Any, validate: ValidatorFunctionWrapHandler) -> Any:

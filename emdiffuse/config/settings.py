@@ -24,6 +24,7 @@ from typing import Annotated, Any, ClassVar, Self, TypeVar, get_args
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter, ValidationError
 
 from emdiffuse.config.migrations import migrate, numbered
+from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import ExpectedValue, read_text
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, printable
 
@@ -167,7 +168,24 @@ def parse(section: type[SectionType], values: Any, where: str = "config", contex
     try:
         return section.model_validate(values, context=context)
     except ValidationError as error:
+        respelled = values
+        for problem in error.errors():
+            respelled = _respelled(respelled, _location(values, problem["loc"]), problem["type"])
+        if respelled != values:
+            return parse(section, respelled, where, context)
         raise SettingError(where, *_first_problem(section, values, error)) from None
+
+
+def _respelled(values: Any, keys: list[int | str], problem: str) -> Any:
+    """Return values in which a refused choice is in lower case, or a refused number has no spaces."""
+    if keys and isinstance(values, list | tuple):
+        return type(values)(_respelled(dict(enumerate(values)), keys, problem).values())
+    if keys and keys[0] in values:
+        return {**values, keys[0]: _respelled(values[keys[0]], keys[1:], problem)}
+    if not isinstance(values, str):
+        return values
+    is_choice = problem in ("literal_error", "enum", "string_pattern_mismatch")
+    return values.lower() if is_choice else without_digit_groups(values)
 
 
 def _require_storable(values: Any, where: str) -> None:

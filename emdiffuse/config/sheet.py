@@ -215,7 +215,7 @@ def _side(cell: str, where: str, decimal_commas: bool) -> str:
 
     `decimal_commas` says that other cells of the sheet use a decimal comma.
     """
-    number = re.sub(r"(?<=\d) (?=\d{3})", "", unicodedata.normalize("NFKC", cell))
+    number = unicodedata.normalize("NFKC", cell)
     if match := re.fullmatch(r"([1-9]\d{0,2})([,.])(\d{3})", number):
         whole, mark, part = match.groups()
         if mark == "," or decimal_commas:

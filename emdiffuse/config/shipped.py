@@ -114,6 +114,8 @@ def model_ref(name: PathLike) -> ModelRef:
     if is_shipped_name(str(name)):
         return _by_name(SHIPPED_FOLDER)[str(name)]
     path = local_path(name)
+    if is_shipped_name(str(name).lower()) and not path.exists():  # the paper writes "EMDiffuse-n"
+        return model_ref(str(name).lower())
     if is_shipped_name(str(path)) and path.is_dir():  # must not become a name again
         path = absolute(path)
     is_weights_file = path.name == "model.safetensors" and (path.parent / "model.json").is_file()

@@ -8,6 +8,8 @@ from typing import Annotated, Any
 
 from pydantic import BeforeValidator
 
+from emdiffuse.config.tables import without_digit_groups
+
 MAX_NUMBER = 10**7
 """Upper limit, so that a mistyped range cannot exhaust memory."""
 
@@ -19,7 +21,7 @@ def slice_numbers(given: Any) -> tuple[int, ...]:
     parts = given if isinstance(given, Iterable) else [given]
     numbers: set[int] = set()
     for part in parts:
-        text = str(part).strip()
+        text = without_digit_groups(str(part).strip())
         match = re.fullmatch(r"(\d{1,9})(?:\s*-\s*(\d{1,9}))?", text)
         if match is None:
             raise ValueError(f"'{text}' is neither the number of a slice nor a range, such as 17,40-42")

@@ -17,7 +17,7 @@ from typing import Annotated, Any
 
 from pydantic import BeforeValidator, ValidationInfo
 
-from emdiffuse.config.tables import Cells, Table, read_table, with_decimal_point
+from emdiffuse.config.tables import Cells, Table, read_table, with_decimal_point, without_digit_groups
 from emdiffuse.config.text import read_file
 from emdiffuse.config.units import UNITS
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
@@ -40,7 +40,11 @@ def parse_positions(value: Any) -> tuple[float, ...]:
     if value is None or (isinstance(value, tuple | list) and not value):
         return ()
     if isinstance(value, str | Path):
-        value = _numbers_in(_text_of(str(value)))
+        text = _text_of(str(value))
+        try:
+            return parse_positions(_numbers_in(text) or [text])
+        except ValueError:  # a space may separate thousands instead of numbers
+            value = _numbers_in(without_digit_groups(text))
     positions = tuple(map(_number, value if isinstance(value, Iterable) else [value]))
     if len(positions) < 2:
         raise ValueError("give one position for each slice, in nanometers, such as 0,50,110")
@@ -111,7 +115,10 @@ def _numbers_in(text: str) -> list[float]:
     title, headings, numbered_rows = _table_in(re.sub(r"#.*", "", text))
     rows = list(numbered_rows.values())
     if len(headings) < 2 and not _are_numbered(rows):
-        rows = [[number for cell in row for number in _words(cell)] for row in rows]
+        words = [[number for cell in row for number in _words(cell)] for row in rows]
+        if headings and not _are_numbered(words):  # one number in each line
+            words = [_words(without_digit_groups(row[0])) for row in rows]
+        rows = words
     column = _column(headings, rows)
     heading = headings[min(column or 0, len(headings) - 1)] if headings else ""
     comments = re.findall(r"(?m)^#.*", text)
@@ -165,7 +172,8 @@ def _has_decimal_commas(lines: Sequence[str]) -> bool:
 
 def _words(text: str) -> list[str]:
     """Return the numbers in a cell, which spaces or commas may separate."""
-    return re.findall(r"[^\s,\[\]]+", with_decimal_point(text))
+    is_one_word = len(text.split()) == 1
+    return re.findall(r"[^\s,\[\]]+", with_decimal_point(text) if is_one_word else text)
 
 
 def _counts(cells: Sequence[str]) -> bool:

@@ -21,6 +21,8 @@ MAX_TITLE_LINES = 20
 """Maximum number of lines above the header."""
 DECIMAL_COMMA = re.compile(r"[-+]?\d+,\d+(?:[eE][-+]?\d+)?")
 _THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}(?:(?:,\d{3})+\.|(?:\.\d{3})+,)\d+")
+_SPACE = "[ \N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}\N{THIN SPACE}]"
+_DIGIT_GROUPS = re.compile(rf"(?<![\d.])(?<!\d{_SPACE})[1-9]\d{{0,2}}(?:{_SPACE}\d{{3}})+(?!{_SPACE}?\d)")
 
 Cells = list[str]
 
@@ -60,8 +62,14 @@ def read_table(
     return Table(title, [] if header is None else rows.pop(numbers[header]), rows)
 
 
+def without_digit_groups(text: str) -> str:
+    """Remove the spaces between the thousands of numbers such as ``12 500``."""
+    return _DIGIT_GROUPS.sub(lambda number: "".join(number[0].split()), text)
+
+
 def with_decimal_point(number: str) -> str:
-    """Return a number such as ``1.250,5`` as Python writes it, and any other text unchanged."""
+    """Return a number such as ``1.250,5`` or ``1 250,5`` as Python writes it."""
+    number = without_digit_groups(number)
     if _THOUSANDS.fullmatch(number):
         *whole, fraction = re.split("[,.]", number)
         return f"{''.join(whole)}.{fraction}"

@@ -29,7 +29,7 @@ LIKELY_SCALES = (1e3, 1e6, 1e9)
 """Nanometers in a micrometer, a millimeter and a meter."""
 STORED_UNITS = ("nanometer", "micrometer", "angstrom")
 """The units that a configuration keeps; others are converted."""
-SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x]\s*|\s+(?=[\d.])")
+SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x]\s*|\s+(?=[\d.])", ",")
 """What may stand between three sides. A bare comma comes last, as it may be a decimal one."""
 Size = tuple[float | None, float | None, float | None]
 """Sizes along (z, y, x), None where unknown."""
@@ -101,7 +101,7 @@ def _split(value: Any) -> dict[str, Any]:
         parts = re.split(separator, text)
         if len(parts) == 3:
             return {axis: part.strip(" ,;") for axis, part in zip("zyx", parts, strict=True)}
-    if "," in text:  # "60,10" may be one number or two
+    if re.search(r",|\d\s+\d", text):  # "60,10" and "60 100" may be one number or two
         raise ValueError(text)
     return dict.fromkeys("zyx", text)
 

@@ -43,18 +43,26 @@ from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import open_labels, open_segmentation
+from emdiffuse.readers.measured import Uncorrected
 from emdiffuse.readers.tissue import tissue_links
 from emdiffuse.restoration.planning.plan import restored_origin, restored_voxel_size
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.mentions import filtered, python_wording
+from emdiffuse.runtime.mentions import filtered, python_wording, warn_no_effect
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import ORIGIN
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
+
+OF_READING = (
+    "series", "channel", "timepoint", "level", "axes", "crop", "step", "raw", "missing_chunks", "nan",
+    "frames", "voxel_size", "override", "place",
+)  # fmt: skip
+OF_COMBINING = ("without", "auto_correct", "data_bar")
+"""The settings that affect a `Scan`, and those that do so if it combines frames or detectors."""
 
 
 def identity_of(source: Source) -> Link:
@@ -115,7 +123,12 @@ class Scan(_Opened):
     def of(cls, source: Any, **overrides: Any) -> Scan:
         """See `emdiffuse.open`."""
         with python_wording():
-            return cls(_snapshot_of(source), with_settings(_default_settings(source), overrides))
+            settings = with_settings(_default_settings(source), overrides)
+            effective = (*OF_READING, *(OF_COMBINING if settings.reading.combines else ()))
+            given = [key for key, value in overrides.items() if value is not None and value is not False]
+            reason = "`emdiffuse.open` only reads voxels; pass this array to `emdiffuse.restore` to apply it"
+            warn_no_effect((key for key in given if key not in effective), reason)
+            return cls(_snapshot_of(source), settings)
 
     def _read(self, box: Box) -> NDArray[Any]:
         return self.source.read(box[0].start, box[0].stop, *box[1:])
@@ -196,6 +209,11 @@ class Restored(_Opened):
     def scan(self) -> Scan:
         """The input of the restoration, after any alignment."""
         return Scan(self.given, self.settings, self._data.source)
+
+    @property
+    def measured(self) -> Scan:
+        """The same without corrections and estimates, for viewers."""
+        return Scan(self.given, self.settings, Uncorrected(self._data.source, self._data.raw))
 
     @cached_property
     def volume(self) -> RestoredVolume:
@@ -324,7 +342,7 @@ class Restored(_Opened):
 
     @cached_property
     def _preview(self) -> bytes:
-        return preview(self.volume.plan, self.scan, self, self.output)
+        return preview(self.volume.plan, self.measured, self, self.output)
 
 
 GAPS, TILES = 4, 4

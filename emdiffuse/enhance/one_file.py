@@ -132,7 +132,7 @@ def _rehearse(data: OpenedInput, outputs: Outputs, overwrite: bool) -> Forecast:
 
 def _beside_isotropic(output: Path) -> Path:
     """Return the output of the command in a hint, which must not replace this one."""
-    suffix = ".ome.zarr" if output.name.endswith(".ome.zarr") else output.suffix
+    suffix = ".ome.zarr" if output.name.lower().endswith(".ome.zarr") else output.suffix
     stem = output.name.removesuffix(suffix).removesuffix("_restored")
     return output.with_name(f"{stem}_isotropic{suffix}")
 

@@ -54,7 +54,7 @@ def _thickness(value: Any) -> Any:
 
 def _choice(name: str, choices: type[StrEnum], value: Any) -> StrEnum:
     with contextlib.suppress(ValueError):
-        return choices(value)
+        return choices(str(value).lower())
     raise ConfigError(f"`{name}` is {value!r}, but must be one of {', '.join(choices)}")
 
 
@@ -85,7 +85,8 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "tissue_mask": _mask,
     "tile": lambda value: parse(Tiling, {"tile": value}, "settings"),
     "thickness": _thickness,
-    **dict.fromkeys(("denoiser", "override", "repair", "device", "align"), lambda value: value),
+    **dict.fromkeys(("device", "align"), lambda value: value.lower() if isinstance(value, str) else value),
+    **dict.fromkeys(("denoiser", "override", "repair"), lambda value: value),
 }
 """Keywords beside the keys of `Reading` and `Sampler`, and how they become attributes of `Enhancement`."""
 

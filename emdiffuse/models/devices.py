@@ -38,6 +38,7 @@ _GPU = threading.RLock()
 
 def resolve_device(device: str) -> str:
     """Resolve "auto", "cpu", "cuda", "cuda:N" or "mps" to a usable device, or raise `ConfigError`."""
+    device = device.lower()
     apple = torch.backends.mps.is_available()
     if device == "auto":
         return _first_gpu() or ("mps" if apple else "cpu")

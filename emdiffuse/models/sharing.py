@@ -4,7 +4,8 @@ Conventions
 -----------
 * The exported quantity is the *posterior mean in one evaluation* of a native model. Sampling, tiling and the
   choice of real slices are not part of the graph.
-* Images are (N, C, H, W), float32, in [-1, 1], where -1 and 1 are the 0.5 and 99.5 percentiles of a dataset.
+* Images are (N, C, H, W) and float32. For a graph they are in [-1, 1], where -1 and 1 are the 0.5 and 99.5
+  percentiles of a dataset. A package takes and returns the grey values of the data.
   A gap's channels are the real slices at `CONDITION_OFFSETS`, and its output's the slices of the gap.
 * H and W are multiples of the network's stride (before enlarging, of half of it for super-resolution).
 """
@@ -15,7 +16,7 @@ import io
 import warnings
 from collections.abc import Callable
 from importlib.util import find_spec
-from math import gcd
+from math import gcd, lcm
 from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
@@ -28,6 +29,7 @@ from torch import Tensor, nn
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
+from emdiffuse.core.networks.mean import CELL
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
@@ -41,14 +43,16 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
 
-SIDE = 64
+HALO = 48
+"""Input pixels at each side of a tile that a package tells other programs to discard."""
+SIDE = 2 * HALO + CELL
 """Height and width of the test image in a package, and minimum image size of a package."""
-
 LARGEST_SIDE = 8192
 """Maximum height and width of the images of a graph."""
-
-LOW, HIGH = 0.5, 99.5
-"""Percentiles of an image that a package maps to -1 and 1; emdiffuse uses those of a dataset."""
+WINDOW = 49
+"""Side of the region from which a package takes the brightness and the contrast at a pixel."""
+HALF_RANGE = 3.0
+"""Half the range of tissue that a network expects, in mean absolute deviations."""
 
 
 class PosteriorMean(nn.Module):
@@ -82,6 +86,37 @@ class PosteriorMean(nn.Module):
         flow = self.network(torch.zeros_like(base), zeros, condition, positions, zeros + self.factor, zeros)
         mean: Tensor = base - self.network.residual_scale * flow
         return mean
+
+
+class InGreyValues(nn.Module):
+    """A posterior mean that takes and returns any grey values.
+
+    The zoo cannot undo its own scaling of an input, and a range for each tile would leave seams. So each
+    pixel is scaled by its surroundings, unless the network is equivariant to brightness and contrast.
+    """
+
+    def __init__(self, mean: PosteriorMean) -> None:
+        super().__init__()
+        self.mean = mean
+
+    def forward(self, images: Tensor) -> Tensor:
+        """Restore (N, C, H, W) to (N, D, scale * H, scale * W)."""
+        if self.mean.network.mean is not None:
+            restored: Tensor = self.mean(images)
+            return restored
+        level = _local_mean(images)
+        contrast = HALF_RANGE * _local_mean((images - level).abs()) + torch.finfo(images.dtype).tiny
+        restored = self.mean((images - level) / contrast)
+        level, contrast = (
+            F.interpolate(each, scale_factor=self.mean.scale, mode="bilinear") for each in (level, contrast)
+        )
+        return level + contrast * restored
+
+
+def _local_mean(images: Tensor) -> Tensor:
+    """Return the mean (N, 1, H, W) of all channels in the `WINDOW` around each pixel."""
+    padded = F.pad(images.mean(1, keepdim=True), (WINDOW // 2,) * 4, mode="reflect")
+    return F.avg_pool2d(F.avg_pool2d(padded, (WINDOW, 1), 1), (1, WINDOW), 1)
 
 
 def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
@@ -157,14 +192,14 @@ def export_bioimageio(
     from pydantic import ValidationError
 
     mean = load_mean(model, factor)
-    condition = example(mean)
-    low, high = np.percentile(condition, [LOW, HIGH])
+    in_grey_values = InGreyValues(mean).eval()
+    condition = (example(mean) + 1) / 2
     with torch.no_grad(), warnings.catch_warnings():
         # the zoo supports no newer graph format; fixed branches on the number of channels are intended
         warnings.simplefilter("ignore", FutureWarning)
         warnings.simplefilter("ignore", torch.jit.TracerWarning)
-        restored = mean((condition - low) / (high - low) * 2 - 1)
-        graph = _serialize(torch.jit.save, torch.jit.trace(mean, condition))
+        restored = in_grey_values(condition)
+        graph = _serialize(torch.jit.save, torch.jit.trace(in_grey_values, condition))
     with scratch(out.absolute()) as folder:
         (folder / "weights.pt").write_bytes(graph)
         np.save(folder / "test_input.npy", condition.numpy())
@@ -220,21 +255,15 @@ def _describe(model: Path, mean: PosteriorMean, folder: Path, license_id: str) -
 
 
 def _describe_input(mean: PosteriorMean, channels: list[str], example: Any) -> Any:
-    """Return the description of the input tensor, of which each image is scaled to [-1, 1] by itself."""
+    """Return the description of the input tensor, whose tiles lie on the grids that the network uses."""
     from bioimageio.spec.model import v0_5
 
-    size = v0_5.ParameterizedSize(min=SIDE, step=mean.multiple)
+    size = v0_5.ParameterizedSize(min=SIDE, step=lcm(mean.multiple, CELL))
     space = [v0_5.SpaceInputAxis(id=axis, size=size) for axis in "yx"]
-    image_axes = [v0_5.AxisId(axis) for axis in ("channel", "y", "x")]
-    percentiles = v0_5.ScaleRangeKwargs(axes=image_axes, min_percentile=LOW, max_percentile=HIGH)
     return v0_5.InputTensorDescr(
         id="input",
         axes=[v0_5.BatchAxis(), v0_5.ChannelAxis(channel_names=channels), *space],
         test_tensor=example,
-        preprocessing=[
-            v0_5.ScaleRangeDescr(kwargs=percentiles),
-            v0_5.ScaleLinearDescr(kwargs=v0_5.ScaleLinearKwargs(gain=2.0, offset=-1.0)),
-        ],
     )
 
 
@@ -243,10 +272,13 @@ def _describe_output(mean: PosteriorMean, channels: list[str], example: Any) -> 
     from bioimageio.spec.model import v0_5
 
     sizes = {axis: v0_5.SizeReference(tensor_id="input", axis_id=axis) for axis in "yx"}
-    space = [v0_5.SpaceOutputAxis(id=axis, size=size, scale=1 / mean.scale) for axis, size in sizes.items()]
+    space = [
+        v0_5.SpaceOutputAxisWithHalo(id=axis, size=size, scale=1 / mean.scale, halo=HALO * mean.scale)
+        for axis, size in sizes.items()
+    ]
     return v0_5.OutputTensorDescr(
         id="output",
-        description="In [-1, 1], the range of the scaled input.",
+        description="In the grey values of the input.",
         axes=[v0_5.BatchAxis(), v0_5.ChannelAxis(channel_names=channels), *space],
         test_tensor=example,
     )
@@ -257,5 +289,5 @@ def _draw_cover(path: Path, condition: Tensor, restored: Tensor) -> None:
     from matplotlib import image
 
     pictures = [F.interpolate(values[:, :1], (256, 256), mode="nearest") for values in (condition, restored)]
-    pixels = ((torch.cat(pictures, 3)[0, 0] + 1) / 2).clamp(0, 1).numpy()
+    pixels = torch.cat(pictures, 3)[0, 0].clamp(0, 1).numpy()
     image.imsave(path, pixels, cmap="gray", vmin=0, vmax=1)

@@ -98,7 +98,7 @@ def stacks_among(files: Sequence[Path]) -> list[list[Path]]:
     """Return the groups of several files whose names differ only by slice, the largest first."""
     by_form = defaultdict(list)
     for file in files:
-        by_form[file.parent, file.suffix, *_parts(file)[::2]].append(file)
+        by_form[file.parent, file.suffix.lower(), *_parts(file)[::2]].append(file)
     stacks = defaultdict(list)
     for form, alike in by_form.items():
         columns = list(zip(*(_parts(file)[1::2] for file in alike), strict=True))

@@ -73,7 +73,7 @@ def locate(
             f"{name}: its {times(first.grid.shape)} voxels are not the {times(volume.raw.shape)} of the "
             f"data, and {lacking} no voxel size; {remedy}"
         )
-    moves = (*_backwards(stage.steps), (fit, True), *((step, False) for step in first.steps))
+    moves = (*Mapping.backwards(stage.steps).moves, (fit, True), *((step, False) for step in first.steps))
     return Mapping(moves, rounded and not first.steps)
 
 
@@ -99,10 +99,6 @@ def _stages(placement: Placement, later: tuple[Step, ...] = ()) -> Iterator[Stag
         yield from _stages(placement.earlier, (*placement.steps, *later))
 
 
-def _backwards(steps: tuple[Step, ...]) -> list[tuple[Step, bool]]:
-    return [(step, True) for step in reversed(steps)]
-
-
 def _by_shape(first: Stage, volume: Placement) -> Mapping | None:
     """Return the mapping through a grid of the volume that is the `first` one of a layer, if there is one."""
 
@@ -115,7 +111,8 @@ def _by_shape(first: Stage, volume: Placement) -> Mapping | None:
         return None
     stage = max(matches, key=shared)
     common = shared(stage)
-    return Mapping((*_backwards(stage.steps[common:]), *((step, False) for step in first.steps[common:])))
+    backwards = Mapping.backwards(stage.steps[common:])
+    return Mapping((*backwards.moves, *((step, False) for step in first.steps[common:])))
 
 
 def _is_same_grid(layer: VoxelGrid, stage: Stage) -> bool:

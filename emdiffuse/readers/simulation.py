@@ -41,7 +41,7 @@ def _tags(source: str | Path, code: int) -> set[str]:
     path = Path(source)
     try:
         if path.is_dir():
-            files = chain(path.glob("*.tif"), path.glob("*/*.tif"))
+            files = chain(path.glob("*.[tT][iI][fF]"), path.glob("*/*.[tT][iI][fF]"))
             return {text for file in islice(files, FILES_READ) for text in _tags(file, code)}
         with tifffile.TiffFile(path) as tif:
             return {str(tif.pages.first.tags.valueof(code))}

@@ -19,7 +19,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
-from emdiffuse.registration.stacks.external_transforms import read_transforms
+from emdiffuse.registration.stacks.external_transforms import require_finest_level, transforms_for
 from emdiffuse.registration.stacks.judging import describe_unrelated
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
@@ -55,6 +55,8 @@ def align_stack(
     path: str, out: Path, options: StackOptions = StackOptions(), overwrite: bool = False
 ) -> None:
     """Align a stack and write it in the format of `out`; an aligned stack is copied unchanged."""
+    if options.transforms:
+        require_finest_level(options.transforms, options.reading.level)
     labels = open_segmentation(path, options.reading) if options.transforms else None
     source = labels or open_source(path, repair=True, reading=options.reading, canvas=True)
     if options.voxel_size:
@@ -148,7 +150,7 @@ def aligned(
         raise ConfigError(f"drift: '{drift}' is unknown; choose keep or remove")
     if transforms:
         source = screened(source)
-        alignment = StackAlignment(read_transforms(transforms, source.shape, source.upright))
+        alignment = StackAlignment(transforms_for(transforms, source))
         return Aligned(source, alignment.transforms), alignment
     freedom = "elastic" if method == IF_NEEDED else method
 

@@ -15,6 +15,8 @@ SHIPPED = Path(__file__).parent / "weights" / "raft_small_em.safetensors"
 MAX_FLOW_SPACING = 2.0
 """Slice spacing in pixels up to which the method `warp` uses optical flow."""
 
+XML_FILES = "*.[xX][mM][lL]"
+
 
 def file_of_weights(weights: str) -> Path:
     """Return the existing file for `weights`, which is "shipped" or a path."""
@@ -36,7 +38,7 @@ def link_of_transforms(path: Path) -> Link:
     if not path.is_dir():
         return raw_file(path)
     return made_by(
-        "raw", path.name, {"files": digest([raw_file(file).hash for file in sorted(path.glob("*.xml"))])}
+        "raw", path.name, {"files": digest([raw_file(file).hash for file in sorted(path.glob(XML_FILES))])}
     )
 
 

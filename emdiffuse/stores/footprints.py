@@ -20,9 +20,10 @@ from numpy.typing import NDArray
 
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.additions import additions, refusal
-from emdiffuse.runtime.files.outputs import written_in
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.digests import read_digests
 from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, nearest
+from emdiffuse.stores.placement import Mapping as Moves
 from emdiffuse.stores.provenance import digest, file_or_copy, read_record
 
 if TYPE_CHECKING:
@@ -131,7 +132,7 @@ def require_same_tissue(old: Path, new: Path, overwrite: bool | None = None) -> 
 
 def require_labels_in_place(folder: Path, new: Footprint, overwrite: bool | None = None) -> None:
     """Refuse a `new` image for a folder if users' additions would lie on other tissue in it."""
-    added = list(additions(folder, written_in(folder)))
+    added = list(additions(folder, Manifest(folder).nodes))
     if added and (movement := Footprint.of_folder(folder).movement(new, added)):
         raise refusal(added[0], folder, overwrite, movement)
 
@@ -186,9 +187,7 @@ def _mostly_agree(before: Sequence[str], after: Sequence[str]) -> bool:
 
 def _origin(placement: Placement, z: float, points: Sequence[NDArray[Any]]) -> tuple[float, NDArray[Any]]:
     """Return the raw slice, and the positions (2, ...) in it, that some points of a slice come from."""
-    y, x = points
-    for step in reversed(placement.all_steps):
-        z, y, x = step.back(z, y, x)
+    z, y, x = Moves.backwards(placement.all_steps)(z, *points)
     return z, np.stack([y, x])
 
 

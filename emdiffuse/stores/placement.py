@@ -210,6 +210,11 @@ class Mapping:
     moves: tuple[tuple[Step, bool], ...] = ()
     rounded: bool = False
 
+    @classmethod
+    def backwards(cls, steps: Sequence[Step]) -> Mapping:
+        """Return the mapping from the grid after some steps to that before them."""
+        return cls(tuple((step, True) for step in reversed(steps)))
+
     def __call__(self, z: Any, y: Any, x: Any) -> Position:
         """Map positions; if it `aligns`, z is a single number, and y and x have two axes."""
         for step, back in self.moves:

@@ -187,7 +187,7 @@ def train_raft(
     """
     if not sources:
         raise ConfigError("train-raft: there are no images to train on; give --stack or --pair")
-    if out.suffix != ".safetensors":
+    if out.suffix.lower() != ".safetensors":
         raise ConfigError(
             f"{out}: weights are written as safetensors; choose a name that ends in .safetensors"
         )

@@ -93,7 +93,7 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
         restored = Restored(str(store), how) if how is not None and how.restores else None
         if restored is not None:
             restored.log_hint(lambda settings: command_line("view", [store], settings, "--napari"))
-    layers = napari_layers(store if restored is None else restored.scan, how, with_raw=True)
+    layers = napari_layers(store if restored is None else restored.measured, how, with_raw=True)
     viewer = napari.Viewer(title=str(store))
     added = [viewer.add_image(**layer) for layer in layers]
     if restored is not None:

@@ -19,9 +19,11 @@ import neuroglancer
 import neuroglancer.server as web
 import numpy as np
 
+from emdiffuse.acquisition.on_demand import SourceVolume
 from emdiffuse.enhance.lazy import Restored, Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.voxels import LazyVoxels
+from emdiffuse.readers.measured import Uncorrected
 from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.viewing.layers import viewed_layers
@@ -109,8 +111,11 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     size, origin = (function(volume.plan, scan) for function in (restored_voxel_size, restored_origin))
     units = ["nm" if restored.voxel_size else ""] * 3
     corner = np.divide(origin, size)
+    uncorrected = Uncorrected(volume.source.source, restored.measured.source)
     raw = Levels(
-        [scan.array],
+        [
+            SourceVolume(uncorrected, scan.voxel_size, scan.made, images=True).header.array
+        ],  # which caches slices
         scan.voxel_size,
         units,
         position=scan.translation,

@@ -25,7 +25,7 @@ from emdiffuse.readers.ome_images import StoredImage, find_images
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.viewing.raw import raw_on_grid, registered_input
+from emdiffuse.viewing.raw import raw_in_store, raw_on_grid, registered_input
 
 PYRAMIDS = ("image", "zarr", "n5", "precomputed", "webknossos")
 """Formats that may have coarser levels."""
@@ -83,15 +83,18 @@ def viewed_layers(source: Path | str | Scan, settings: Enhancement | None = None
     if isinstance(source, Scan) or not (is_whole and is_result(Path(source))):
         return layers
     raw = first | {"name": "raw", "visible": False, "metadata": {}}
-    if store := registered_input(Path(source)):
-        stored = layers_of(store)[0]
-        raw |= {key: stored[key] for key in ("data", "scale", "translate")}
-    elif files := raw_on_grid(Path(source)):
-        files.flat = len(first["scale"]) == 2
-        raw["data"] = [Scan(files.name, Enhancement(None), files)]
-    else:
+    store = registered_input(Path(source))
+    # A store is quicker to read from the side, but an alignment has interpolated its slices.
+    files = raw_on_grid(Path(source)) if store is None or store.facts.slices_moved else None
+    if store and not files:
+        files = raw_in_store(store)
+        stored = layers_of(store.path)[0]
+        raw |= {key: stored[key] for key in ("scale", "translate")}
+    if not files:
         announce("%s: its raw data were not found, so it is shown alone", source)
         return layers
+    files.flat = len(raw["scale"]) == 2
+    raw["data"] = [Scan(files.name, Enhancement(None), files)]
     announce("%s: the second layer has the raw data; switch it on to compare", source)
     return [first, raw, *others]
 

@@ -12,25 +12,31 @@ from emdiffuse.config import layout
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import upright
-from emdiffuse.readers.labels import placed
+from emdiffuse.readers.measured import measured
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.stores.placement import Mapping
-from emdiffuse.stores.volume import open_volume
+from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.writers.stamps import stamp
 
 _FIRST_SOURCE = re.compile(r"; sources: (.+?) SHA-256 ")
 
 
-def registered_input(result: Path) -> Path | None:
-    """Return the store of a project from which a result was made."""
+def registered_input(result: Path) -> Volume | None:
+    """Return the store of a project from which a result was made, unless its slices were corrected."""
     with suppress(EmdiffuseError, IndexError):
         restored = open_volume(result)
-        store = layout.registered(result.resolve().parents[3], str(restored.facts.dataset))
-        if open_volume(store).made.hash in {link.hash for _, link in restored.made.chain()}:
+        store = open_volume(layout.registered(result.resolve().parents[3], str(restored.facts.dataset)))
+        is_corrected = store.facts.corrected or store.facts.destriped or store.facts.evened
+        if store.made.hash in {link.hash for _, link in restored.made.chain()} and not is_corrected:
             return store
     return None
+
+
+def raw_in_store(store: Volume) -> Source:
+    """Return the slices of a store, without those that it has filled in."""
+    source = open_stack(store.path, Reading())
+    source.missing = store.facts.missing
+    return measured(source)
 
 
 def raw_on_grid(result: Path) -> Source | None:
@@ -38,11 +44,19 @@ def raw_on_grid(result: Path) -> Source | None:
     for path in (*_recorded_sources(result), *_stamped_sources(result)):
         with suppress(EmdiffuseError, OSError):
             placement = open_stack(result, Reading()).placement.of_copy()
-            raw = open_stack(path, Reading(), repair=True)
+            raw = open_stack(path, _recorded_reading(result), repair=True, canvas=True)
             if raw.shape == placement.raw.shape:
-                mapping = Mapping(tuple((step, True) for step in reversed(placement.steps)))
-                return placed(upright(raw), mapping, placement.shape)
+                return measured(raw, placement.steps)
     return None
+
+
+def _recorded_reading(store: Path) -> Reading:
+    """Return the keys that chose the series or the channel of a result, if it records them."""
+    with suppress(EmdiffuseError):
+        for _, link in open_volume(store).made.chain():
+            if link.stage == "acquire":
+                return Reading.model_validate(link.settings.get("reading", {}))
+    return Reading()
 
 
 def _recorded_sources(store: Path) -> Iterator[Path]:
@@ -52,7 +66,8 @@ def _recorded_sources(store: Path) -> Iterator[Path]:
         for folder in store.resolve().parents:
             first = folder / sources[0].path
             if first.is_dir() or (first.is_file() and first.stat().st_size == sources[0].bytes):
-                yield first if len(sources) == 1 else first.parent
+                yield first  # the other sources may be its mask
+                yield first.parent
 
 
 def _stamped_sources(result: Path) -> Iterator[Path]:

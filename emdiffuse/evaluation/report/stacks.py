@@ -129,6 +129,7 @@ class Stack:
             "nature": self.nature,
             "tally": tally(self.findings),
             "is_open": any(finding.is_open for finding in self.findings),
+            "is_corrected": self.facts.corrected or self.facts.destriped or self.facts.evened,
             "is_older": self.facts.findings is None and not self.is_derived,
             "alignment": self.quality.get("conclusion", "").replace("`", ""),
             "table": layout.slice_table(layout.RESULTS, self.name).as_posix(),

@@ -24,6 +24,8 @@ from emdiffuse.readers.sizes import Size, plausible_size, seconds_of, size_of, u
 
 GATAN = ((65011, 65005), (65010, 65004), (65009, 65003))
 """Tags of scale and unit, for z, y and x."""
+MIB_BOX = "BoundingBox "
+"""How the description of a file from Microscopy Image Browser (MIB) begins."""
 MAX_DETECTORS = 8
 """Most detectors between which the pages of a file may alternate."""
 LONGEST_TITLE = 100
@@ -47,6 +49,8 @@ def axes_of(
         axes["t"] = Axis("t", interval, "s")
     elif "z" not in names:  # slices that are labelled as time points
         axes["t"] = axes["z"]._replace(name="t")
+    if tif.series[series].keyframe.description.startswith(MIB_BOX):  # MIB does not name the axis of its pages
+        axes.setdefault(names[0], axes["z"]._replace(name=names[0]))
     return [axes.get(name, Axis(name)) for name in names]
 
 
@@ -57,6 +61,7 @@ def voxel_size(tif: tifffile.TiffFile, series: int, file: Path) -> Size:
     if page.index == 0:  # ImageJ states the size of the first image
         readers.append(partial(_imagej, tif))
     readers += [partial(_vendor, page, file), partial(_gatan, page), partial(_resolution, page)]
+    readers.append(partial(_mib, tif.series[series]))
     size: list[float | None] = [None, None, None]
     for read in readers:
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError, ZeroDivisionError):
@@ -144,6 +149,21 @@ def _imagej(tif: tifffile.TiffFile) -> Size | None:
     # ImageJ writes "yunit" and "zunit" only if they differ from the unit of x
     steps = zip("zyx", (z, y, x), strict=True)
     return size_of([Axis(axis, step, properties.get(f"{axis}unit", unit)) for axis, step in steps])
+
+
+def _mib(series: Any) -> Size | None:
+    """MIB states the first and the last voxel centre along x, y and z, in micrometers."""
+    page = series.keyframe
+    if not page.description.startswith(MIB_BOX):
+        return None
+    box = [float(word) for word in page.description.replace("|", " ").split()[1:7]]
+    counts = (page.imagewidth, page.imagelength, series.size // page.size)
+    # A file with one slice has the box of its whole stack.
+    steps = [
+        round((last - first) / (count - 1), 9) if count > 1 else None
+        for first, last, count in zip(box[::2], box[1::2], counts, strict=True)
+    ]
+    return size_of([Axis(axis, step, "µm") for axis, step in zip("zyx", steps[::-1], strict=True)])
 
 
 def _vendor(page: Any, file: Path) -> Size:

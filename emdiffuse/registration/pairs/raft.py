@@ -86,7 +86,7 @@ def build(large: bool = False) -> torch.nn.Module:
 def _read_weights(path: Path) -> dict[str, Tensor]:
     """Read a state dictionary from a file, without executing anything in it."""
     try:
-        if path.suffix == ".safetensors":
+        if path.suffix.lower() == ".safetensors":
             return dict(load_file(path))
         state = torch.load(path, map_location="cpu", weights_only=True)
     except Exception as error:  # a damaged or foreign file can raise almost any exception

@@ -4,33 +4,86 @@
   to the aligned stack about the centre of the image, and y points up.
 * Fiji's Register Virtual Stack Slices writes an XML file for each slice. Its transforms apply in their order,
   and map the slice to the aligned stack, with the origin at the first pixel.
-* A TrakEM2 project must have one patch per layer and only affine transforms. Its matrices map the slice to
-  the aligned stack, with the origin at the upper left corner of a pixel.
+* A TrakEM2 project must have at most one patch per layer and only affine transforms. Its matrices map the
+  slice to a canvas, with the origin at the upper left corner of a pixel.
 * A SOFIMA map is an ``.npy`` array (2, z, rows, columns) of displacements (x, y) in pixels on a regular grid.
+* Other programs saw whole slices at full resolution, whereas our own files state their size.
 """
 
 from __future__ import annotations
 
+import gzip
 import json
 import re
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.imaging.warping import Matrix, about_centre
+from emdiffuse.readers.base import Source
+from emdiffuse.readers.reasons import read_errors
+from emdiffuse.registration.provenance import XML_FILES
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.wording import natural_key, plural
-from emdiffuse.stores.transforms import Transforms, from_entries, on_common_grid
+from emdiffuse.stores.placement import Mapping, Placement, nearest
+from emdiffuse.stores.transforms import Transforms, bend_at, from_entries, on_common_grid
 
 MAX_BYTES = 2**28
 """Size limit for the file of another program."""
 FORMATS = "a file of emdiffuse (.json), IMOD (.xf, .xg), TrakEM2 (.xml) or SOFIMA (.npy), or Fiji's folder"
+FOREIGN = (".xf", ".xg", ".prexg", ".xml", ".xml.gz", ".npy")
 _FIJI = re.compile(r"<i?ict_transform\s([^<>]*)>")
 _ATTRIBUTE = re.compile(r'\b(class|data)="([^"]*)"')
 _LAYER = re.compile(r"<t2_layer\b(.*?)</t2_layer>", re.S)
 _PATCH = re.compile(r"<t2_patch\b([^>]*)>", re.S)
 _MATRIX = re.compile(r'transform="matrix\(([^)"]*)\)"')
+
+
+def transforms_for(path: Path, source: Source) -> Transforms:
+    """Read the transforms for a source, which may be a crop of what another program has aligned."""
+    placement = source.placement
+    if not (_is_foreign(path) and placement.steps):
+        return read_transforms(path, source.shape, source.upright)
+    depth = source.shape[0]
+    zs = nearest(Mapping.backwards(placement.steps)(np.arange(depth), 0, 0)[0])
+    try:
+        whole = read_transforms(path, placement.raw.shape, source.upright)
+    except DataError:  # the file may list only the slices that are read
+        whole = read_transforms(path, (depth, *placement.raw.shape[1:]), source.upright)
+        zs = np.arange(depth)
+    if source.upright:
+        return _of_part(whole, zs, placement)
+    return _of_part(whole.flipped(), zs, placement).flipped()
+
+
+def require_finest_level(path: Path, level: int) -> None:
+    """Refuse the transforms of another program for a coarser level of a pyramid."""
+    if level and _is_foreign(path):
+        raise DataError(
+            f"{path}: these transforms do not state their pixel size, so they apply only to the finest "
+            "level; remove `level`, or export that level as a stack of its own"
+        )
+
+
+def _is_foreign(path: Path) -> bool:
+    return path.is_dir() or path.name.lower().endswith(FOREIGN)
+
+
+def _of_part(whole: Transforms, zs: NDArray[np.intp], placement: Placement) -> Transforms:
+    """Return the transforms of some raw slices, in the pixels of a volume that was cut from them."""
+    _, height, width = placement.shape
+    _, (top, below), (left, beside) = Mapping.backwards(placement.steps)(0, np.arange(2), np.arange(2))
+    scale = np.array([below - top, beside - left])
+    to_raw = np.array([[scale[1], 0, left], [0, scale[0], top], [0, 0, 1]])
+    matrices = np.linalg.inv(to_raw) @ whole.matrices[zs] @ to_raw
+
+    # The bends get as many nodes across the part as they had across the whole.
+    rows, columns = map(np.linspace, (0, 0), (height - 1, width - 1), whole.bends.shape[2:])
+    nodes = np.stack(np.meshgrid(top + scale[0] * rows, left + scale[1] * columns, indexing="ij"))
+    bends = np.stack([bend_at(whole.bends[z], whole.size, nodes) for z in zs]) / scale[:, None, None]
+    return Transforms((height, width), matrices, bends.astype(np.float32), tuple(range(len(zs))))
 
 
 def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = True) -> Transforms:
@@ -43,7 +96,7 @@ def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = Tru
     if suffix in (".xf", ".xg", ".prexg"):
         transforms = _imod(path, shape)
         return transforms.flipped() if upright else transforms
-    if suffix == ".xml":
+    if path.name.lower().endswith((".xml", ".xml.gz")):
         return _trakem2(path, shape)
     if suffix == ".npy":
         return _sofima(_small(path), shape)
@@ -61,7 +114,9 @@ def _small(path: Path) -> Path:
 
 
 def _text(path: Path) -> str:
-    return _small(path).read_text(encoding="utf-8-sig", errors="replace")
+    open_file = gzip.open if path.suffix.lower() == ".gz" else open
+    with read_errors(str(path), "file of transforms"), open_file(_small(path), "rb") as file:
+        return file.read(MAX_BYTES).decode("utf-8-sig", errors="replace")
 
 
 def _numbers(text: str) -> list[float]:
@@ -97,7 +152,7 @@ def _imod(path: Path, shape: tuple[int, int, int]) -> Transforms:
 
 def _fiji(folder: Path, shape: tuple[int, int, int]) -> Transforms:
     forward = []
-    for file in sorted(folder.glob("[!.]*.xml"), key=lambda file: natural_key(file.name)):
+    for file in sorted(folder.glob(f"[!.]{XML_FILES}"), key=lambda file: natural_key(file.name)):
         entries = [dict(_ATTRIBUTE.findall(entry)) for entry in _FIJI.findall(_text(file))]
         matrix = np.eye(3)
         for entry in entries or [{}]:
@@ -125,24 +180,29 @@ def _fiji_matrix(file: Path, entry: dict[str, str]) -> Matrix:
 
 def _trakem2(path: Path, shape: tuple[int, int, int]) -> Transforms:
     text = _text(path)
-    if "ict_transform" in text and "<t2_layer" not in text:
+    has_models = _FIJI.search(text)  # a project also declares this element in its document type
+    if has_models and "<t2_layer" not in text:
         raise DataError(f"{path}: this is Fiji's transform of one slice; give the folder of all of them")
-    if "ict_transform" in text:
+    if has_models:
         raise DataError(f"{path}: has nonlinear transforms; export the aligned images from TrakEM2 instead")
-    layers = [_PATCH.findall(layer) for layer in _LAYER.findall(text)]
+    layers = list(filter(None, map(_PATCH.findall, _LAYER.findall(text))))
     if len(layers) != shape[0] or any(len(patches) != 1 for patches in layers):
         raise DataError(f"{path}: expected {shape[0]} layers with one image each; assemble mosaics first")
-    result = Transforms.still(shape[0], (shape[1], shape[2]))
     corner = np.array([[1, 0, 0.5], [0, 1, 0.5], [0, 0, 1]])  # from pixel centres to their corners
+    forward = np.empty((shape[0], 3, 3))
     for z, (patch,) in enumerate(layers):
-        numbers = _MATRIX.search(patch)
-        try:
-            a, b, c, d, e, f = (float(number) for number in numbers[1].split(",")) if numbers else [0.0]
-            forward = np.array([[a, c, e], [b, d, f], [0, 0, 1]])
-            result.matrices[z] = np.linalg.inv(corner) @ np.linalg.inv(forward) @ corner
-        except (ValueError, np.linalg.LinAlgError):
-            raise DataError(f"{path}: the image of layer {z} has no valid matrix") from None
-    return result
+        match _numbers(" ".join(_MATRIX.findall(patch))):
+            case [a, b, c, d, x, y]:
+                forward[z] = np.linalg.inv(corner) @ [[a, c, x], [b, d, y], [0, 0, 1]] @ corner
+            case _:
+                raise DataError(f"{path}: the image of layer {z} has no valid matrix")
+
+    # The result is as large as a slice, so it follows the images if they lie elsewhere on a large canvas.
+    centre = np.array([shape[2] / 2, shape[1] / 2, 1])
+    offset = np.median(forward @ centre - centre, axis=0)
+    if (np.abs(offset) > centre / 2).any():
+        forward[:, :, 2] -= offset.round()
+    return _inverted(path, list(forward), shape)
 
 
 def _sofima(path: Path, shape: tuple[int, int, int]) -> Transforms:

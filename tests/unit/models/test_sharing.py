@@ -2,11 +2,14 @@
 
 import json
 
+import numpy as np
 import pytest
+import simulated
 import torch
 from exhaustive import marked
 
 from emdiffuse.config import Sampler
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models import sharing
 from emdiffuse.models.card import write_card
@@ -81,6 +84,28 @@ def test_bioimageio_package_validates_and_reproduces_its_test_output(model, tmp_
     summary = run_package(out)
     assert summary.status == "passed", summary.format()
     assert [path.name for path in tmp_path.iterdir() if path.name != "model"] == ["package.zip"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "factor"), [("emdiffuse-n", None), ("vemdiffuse", 4)])
+def test_package_gives_the_same_grey_values_in_tiles(name, factor, tmp_path):
+    from bioimageio.core import load_description, predict
+
+    sharing.export_bioimageio(model_folder(name), tmp_path / "package.zip", factor)
+    package = load_description(tmp_path / "package.zip", perform_io_checks=False)
+    tissue = 20_000 + 100 * simulated.tissue()[:13, :160, :176].astype(np.float32)
+    if factor:
+        images, truth = tissue[::4], tissue[5:8]
+    else:
+        images, truth = np.random.default_rng(0).normal(tissue[:1], 1500).astype(np.float32), tissue[:1]
+    whole, tiled = (
+        predict(model=package, inputs={"input": images[None]}, blocksize_parameter=steps)
+        .members["output"]
+        .data
+        for steps in (None, 3)
+    )
+    assert abs(tiled - whole).max() < 0.01 * np.ptp(tissue)
+    assert np.mean((tiled.values[0] - truth) ** 2) < np.mean((images[1 if factor else 0] - truth) ** 2) / 2
 
 
 @pytest.mark.slow

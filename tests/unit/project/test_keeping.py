@@ -530,6 +530,13 @@ def moved_by(pixels):
 
 
 @pytest.mark.slow
+def test_cropped_dataset_takes_the_transforms_of_its_whole_slices():
+    Path("moves.xg").write_text("-1 0 0 -1 0 0\n" * 6, encoding="utf-8")
+    run(crop="z=1:5,y=0:28,x=0:28", alignment={"method": "shift", "transforms": "moves.xg"})
+    np.testing.assert_array_equal(measured_slices()[0, 8:20, 8:20], scan(4)[::-1, ::-1][8:20, 8:20])
+
+
+@pytest.mark.slow
 def test_labels_stop_a_new_alignment():
     add_labels()
     with pytest.raises(OutputError, match=r"would move by 3\.0 pixels"):

@@ -278,3 +278,10 @@ def test_imagej_unit_spellings_are_understood(tmp_path, units, size):
     tags = {"description": b"ImageJ=1.54f\nunit=%b\n" % units, "resolution": (0.4, 0.4), "resolutionunit": 1}
     tifffile.imwrite(tmp_path / "a.tif", IMAGE, metadata=None, **tags)
     assert size_of(tmp_path / "a.tif")[1:] == pytest.approx(size)
+
+
+@pytest.mark.parametrize(("depth", "spacing"), [(8, 40), (1, None)])
+def test_mib_states_the_voxel_size_by_a_bounding_box(tmp_path, depth, spacing):
+    box = "BoundingBox 1.000000 1.950000 0.000000 0.630000 -0.140000 0.140000 |MIB(2401011200): Crop"
+    tifffile.imwrite(tmp_path / "a.tif", np.ones((depth, 64, 96), np.uint8), description=box, metadata=None)
+    assert open_source(tmp_path / "a.tif").voxel_size == (spacing, 10, 10)

@@ -1,17 +1,23 @@
 """Files of transforms, ours and those of other programs, follow their conventions or are refused."""
 
+import gzip
 import shutil
 from contextlib import suppress
 from dataclasses import replace
 
+import mrcfile
 import numpy as np
 import pytest
+import tifffile
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from emdiffuse.config.reading import Reading
 from emdiffuse.imaging.warping import identity
+from emdiffuse.readers import open_source
+from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.provenance import link_of_transforms
-from emdiffuse.registration.stacks.external_transforms import read_transforms
+from emdiffuse.registration.stacks.external_transforms import read_transforms, transforms_for
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.transforms import Transforms, matrix_of, meshes_of, unpacked
 
@@ -44,13 +50,54 @@ def test_imod_rotates_about_the_centre_and_its_y_points_up(tmp_path, upright, ro
 def test_fiji_applies_its_models_in_order_to_slices_in_natural_order(tmp_path, models):
     write_fiji(tmp_path / "s9.xml", ("Translation", "0 0"))
     before = link_of_transforms(tmp_path)
-    write_fiji(tmp_path / "s10.xml", *models)
+    write_fiji(tmp_path / "s10.XML", *models)
     assert moved(read_transforms(tmp_path, (2, 21, 41)), 5, 1, z=1) == (6, 8)
     assert link_of_transforms(tmp_path).hash != before.hash
     with pytest.raises(DataError, match="folder"):
         read_transforms(tmp_path / "s9.xml", SHAPE)
     with pytest.raises(DataError, match="2 transforms"):
         read_transforms(tmp_path, SHAPE)
+
+
+def trakem2(*matrices):
+    """Return a project with the document type and the empty first layer that TrakEM2 saves."""
+    patch = '<t2_layer z="1.0"\n>\n<t2_patch\ntransform="matrix({})"\ntitle="µ"\n>\n</t2_patch></t2_layer>'
+    layers = '<t2_layer oid="4" z="0.0"></t2_layer>' + "".join(map(patch.format, matrices))
+    declared = "<!ELEMENT ict_transform EMPTY>\n<!ATTLIST ict_transform class CDATA #REQUIRED>"
+    body = f'<trakem2><t2_layer_set transform="matrix(1,0,0,1,0,0)">{layers}</t2_layer_set></trakem2>'
+    return f"<!DOCTYPE trakem2_anything [\n{declared}\n] >\n{body}".encode("latin-1")
+
+
+@pytest.mark.parametrize(("name", "offset"), [("a.XML", 0), ("a.xml.gz", 500)])
+def test_trakem2_project_is_read_as_it_is_saved(tmp_path, name, offset):
+    content = trakem2(*(f"1.0,0.0,0.0,1.0,{offset + x},{offset}" for x in (0, 3, 0)))
+    (tmp_path / name).write_bytes(gzip.compress(content) if name.endswith("gz") else content)
+    assert moved(read_transforms(tmp_path / name, (3, 21, 41)), 5, 1, z=1) == (8, 1)
+
+
+@pytest.mark.parametrize("stack", ["a.tif", "a.mrc"])
+@pytest.mark.parametrize("name", ["a.xg", "a.xml", "fiji", "a.npy"])
+def test_transforms_of_other_programs_move_a_crop_as_they_move_the_whole(tmp_path, stack, name):
+    (mrcfile.write if stack == "a.mrc" else tifffile.imwrite)(
+        tmp_path / stack, np.ones((5, 21, 41), np.uint16)
+    )
+    matrices = [f"{np.cos(a)},{np.sin(a)},{-np.sin(a)},{np.cos(a)},1,2" for a in np.arange(5) / 30]
+    (tmp_path / "a.xg").write_text("\n".join(matrices))
+    (tmp_path / "a.xml").write_bytes(trakem2(*matrices))
+    (tmp_path / "fiji").mkdir()
+    for z, matrix in enumerate(matrices):
+        write_fiji(tmp_path / f"fiji/{z}.xml", ("Affine", matrix))
+    np.save(tmp_path / "a.npy", np.indices((2, 5, 4, 4)).sum(0) / 2)
+
+    whole = transforms_for(tmp_path / name, open_source(tmp_path / stack))
+    cropped = open_source(tmp_path / stack, reading=Reading(crop="z=2:4,y=3:12,x=20:38"))
+    point, corner = np.array([[[4.0]], [[6.0]]]), np.array([[[3]], [[20]]])
+    expected = whole.origin(3, point + corner) - corner
+    np.testing.assert_allclose(transforms_for(tmp_path / name, cropped).origin(1, point), expected, atol=0.05)
+    with pytest.raises(DataError, match="`level`"):
+        align_stack(
+            stack, tmp_path / "b.tif", StackOptions(transforms=tmp_path / name, reading=Reading(level=1))
+        )
 
 
 @settings(derandomize=True, max_examples=60, deadline=None)

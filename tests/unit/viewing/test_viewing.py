@@ -32,7 +32,7 @@ from emdiffuse.readers.ome_images import find_images
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.viewing import view, view_in_napari
-from emdiffuse.viewing.browser import _set_status, browser, show
+from emdiffuse.viewing.browser import _set_status, browser, show, show_restored
 from emdiffuse.viewing.layers import layers_of, napari_layers
 from emdiffuse.viewing.levels import Levels, LiveLevels
 from emdiffuse.viewing.live import LiveView
@@ -214,6 +214,27 @@ def test_denoiser_view_shows_the_residual(specimen, tmp_path):
     with browser("127.0.0.1", 0) as (viewer, _):
         show(viewer, tmp_path / "a.tif", Enhancement(model_folder("emdiffuse-n"), voxel_size=(60, 10, 10)))
         assert [layer.name for layer in viewer.state.layers] == ["raw", "restored", "removed"]
+
+
+@pytest.mark.parametrize("align", [False, True])
+def test_raw_layer_of_a_live_view_has_no_estimates(specimen, tmp_path, align):
+    values = specimen[:25:4, :48, :48].copy()
+    values[4, 10:30, 10:30] = 1
+    tifffile.imwrite(tmp_path / "a.tif", values)
+    keys = {"voxel_size": (40, 10, 10), "without": [2], "damage_mask": values == 1, "align": align}
+    restored = emdiffuse.restore(tmp_path / "a.tif", "linear", **keys)
+    values[2] = 0
+    np.testing.assert_array_equal(restored.measured[:], values)
+    with browser("127.0.0.1", 0) as (viewer, _):
+        show_restored(viewer, restored)
+        shown = viewer.volume_manager.volumes.values()
+        raw = next(each for each in shown if each.levels[0].shape == values.shape)
+        np.testing.assert_array_equal(raw.part([0, 0, 0], values.shape, (1, 1, 1)), values)
+
+
+def test_open_names_the_settings_that_it_does_not_apply(specimen, caplog):
+    emdiffuse.open(specimen, align=True, without=[2], crop="z=0:4", steps=3, repair=False)
+    assert [message.split("`")[1] for message in caplog.messages] == ["align", "without", "steps"]
 
 
 def test_napari_gets_every_level_in_nanometres(store, monkeypatch):

@@ -1,0 +1,48 @@
+"""The measured values of a stack, for whatever is shown as raw data.
+
+They follow crops and alignments by nearest neighbour. A slice that is missing or excluded is black, where
+other sources read a neighbour.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.readers.base import Source
+from emdiffuse.readers.corrected import SourceView, upright
+from emdiffuse.readers.labels import placed
+from emdiffuse.stores.placement import Mapping, Step
+
+
+def measured(raw: Source, steps: Sequence[Step] = ()) -> Source:
+    """Return the measured values of a stack on the grid to which some steps lead."""
+    shape = steps[-1].shape if steps else raw.shape
+    return placed(_Blanked(upright(raw)), Mapping.backwards(steps), shape)
+
+
+class Uncorrected(SourceView):
+    """An upright source with the measured values of the `raw` stack that it was made from."""
+
+    def __init__(self, source: Source, raw: Source) -> None:
+        self.wrap(upright(source))
+        self._values = measured(raw, source.placement.steps[len(raw.placement.steps) :])
+
+    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        return self._values.read(z0, z1, y, x)
+
+
+class _Blanked(SourceView):
+    def __init__(self, source: Source) -> None:
+        self.wrap(source)
+
+    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        if not any(z0 <= z < z1 for z in self.missing):
+            return self._source.read(z0, z1, y, x)
+        values = np.zeros((z1 - z0, y.stop - y.start, x.stop - x.start), self.dtype)
+        for z in set(range(z0, z1)).difference(self.missing):
+            values[z - z0] = self._source.read(z, z + 1, y, x)[0]
+        return values
