@@ -82,7 +82,7 @@ class Resources(Section):
         "", description="Further options of sbatch, such as `--mail-type=END --reservation=em`."
     )
     cpus: int = Field(1, ge=0, description="Cores per process; 0 leaves them to SLURM.")
-    memory_mb: int = Field(4000, ge=1, description="Memory per node, in MB.")
+    memory_mb: int = Field(4000, ge=0, description="Memory per node, in MB; 0 requests none.")
     memory_mb_per_cpu: int | None = added_field(
         None, ge=1, description="Memory per core, instead of `memory_mb`."
     )
@@ -205,7 +205,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
         "gpus_per_node": gpus if resources.gpus and not named else None,
         "cpus_per_task": cpus or None,
         "mem_per_cpu": f"{per_cpu}M" if per_cpu else None,
-        "mem": None if per_cpu else f"{resources.memory_mb}M",
+        "mem": None if per_cpu or not resources.memory_mb else f"{resources.memory_mb}M",
         "requeue" if resources.requeue else "no_requeue": True,
     }
     given = {key: value for key, value in optional.items() if value is not None}

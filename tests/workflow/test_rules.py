@@ -18,6 +18,8 @@ from small_project import Project, snakemake
 from emdiffuse.config.shipped import SHIPPED_FOLDER
 from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.slurm.commands import require_slurm
 
 LATER = ("restore", "stitch", "pyramid")
 
@@ -53,9 +55,11 @@ def test_every_rule_is_listed_and_declares_its_resources():
     rules = re.findall(r"^rule (\w+):\n((?:(?: .*)?\n)+)", text, re.MULTILINE)
     assert {name for name, _ in rules} == set(RULES)
     for name, body in rules:
-        assert re.search(rf'^    threads: (\d+|threads_of\("{name}"\))', body, re.MULTILINE), name
+        assert re.search(
+            rf'^    threads: (\d+|threads_of\("{name}"\)|.*renamed\("{name}"\))', body, re.MULTILINE
+        ), name
         assert "emdiffuse --log {log:q} --threads {threads} " in body, name
-        assert f'**requests("{name}")' in body and "IN_CLUSTER_JOB" in body, name
+        assert f'**requests("{name}"' in body and "IN_CLUSTER_JOB" in body, name
         assert (f'short_jobs("{name}")' in body) == (f'previous_job("{name}")' in body), name
         assert name in ("restore", "stitch") or hasattr(Staleness, PARTS.get(name, name)), name
 
@@ -89,6 +93,35 @@ def test_small_project_takes_five_submissions_and_gpus_must_share_the_batch(tmp_
     assert re.search(r"rule train:(\n .*)*mem_mb=32000", done.stdout + done.stderr)
     done = project.run(*gpus, "train:gpu=3", profile="slurm", check=False)
     assert done.returncode and "3 processes" in done.stderr and "batch of 4" in done.stderr
+
+
+def test_option_changes_only_the_resources_that_it_names(tmp_path, specimen, commands):
+    project = Project(tmp_path / "run", specimen, commands)
+    profile = yaml.safe_load((ROOT / "profiles/slurm/profile.yaml").read_text())
+    profile["default-resources"] |= {"slurm_partition": "cpu", "slurm_account": "'2024-1'"}
+    profile["set-resources"]["train"] |= {"slurm_partition": "gpu", "gpu": 2, "runtime": "50 * attempt"}
+    profile["set-resources"]["restore"] |= {"slurm_partition": "gpu", "slurm_extra": "'--mail-type=END'"}
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/profile.yaml").write_text(yaml.safe_dump(profile))
+
+    def requests(*options):
+        done = project.run("--dry-run", *options, profile=tmp_path / "site")
+        lines = re.findall(r"rule (\w+):\n(?: .*\n)*? +resources: (.*)", done.stdout + done.stderr)
+        items = {(rule, item) for rule, line in lines for item in line.split(", ") if rule != "all"}
+        return {(rule, item) for rule, item in items if not re.match("disk|mem=|mem_mib", item)}
+
+    before = requests()
+    assert {("train", "launcher=submitit"), ("train", "gpu=2"), ("plan", "slurm_account=2024-1")} <= before
+    after = requests("--set-resources", "restore:mem_mb=32000", "--default-resources", "mem_mb=0")
+    assert {item.partition("=")[0] for _, item in before ^ after} == {"mem_mb"}
+    assert {item for _, item in after - before} == {"mem_mb=0", "mem_mb=32000"}
+    assert [rule for rule, item in after if item == "mem_mb=32000"] == ["restore"]
+
+
+def test_run_without_slurm_stops_and_names_the_local_profile(monkeypatch):
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(ConfigError, match=r"sbatch.*profiles/local"):
+        require_slurm()
 
 
 @pytest.mark.parametrize(

@@ -90,8 +90,13 @@ def gpus(rule):
     return lambda wildcards: SCHEDULING.gpus[rule]
 
 
-def requests(name):
-    """Return the resources that all rules have: time, memory, and what depends on the site."""
+def renamed(rule):
+    """Return the name that a rule gets in the user's Snakefile."""
+    return rules.folders.rule.name.replace("folders", rule)
+
+
+def requests(name, **own):
+    """Return the resources of a rule: time, memory, its `own`, and what depends on the site."""
 
     def runtime(wildcards, input, attempt):
         skipped = 0
@@ -99,8 +104,8 @@ def requests(name):
             skipped = json.loads(Path(input.plan).read_bytes()).get("skipped", 0)
         return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, skipped)
 
-    of_site = SCHEDULING.site_resources(name, memory(name))
-    return {"runtime": runtime, "mem_mb": memory(name), **of_site}
+    planned = {"runtime": runtime, "mem_mb": memory(name), **own}
+    return SCHEDULING.resources(name, renamed(name), planned)
 
 
 def short_jobs(rule):

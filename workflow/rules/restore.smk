@@ -68,10 +68,9 @@ rule restore:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: SCHEDULING.threads(renamed("restore"), 1)
     resources:
-        **requests("restore"),
-        gpu=gpus("restore"),
+        **requests("restore", gpu=gpus("restore")),
     params:
         options=device_options,
     shell:

@@ -32,11 +32,10 @@ rule train:
     # The image has no SLURM client to submit a training with.
     container:
         None if SCHEDULING.submits_training else IMAGE
-    threads: 8  # or all cores of a smaller machine; more do not speed up a small network
+    # Or all cores of a smaller machine; more do not speed up a small network.
+    threads: SCHEDULING.threads(renamed("train"), 8)
     resources:
-        **requests("train"),
-        gpu=gpus("train"),
-        launcher="local",
+        **requests("train", gpu=gpus("train"), launcher="local"),
     params:
         settings=model_settings,
         launch=launch_options,

@@ -79,7 +79,7 @@ class Destinations:
 
         if not self.invocation.may_submit:
             return {}
-        defaults = self.invocation.site_resources | self.invocation.default_resources
+        defaults = self.invocation.default_resources
         names = [RESOURCES[key] for key in OPEN_KEYS]
         return {name: partial(choice, name) for name in names if name not in defaults}
 

@@ -40,6 +40,7 @@ from emdiffuse.project.running.snapshot import as_argument
 from emdiffuse.project.running.waiting import queue_watch
 from emdiffuse.readers.arrivals import describe_waiting, ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.slurm.commands import require_slurm
 from emdiffuse.runtime.slurm.jobs import own_state, query_job, requeue
 from emdiffuse.runtime.status import SUPERSEDED, earlier_log, is_superseded
 from emdiffuse.runtime.wording import plural
@@ -325,6 +326,7 @@ class MainProcess(Listener):
         from emdiffuse.compat.run_folders import require_continuable
 
         if self.invocation.uses_slurm:
+            require_slurm()
             require_plain_folder(Path(self.invocation.slurm_settings["logdir"] or "").resolve())
             os.environ.setdefault("SBATCH_OPEN_MODE", "append")  # SLURM's own log of a requeued job
         hold_lock(Path.cwd())

@@ -29,6 +29,8 @@ from emdiffuse.runtime.paths import absolute
 Made = TypeVar("Made")
 LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
 SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
+DEFAULTS, THREADS = "default-resources", "set-threads"
+"""Two sections of a profile, under names that no rule can have."""
 
 
 class PlannedJob(NamedTuple):
@@ -166,18 +168,40 @@ class Invocation:
         return {key.removeprefix("slurm_"): given[key] for key in given if key.startswith("slurm_")}
 
     @cached_property
-    def site_resources(self) -> dict[str, str]:
-        """The account and the like that one profile has, if another has replaced its default resources."""
-        has_several = sum("profile" in word for word in sys.argv) + ("SNAKEMAKE_PROFILE" in os.environ) > 1
-        if not (self.may_submit and (has_several or Path("profiles/default").exists())):
+    def dropped(self) -> dict[str, dict[str, Any]]:
+        """The resources of the profiles that Snakemake has dropped, by rule, and under `DEFAULTS`.
+
+        An option such as ``--set-resources`` replaces the whole section of a profile, and not just the values
+        that it names. The rules therefore declare the others themselves.
+        """
+        return dict(self.snapshot.frozen("dropped resources", self._find_dropped))
+
+    def _find_dropped(self) -> dict[str, dict[str, Any]]:
+        if not self._has_overrides:
             return {}
-        values: dict[str, str] = {}
-        for profile in self._command_line.get("profile") or ():
-            options = _options("--profile", str(profile), "--workflow-profile", "none")
-            values |= _as_text(options.get("default_resources") or {})
+        given = self._command_line
+        profiles = [f"--profile={profile}" for profile in given.get("profile") or ()]
+        others = [f"--snakefile={self.snakefile}"]
+        if workflow_profile := given.get("workflow_profile"):
+            others.append(f"--workflow-profile={workflow_profile}")
+        wanted = _by_rule(_options(*profiles, *others))
+
+        # Of a profile that another one replaces, only the account and the like stay in force.
+        for profile in reversed(profiles):
+            defaults = _by_rule(_options(profile, "--workflow-profile=none"))[DEFAULTS]
+            wanted[DEFAULTS] = {key: defaults[key] for key in SITE_RESOURCES if key in defaults} | wanted[
+                DEFAULTS
+            ]
+
+        kept = _by_rule(given)
         return {
-            key: values[key] for key in SITE_RESOURCES if key in values and key not in self.default_resources
+            rule: {key: value for key, value in values.items() if key not in kept.get(rule, ())}
+            for rule, values in wanted.items()
         }
+
+    def declared(self, rule: str) -> dict[str, Any]:
+        """Return the dropped resources of a rule or a section, in the form in which a rule declares them."""
+        return {name: _evaluated(name, value) for name, value in self.dropped.get(rule, {}).items()}
 
     @cached_property
     def limits(self) -> dict[str, str]:
@@ -187,17 +211,18 @@ class Invocation:
     @cached_property
     def set_resources(self) -> dict[str, dict[str, str]]:
         """The values of ``--set-resources``, by rule."""
-        rules = self._workflow.resource_settings.overwrite_resources
-        return {rule: _as_text(resources) for rule, resources in rules.items()}
+        kept = self._workflow.resource_settings.overwrite_resources
+        rules = {*kept, *self.dropped} - {DEFAULTS, THREADS}
+        return {rule: self._with_dropped(rule, kept.get(rule, {})) for rule in rules}
 
     @cached_property
     def set_threads(self) -> dict[str, str]:
         """The values of ``--set-threads``, by rule."""
-        return _as_text(self._workflow.resource_settings.overwrite_threads)
+        return self._with_dropped(THREADS, self._workflow.resource_settings.overwrite_threads)
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
-        return self.site_resources | self.default_resources | self.set_resources.get(rule, {})
+        return self.default_resources | self.set_resources.get(rule, {})
 
     @property
     def has_own_groups(self) -> bool:
@@ -252,12 +277,24 @@ class Invocation:
 
     @cached_property
     def _command_line(self) -> dict[str, Any]:
-        return _options(*sys.argv[1:]) if self.may_submit else {}
+        return _options(*sys.argv[1:]) if self.may_submit or self._has_overrides else {}
+
+    @cached_property
+    def _has_overrides(self) -> bool:
+        """Whether there may be several sources of resources; parsing the options again takes time."""
+        sources = sum(
+            word.startswith(("--prof", "--workflow-p", "--set-", "--default-r")) for word in sys.argv
+        )
+        sources += ("SNAKEMAKE_PROFILE" in os.environ) + Path("profiles/default").exists()
+        return self.is_main and sources > 1
+
+    def _with_dropped(self, section: str, kept: Mapping[str, Any]) -> dict[str, str]:
+        return _as_text({**self.dropped.get(section, {}), **kept})
 
     @cached_property
     def default_resources(self) -> dict[str, str]:
         """The values of ``--default-resources``."""
-        return _as_text(self._workflow.resource_settings.default_resources or {})
+        return self._with_dropped(DEFAULTS, self._workflow.resource_settings.default_resources or {})
 
     def _executor_has(self, setting: str) -> bool:
         plugin = self._workflow.executor_plugin  # None for options such as --dag
@@ -278,10 +315,38 @@ def _options(*arguments: str) -> dict[str, Any]:
     return {}
 
 
-def _as_text(resources: Mapping[str, Any]) -> dict[str, str]:
+def _by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    """Return the resources in Snakemake's options by rule, with the `DEFAULTS` and the `THREADS`."""
+    sections = {DEFAULTS: options.get("default_resources"), THREADS: options.get("set_threads")}
+    sections |= options.get("set_resources") or {}
+    return {name: _as_written(resources or {}) for name, resources in sections.items()}
+
+
+def _as_written(resources: Mapping[str, Any]) -> dict[str, Any]:
     """Return resources as the user wrote them; the command line wraps each in an object."""
     values = {name: getattr(value, "raw", value) for name, value in resources.items()}
-    return {name: str(value).strip("'\"") for name, value in values.items() if value is not None}
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _as_text(resources: Mapping[str, Any]) -> dict[str, str]:
+    return {name: str(value).strip("'\"") for name, value in _as_written(resources).items()}
+
+
+def _evaluated(name: str, written: int | str) -> int | Callable[..., Any]:
+    """Return a number, or the function that evaluates a text as Snakemake would in a profile."""
+
+    def value(wildcards: Any, input: Any, attempt: int, async_run: Any, threads: int | None = None) -> Any:
+        return Resource.cli_evaluator(
+            name,
+            str(written),
+            wildcards=wildcards,
+            input=input,
+            attempt=attempt,
+            threads=threads,
+            async_run=async_run,
+        )
+
+    return written if isinstance(written, int) else value
 
 
 def once_per_workflow(create: Callable[..., Made]) -> Callable[..., Made]:

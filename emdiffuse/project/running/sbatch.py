@@ -40,7 +40,7 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Req
         cores=cores,
         megabytes=_number(resources, "mem_mb_per_cpu") * cores or _number(resources, "mem_mb"),
         minutes=_number(resources, "runtime"),
-        options=(*_gpu_options(resources), *_core_options(resources), _memory_option(resources), *extra),
+        options=(*_gpu_options(resources), *_core_options(resources), *_memory_options(resources), *extra),
     )
     return with_login_defaults(request)
 
@@ -96,11 +96,13 @@ def _core_options(resources: Mapping[str, Any]) -> list[str]:
     return options
 
 
-def _memory_option(resources: Mapping[str, Any]) -> str:
+def _memory_options(resources: Mapping[str, Any]) -> list[str]:
     """Return the memory of a job, or a small amount while its plan is not known."""
     if resources.get("mem_mb_per_cpu"):
-        return f"--mem-per-cpu={_number(resources, 'mem_mb_per_cpu') or 1000}"
-    return f"--mem={_number(resources, 'mem_mb') or 1000}"
+        return [f"--mem-per-cpu={_number(resources, 'mem_mb_per_cpu') or 1000}"]
+    if resources.get("mem_mb") in (0, "0"):  # to SLURM, 0 would mean all memory of a node
+        return []
+    return [f"--mem={_number(resources, 'mem_mb') or 1000}"]
 
 
 def _extra_options(resources: Mapping[str, Any]) -> list[str]:

@@ -20,7 +20,7 @@ from emdiffuse.project.estimation import workload
 from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.destinations import GPU_RULES, Destinations
 from emdiffuse.project.running.groups import SHORT_SECONDS, ShortJob, form_groups, needs_of_run
-from emdiffuse.project.running.invocation import minutes_of
+from emdiffuse.project.running.invocation import DEFAULTS, THREADS, minutes_of
 from emdiffuse.project.running.jobs import Job
 from emdiffuse.project.running.keeping import jobs_behind, refused_conversions
 from emdiffuse.project.running.run import Run
@@ -29,6 +29,8 @@ from emdiffuse.training import slurm
 
 GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
+UNSCHEDULED_MB = 1
+"""The memory that SLURM reports for the nodes of a site that does not schedule it."""
 DRIVER_MB = 2000
 """Memory that CUDA's driver and libraries add to a process with a GPU."""
 CHOICES = {
@@ -87,32 +89,49 @@ class Scheduling:
         return any(given.get("launcher") == "submitit" for given in self.invocation.set_resources.values())
 
     def megabytes(self, rule: str, attempt: int, planned: int = 0) -> int:
-        """Return the memory that a job requests. It grows with each attempt, as far as the site allows."""
+        """Return the memory that a job requests. It grows with each attempt, as far as the site allows.
+
+        It is 0, which requests none, if the site does not schedule memory or the default is ``mem_mb=0``.
+        """
+        largest = self.destinations.most_megabytes(rule)
+        if largest == UNSCHEDULED_MB or self._resources(rule).get("mem_mb") == "0":
+            return 0
         needed = planned or RULES[rule].megabytes
         if rule == "train":
             gpus = slurm.gpu_count({"gpu": self.gpus[rule]} | self._resources(rule))
             return gpus * (needed + DRIVER_MB) or needed
         driver = DRIVER_MB if rule == "restore" and self.workload.gpu else 0
-        largest = self.destinations.most_megabytes(rule)
         return max(needed + driver, min(needed * attempt + driver, largest or sys.maxsize))
 
-    def site_resources(self, rule: str, memory: Callable[..., int]) -> dict[str, Any]:
-        """Return the resources of a rule that depend on the site; `memory` gives the planned memory."""
+    def threads(self, name: str, default: int) -> Any:
+        """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""
+        return self.invocation.declared(THREADS).get(name, default)
+
+    def resources(self, rule: str, name: str, planned: Mapping[str, Any]) -> dict[str, Any]:
+        """Return what a rule of some `name` declares: the `planned` resources, and those of the site."""
 
         def per_core(wildcards: Any, input: Any, attempt: int, threads: int) -> int:
             given = self._resources(rule)
             set_for_rule = self.invocation.set_resources.get(self.run.name_of(rule), {}).get("mem_mb", "")
-            needed = int(set_for_rule) if set_for_rule.isdecimal() else memory(wildcards, input, attempt)
+            needed = (
+                int(set_for_rule)
+                if set_for_rule.isdecimal()
+                else planned["mem_mb"](wildcards, input, attempt)
+            )
             cores = threads
             if rule == "train" and self.submits_training:
                 cores *= max(slurm.gpu_count({"gpu": self.gpus[rule]} | given), 1)
             return max(int(default_per_core), math.ceil(needed / cores))
 
-        resources: dict[str, Any] = self.invocation.site_resources | self.destinations.open_resources(rule)
+        resources = {
+            **self.invocation.declared(DEFAULTS),
+            **planned,
+            **self.destinations.open_resources(rule),
+        }
         default_per_core = self.invocation.default_resources.get("mem_mb_per_cpu", "")
         if self.invocation.may_submit and default_per_core.isdecimal():  # the plugin then ignores `mem_mb`
             resources["mem_mb_per_cpu"] = per_core
-        return resources
+        return resources | self.invocation.declared(name)
 
     def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
         """Return what a submitted training requests, given the resources of its rule."""
@@ -202,10 +221,7 @@ class Scheduling:
                 f"models.{model}.training.batch: {per_node * nodes} processes cannot share a batch of "
                 f"{batch}; make it a multiple of that number, or change `gpu` or `nodes` of the rule train"
             )
-        if (
-            self.invocation.submits
-            and resources.get("mem_mb", math.inf) < per_node * RULES["train"].megabytes
-        ):
+        if self.invocation.submits and 0 < resources.get("mem_mb", 0) < per_node * RULES["train"].megabytes:
             needed = self.megabytes("train", 1)
             yield f"The rule train may need {needed} MB per node; raise its `mem_mb`, or remove that setting"
 

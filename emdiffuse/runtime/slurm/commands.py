@@ -7,14 +7,27 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import time
+
+from emdiffuse.runtime.errors import ConfigError
 
 PATIENCE = 10.0
 """Seconds after which a command counts as silent."""
 DISPLAY_VARIABLES = ("SINFO_", "SQUEUE_", "SCANCEL_", "SLURM_TIME_FORMAT")
 """The beginnings of environment variables with which users filter or format the output."""
 MEGABYTES = {"K": 2**-10, "M": 1, "G": 2**10, "T": 2**20, "P": 2**30}
+
+
+def require_slurm() -> None:
+    """Refuse to submit jobs without SLURM's commands, as Snakemake would wait for them forever."""
+    for command in ("sbatch", "squeue"):
+        if not shutil.which(command):
+            raise ConfigError(
+                f"SLURM's command `{command}` is not found; on a cluster, load its module or use a login "
+                "node, and on a single machine, use `--profile profiles/local`"
+            )
 
 
 def run(
