@@ -33,7 +33,7 @@ nav:
       - Fill the gaps of a volume: tutorials/first-volume.md
       - Denoise or enlarge an image: tutorials/first-image.md
       - From Python: tutorials/python.md
-      - Train on your own pairs: tutorials/training.md
+      - Train the four models: tutorials/training.md
       - Train without ground truth: tutorials/noisy-images.md
       - Train and restore on a cluster: tutorials/cluster.md
   - How to:

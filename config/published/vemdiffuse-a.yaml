@@ -1,22 +1,7 @@
-# vEMDiffuse-a as published (Lu et al. 2024, doi 10.1038/s41467-024-49125-z): missing slices, trained on the lateral
-# planes of the anisotropic volume itself. Insert your own data and voxel sizes; `sampler: {steps: 8}` restores much
-# faster.
-# The network, the noise schedule, the patch size, the dropout, the blur, the learning rate and the batch (16 per GPU on
-# four GPUs) are those of the authors' code (github.com/Luchixiang/EMDiffuse). With less memory, raise
-# `training.accumulate`.
-#
-# These things differ:
-# * The authors train until they stop the run, and never lower the learning rate. Here it follows a cosine over
-#   a fixed number of steps, and gradients are clipped to a norm of 1.
-# * The result is the moving average of the weights with the best validation score; their code samples from the weights
-#   themselves.
-# * Validation uses a separate region, not random patches.
-# * Intensities are scaled by their measured range, not by 255, and examples take all eight flips and rotations, not
-#   four.
-# * PyTorch's initial weights are used instead of Kaiming's, and a GPU trains in mixed precision.
-# * The slices on both sides of a gap are blurred together, not independently, and gaps are also flipped along z.
-# * Gaps are cut once on a grid, not at random positions in every step.
-# * Sampling takes 200 steps; the authors' configuration files have 1000.
+# vEMDiffuse-a as published: missing slices, trained on the anisotropic volume itself.
+# Insert your own data and voxel sizes; `sampler: {steps: 8}` restores much faster.
+# `emdiffuse init --task vemdiffuse-a --recipe published` writes such a file for your data, with an evaluation.
+# docs/explanation/coming-from-emdiffuse.md lists what differs from the authors' code.
 datasets:
   anisotropic:
     source: raw/anisotropic.tif
@@ -27,17 +12,7 @@ models:
     task: vemdiffuse-a
     datasets: [anisotropic]
     factor: 6
-    patches: {size: 256, overlap: 0.125}
-    augmentation: {blur: 0.5}
-    network: {architecture: unet, dropout: 0.2}
-    training:
-      steps: 1000000
-      batch: 64
-      learning_rate: 5.0e-5
-      ema: 0.9999
-      weight_decay: 0
-      validate_every: 5000
-      patience: null
+    recipe: published
 
 restorations:
   - dataset: anisotropic

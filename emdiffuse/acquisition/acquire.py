@@ -192,7 +192,9 @@ def convert(
     state = state_of(slices)
     key = digest(this_build(), settings, state)
     with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
-        files = cache(lambda: checksums(slices, name, store.journal, out))
+        files = cache(
+            lambda: tuple(f.but(crop=reading.crop) for f in checksums(slices, name, store.journal, out))
+        )
         if reuse(
             out,
             lambda: made_by("acquire", name, settings | recorded_corrections(out), raw(files())),

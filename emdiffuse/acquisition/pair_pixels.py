@@ -21,6 +21,7 @@ from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.core.boxes import central_slice
 from emdiffuse.imaging.matching import Match, match_field, resized
 from emdiffuse.imaging.noise import row_difference_noise_ratio
+from emdiffuse.imaging.sampling import tissue_windows
 from emdiffuse.imaging.warping import smoothed
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
@@ -87,18 +88,22 @@ def read_middle(source: Source, page: int, side: int) -> NDArray[Any]:
 
 def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[Any]) -> Likeness:
     """Compare images with the same pixels. The `corner` (y, x) of the second is in pixels of the first."""
-    first_noise = row_difference_noise_ratio([first])
-    second_noise = row_difference_noise_ratio([second])
+    start = np.maximum(corner, 0)
+    stop = np.minimum(first.shape, corner + second.shape)
+    first = first[tuple(map(slice, start, stop))].astype(np.float32)
+    second = second[tuple(map(slice, start - corner, stop - corner))].astype(np.float32)
+
+    # In resin, the only contrast is the noise itself.
+    windows = tissue_windows((first + second)[None], [0], WINDOW, 1)
+    tissue = windows[0][1:] if windows else np.s_[:, :]
+    first_noise = row_difference_noise_ratio([first[tissue]])
+    second_noise = row_difference_noise_ratio([second[tissue]])
     side = Side.UNCLEAR
     if first_noise > NOISIER * second_noise:
         side = Side.FIRST
     elif second_noise > NOISIER * first_noise:
         side = Side.SECOND
 
-    start = np.maximum(corner, 0)
-    stop = np.minimum(first.shape, corner + second.shape)
-    first = first[tuple(map(slice, start, stop))].astype(np.float32)
-    second = second[tuple(map(slice, start - corner, stop - corner))].astype(np.float32)
     # Noise in the second image leaves these gains equal, whereas detail that the first lacks raises one.
     fine_gain = _gain(_band(first, 1, 2), _band(second, 1, 2))
     coarse_gain = _gain(_band(first, 4, 8), _band(second, 4, 8))

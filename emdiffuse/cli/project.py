@@ -7,7 +7,7 @@ import shlex
 import sys
 import time
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -74,13 +74,22 @@ def init(
         ),
     ] = None,
     model: Annotated[
-        str | None, source_option("MODEL", "A model to use: its folder, or the name of a shipped one.")
+        str | None,
+        source_option("MODEL", "A model to use, or with --train to fine-tune: its folder, or a shipped one."),
     ] = None,
     denoiser: Annotated[str | None, source_option("MODEL", "The model of the denoising step.")] = None,
     train: Annotated[
         bool,
         typer.Option("--train", help="Train a model on the data, even if a shipped one could restore them."),
     ] = False,
+    task: Annotated[
+        Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"] | None,
+        typer.Option(help="The task to train; by default, one that suits the data. Implies --train."),
+    ] = None,
+    recipe: Annotated[
+        Literal["fine-tune", "published"] | None,
+        typer.Option(help="Fine-tune a model (the default), or train the paper's network. Implies --train."),
+    ] = None,
     roles: PairRoles = None,
     sheet: Annotated[bool, typer.Option("--sheet", help="List the data in datasets.tsv.")] = False,
     partition: Annotated[str | None, typer.Option(help="SLURM partition for jobs without a GPU.")] = None,
@@ -118,6 +127,8 @@ def init(
         model=named_model(model, folder),
         denoiser=named_model(denoiser, folder),
         train=train,
+        task=task,
+        recipe=recipe,
         roles=parse_roles(roles),
         sheet=sheet,
         cluster=Cluster(partition, gpu_partition, account),

@@ -107,7 +107,7 @@ def enhance(
 def _log_time(forecasts: "list[Forecast]") -> None:
     """Say how long the work would take that a dry run has planned, if any."""
     if forecasts:
-        from emdiffuse.project.estimation.forecasts import describe_time  # loads PyTorch
+        from emdiffuse.enhance.forecast_time import describe_time  # loads PyTorch
 
         logger.info("%s", describe_time(forecasts))
 
@@ -199,7 +199,10 @@ def view(
 def adapt(
     *,
     volume: Annotated[
-        str, source_argument("DATA", "A folder of noisy (or coarse) and clean images, or a volume.")
+        str,
+        source_argument(
+            "DATA", "A folder of noisy (or coarse) and clean images, or only clean images, or volumes."
+        ),
     ],
     out: Annotated[Path, typer.Option(metavar="MODEL", help="Folder for the adapted model.")],
     settings: "Enhancement",

@@ -50,7 +50,8 @@ Decided = Annotated[
     typer.Option(help="Output of `decide`, whose sampler and models are used; they must lie beside MODEL."),
 ]
 Lpips = Annotated[
-    Path | None, typer.Option(help="AlexNet weights of torchvision (.pth): also measure LPIPS.")
+    Path | None,
+    typer.Option(help="Also measure LPIPS: AlexNet weights (.pth), or `torchvision` to fetch them."),
 ]
 
 

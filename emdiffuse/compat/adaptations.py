@@ -1,34 +1,31 @@
-"""The recipe with which an interrupted `adapt` began; earlier versions lacked some of its parts."""
+"""The recipe of an `adapt` that an earlier version began, which recorded only the parts that it used."""
 
 from __future__ import annotations
 
 from collections.abc import Container
-from dataclasses import dataclass
+
+from emdiffuse.config import Augmentation, Model
+
+LATERAL_PATCHES = 6000
+"""The number of patches that were cut from restored planes, on any device."""
 
 
-@dataclass(frozen=True)
-class RecipeParts:
-    """The parts that an adaptation may use. New work has them all.
-
-    * restored_planes: gaps are learned from lateral planes that were restored, not interpolated.
-    * other_noise: simulated noise is mixed into the pairs.
-    * uncertainty: a variance head is trained at the end.
-    * reverse_process: the mean network of images also learns to sharpen and to draw samples.
-    """
-
-    restored_planes: bool = True
-    other_noise: bool = True
-    uncertainty: bool = True
-    reverse_process: bool = True
+def began_with_interpolated_planes(recorded: Container[str] | None) -> bool:
+    """Return whether an adaptation to gaps began before their planes were restored."""
+    return recorded is not None and "recipe" not in recorded and "restored_planes" not in recorded
 
 
-def recipe_parts(recorded: Container[str] | None) -> RecipeParts:
-    """Return the parts that an interrupted adaptation has `recorded`, or all of them for a new one."""
-    if recorded is None:
-        return RecipeParts()
-    return RecipeParts(
-        restored_planes="restored_planes" in recorded,
-        other_noise="other_noise" in recorded,
-        uncertainty="uncertainty" in recorded,
-        reverse_process="reverse_process" in recorded,
-    )
+def as_begun(model: Model, recorded: Container[str], gpu: bool) -> Model:
+    """Return today's recipe without the parts that an interrupted adaptation has not `recorded`."""
+    if model.patches.restored_planes:
+        model = model.but(patches=model.patches.but(restorer=None, limit=LATERAL_PATCHES))
+    if model.augmentation.scan_noise and "other_noise" not in recorded:
+        model = model.but(augmentation=Augmentation(transposition=False))
+    if model.network.reverse_process and "reverse_process" not in recorded:
+        network = model.network.but(reverse_process=False)
+        model = model.but(network=network, training=model.training.but(mean_share=1.0))
+    if model.training.uncertainty_share and "uncertainty" not in recorded:
+        share_on_cpu = 1.0 if model.network.mean else 0.75
+        training = model.training.but(uncertainty_share=0.0, mean_share=0.5 if gpu else share_on_cpu)
+        model = model.but(training=training)
+    return model

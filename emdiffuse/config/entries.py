@@ -49,9 +49,9 @@ class Entries(Section):
     )
     lpips: PathText | None = Field(
         None,
-        description="Path of torchvision's AlexNet weights, with which LPIPS is measured too. Download "
-        "`alexnet-owt-7be5be79.pth` (244 MB) from download.pytorch.org/models, and install the extra "
-        "`lpips`.",
+        description="Measure LPIPS too, which needs the extra `lpips`. With `torchvision`, that package "
+        "fetches its AlexNet weights (244 MB) once. Without internet, give the path of "
+        "`alexnet-owt-7be5be79.pth` from download.pytorch.org/models.",
     )
     check: bool = added_field(
         False,

@@ -9,6 +9,7 @@ from pydantic import AfterValidator, Field, field_validator, model_validator
 from emdiffuse.config.augmentation import Augmentation
 from emdiffuse.config.datasets import Factor, Thickness, ends
 from emdiffuse.config.names import Name
+from emdiffuse.config.published import with_published_defaults
 from emdiffuse.config.registry import (
     ARCHITECTURES,
     LOSSES,
@@ -56,6 +57,12 @@ class Patches(Section):
         False,
         description="For vemdiffuse-a: cut the lateral planes from blocks that the shipped model has "
         "restored, instead of interpolating them, and learn only what the slices measured.",
+    )
+    restorer: str | None = added_field(
+        None,
+        pattern=r"^vemdiffuse@\d+$",
+        description="For `restored_planes`: the version of the shipped model that restores the blocks, of "
+        "which there is then one for every 750 patches of `limit`. By default, version 4 restores eight.",
     )
     validation: float = Field(
         0.125, gt=0, lt=1, description="Fraction of the volume, at its far end in z, held out for validation."
@@ -118,7 +125,9 @@ class Network(Section):
         "one factor); or the name that a plug-in registers.",
     )
     channels: Channels = Field(
-        32, description="Channels at the finest level (for native, at half resolution)."
+        32,
+        description="Channels at the finest level (for native, at half resolution). "
+        "Fine-tuning keeps those of the starting model.",
     )
     multipliers: Multipliers | None = Field(
         None,
@@ -292,6 +301,11 @@ class Model(Section):
         "vemdiffuse), a model folder, or a published checkpoint (.pth). A project keeps the version of a "
         "shipped model that it first used, until you name another, such as emdiffuse-n@2.",
     )
+    recipe: Literal["published"] | None = added_field(
+        None,
+        description="Take the network, the patches and the training of the paper as the defaults: its U-Net "
+        "from scratch, for 1,000,000 steps of 64 patches of 256 pixels.",
+    )
     factor: Factor | tuple[Factor, ...] | None = Field(
         None,
         description="The anisotropy factors to train for, which volume tasks require. The model also "
@@ -337,6 +351,12 @@ class Model(Section):
     def simulates_examples(self) -> bool:
         """Whether scans or gaps are simulated during training, as for a model of general use."""
         return self.examples is not None and bool(self.examples.simulated or self.examples.heavy)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _with_recipe(cls, values: Any) -> Any:
+        is_published = isinstance(values, dict) and values.get("recipe") == "published"
+        return with_published_defaults(values) if is_published else values
 
     @model_validator(mode="after")
     def _check_task(self) -> Model:
@@ -392,6 +412,8 @@ class Model(Section):
         learns_from_planes = self.task == "vemdiffuse-a" and not patches.left_out_slices
         if patches.restored_planes and not learns_from_planes:
             raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
+        if patches.restorer and not patches.restored_planes:
+            raise ValueError("`patches.restorer` is for `restored_planes`; remove it")
         if patches.context and self.task != "emdiffuse-n":
             raise ValueError("`patches.context` is for emdiffuse-n; remove it")
 

@@ -29,6 +29,8 @@ Folders = Sequence[Path]
 NAMED_WEIGHTS = (("weights", "shipped"), ("weights", "torchvision"))
 """Values of the optical flow's `weights` that are no paths."""
 ALEXNET = "download.pytorch.org/models/alexnet-owt-7be5be79.pth"
+FETCHED = Path("torchvision")
+"""The value of `lpips` with which torchvision fetches these weights."""
 
 
 def converted(name: str, folders: Folders) -> Path | None:
@@ -157,8 +159,8 @@ def require_lpips(weights: Path, key: str) -> None:
     """Raise a `ConfigError` naming `key` unless torchmetrics and the AlexNet weights are available."""
     if find_spec("torchmetrics") is None:
         raise ConfigError(f"{key}: LPIPS needs torchmetrics; {install_advice('lpips')}")
-    if not weights.is_file():
+    if weights != FETCHED and not weights.is_file():
         raise ConfigError(
-            f"{key}: there is no file '{weights}'; LPIPS needs the AlexNet weights, which are not "
-            f"downloaded automatically: download {ALEXNET} (244 MB), and give its path"
+            f"{key}: there is no file '{weights}'; give `torchvision` to have the AlexNet weights fetched, "
+            f"or download {ALEXNET} (244 MB), and give its path"
         )

@@ -44,6 +44,12 @@ class Crop(Section):
         return self
 
 
+def are_apart(first: Crop | None, second: Crop | None) -> bool:
+    """Return whether two crops of one source share no voxel."""
+    sides = ((getattr(first, axis, None), getattr(second, axis, None)) for axis in "zyx")
+    return any(one and other and (one[1] <= other[0] or other[1] <= one[0]) for one, other in sides)
+
+
 class Raw(Section):
     """What a headerless file does not state about itself."""
 

@@ -12,6 +12,7 @@ from typing import Any
 from emdiffuse.config.datasets import anisotropy_factor
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
+from emdiffuse.config.reading import are_apart
 from emdiffuse.config.registry import PLUGIN
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.shipped import SHIPPED, is_shipped_name
@@ -215,9 +216,6 @@ def _check_held_out(config: Entries, key: str, item: Restoration, truth: str) ->
         datasets = config.models[used].datasets
         seen.update(datasets)
         trained.update(config.origin(name) for name in datasets if name != exception)
-    sources = {_location(config, name) for name in trained} - {None}
-    # raw data: noisy images that were learned from cannot serve as ground truth
-    seen_sources = {_location(config, name) for name in seen} - {None}
     pairs = config.datasets[item.dataset].pairs
     if pairs is not None and any(config.datasets[name].pairs == pairs for name in trained):
         raise ValueError(
@@ -227,10 +225,18 @@ def _check_held_out(config: Entries, key: str, item: Restoration, truth: str) ->
         )
     for name in (item.dataset, truth):
         origin = config.origin(name)
-        forbidden_sources = seen_sources if name == truth else sources
-        if origin in trained or _location(config, origin) in forbidden_sources:
+        # noisy images that were learned from cannot serve as ground truth
+        forbidden = seen | trained if name == truth else trained
+        if origin in trained or any(_overlap(config, origin, other) for other in forbidden):
             model = " or ".join(f"'{used}'" for used in item.models)
             raise ValueError(f"{key}: model {model} was trained on '{origin}' and cannot be evaluated on it")
+
+
+def _overlap(config: Entries, first: str, second: str) -> bool:
+    """Return whether two datasets read the same part of a source."""
+    location = _location(config, first)
+    is_same = location is not None and location == _location(config, second)
+    return is_same and not are_apart(config.datasets[first].crop, config.datasets[second].crop)
 
 
 def _location(config: Entries, dataset: str) -> str | None:

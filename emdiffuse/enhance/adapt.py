@@ -4,6 +4,8 @@ Conventions
 -----------
 * Pairs are registered, and the model of their task is trained by the recipe that `init` proposes. Only as
   many are taken as the time can use, and none that their owner keeps for testing.
+* Other folders are surveyed as by `init`. Several volumes train one model, and clean images are degraded.
+* The recipe is stored when the work begins, and an interrupted call resumes with it.
 * Gaps are learned from restored lateral planes (`patches.lateral`), by the recipe of vemdiffuse-a. The
   published networks learn from interpolated planes instead, as does work that an earlier version began.
 * The far end of the volume along y is held out. The starting model is kept unless the trained one is clearly
@@ -19,36 +21,39 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.degradation import degrade
 from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
 from emdiffuse.acquisition.layouts import PairListing
 from emdiffuse.acquisition.pair_purpose import pairs_in
 from emdiffuse.acquisition.pair_words import kept_for_testing
-from emdiffuse.compat.adaptations import RecipeParts, recipe_parts
+from emdiffuse.compat.adaptations import as_begun, began_with_interpolated_planes
 from emdiffuse.compat.unrecorded import first_version
-from emdiffuse.config import Alignment, Augmentation, Model, anisotropy_factor
+from emdiffuse.config import Alignment, Model, anisotropy_factor
+from emdiffuse.config.datasets import Degrade
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.reading import PAIR_KEYS, Reading
-from emdiffuse.config.settings import parse_record
-from emdiffuse.config.shipped import model_ref
+from emdiffuse.config.settings import parse, parse_record
+from emdiffuse.config.shipped import ModelRef, model_ref
 from emdiffuse.decision.decision import DENOISER
 from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.adapt_settings import (
     Limits,
+    as_model,
+    device_of,
     distils,
+    keys_for_planes,
+    keys_without_planes,
     limits_of,
-    settings_for,
-    settings_for_pairs,
-    settings_for_planes,
     usable_pairs,
-    without_reverse_process,
-    without_uncertainty,
+    within_budget,
 )
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
@@ -61,9 +66,12 @@ from emdiffuse.models.description import DESCRIPTION_FILE, Description, model_li
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import require_model_folder
-from emdiffuse.models.specs import FirstNativeSpec, LinearSpec, NativeSpec, PluginSpec
+from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.readers.continuity import holds_separate_images
+from emdiffuse.project.creation.opening import Opening
+from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, Wish, propose
+from emdiffuse.project.creation.settings import with_recipe
+from emdiffuse.project.creation.survey import RawData, survey, with_unique_names
 from emdiffuse.readers.tissue import masked
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError, StoreError
@@ -79,6 +87,8 @@ from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
+from emdiffuse.training.recipes import fine_tuning
+from emdiffuse.training.starting_model import network_like
 
 STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
@@ -110,7 +120,7 @@ def adapt(
         _warn_of_volume_options(settings, stacks=pairs.pairs[0].page is not None)
         _adapt_to_pairs(Path(source), pairs, out, replace(settings, reading=reading), limits, overwrite)
     else:
-        _adapt_to_volume(source, out, settings, limits, overwrite)
+        _adapt_without_pairs(source, out, settings, limits, overwrite)
     logger.info("%s: use it with `--model %s`", out, out)
 
 
@@ -134,9 +144,12 @@ def _adapt_to_pairs(
     if not requested.model_named:
         requested = replace(requested, model=model_ref(task))
     settings = resumed_adaptation(requested, out)
-    model = settings_for_pairs(task, settings, min(target.shape), limits)
-    if model.augmentation.scan_noise and not _parts(out).other_noise:
-        model = model.but(augmentation=Augmentation(transposition=False))
+    if read_description(settings.given_model).task != task:
+        raise ConfigError(
+            f"--model {settings.given_model}: it cannot learn from these pairs; use `--model {task}`"
+        )
+    keys = fine_tuning(task, str(settings.given_model), device_of(settings), min(target.shape))
+    model = as_model(task, keys, ["pairs"], limits)
     pixel = (settings.voxel_size or typical.sources[1].voxel_size or (None, None, None))[2] or UNKNOWN_PIXEL
     _require_free(out, [folder], overwrite)
     recorded = _interrupted(out)
@@ -147,7 +160,7 @@ def _adapt_to_pairs(
         count = recorded.get("pairs")  # earlier versions took all
     selection = {} if count is None else _selection(folder, pairs, count)
     record = ResolvedSettings.of(requested, settings)
-    with _adapting(out, record, model, settings.device, overwrite, count) as job:
+    with _adapting(out, record, model, settings, overwrite, count) as job:
         acquired, registered = (job.store.with_name(name) for name in ("input.ome.zarr", "pairs.zarr"))
         with with_user_paths({acquired: folder, registered: folder}):
             acquire_pairs(
@@ -163,7 +176,7 @@ def _adapt_to_pairs(
             )
             reports = (job.store.with_name(f"registration.{kind}") for kind in ("json", "png"))
             register(acquired, Alignment(equal_brightness=True), registered, *reports)
-            cut_patches([registered], model, job.store)
+            cut_patches([registered], job.model, job.store)
             train_locally(job)
 
 
@@ -182,76 +195,162 @@ def _selection(folder: Path, pairs: PairListing, count: int) -> dict[str, list[s
     return {} if len(chosen) == len(names) else {"only": chosen}
 
 
-def _adapt_to_volume(
+def _adapt_without_pairs(
     source: Path | str, out: Path, settings: Enhancement, limits: Limits, overwrite: bool
 ) -> None:
-    """Fine-tune a model on a volume alone."""
-    _refuse_separate_images(source, settings)
-    requested = _with_default_model(source, settings)
+    """Find out whether the data are volumes or separate images, and fine-tune a model on them."""
+    start = settings.given_model if settings.model_named else DENOISER
+    enlarges = read_description(start).task == "emdiffuse-r"
+    datasets = _survey(source, settings) if enlarges or Path(source).is_dir() else []
+    are_images = len(datasets) > 1 and any(data.kind != "volume" for data in datasets)
+    if enlarges or (are_images and distils(read_description(start))):
+        requested = replace(settings, model=start)
+        _adapt_to_images(Path(source), datasets, out, requested, limits, overwrite)
+    elif len(datasets) > 1 and not are_images:
+        _adapt_to_volumes([data.typed_path for data in datasets], out, settings, limits, overwrite)
+    else:
+        _adapt_to_volumes([source], out, settings, limits, overwrite)
+
+
+def _survey(source: Path | str, settings: Enhancement) -> list[RawData]:
+    """Return the datasets that `init` would find."""
+    is_volume = describes_volume(settings)
+    opening = Opening(
+        settings.reading, settings.repair, settings.override, size=settings.voxel_size, canvas=is_volume
+    )
+    separate = False if is_volume else None
+    return with_unique_names(
+        survey(str(source), Path(), separate, None, is_volume, trains=False, opening=opening)
+    )
+
+
+def _adapt_to_images(
+    source: Path,
+    datasets: Sequence[RawData],
+    out: Path,
+    requested: Enhancement,
+    limits: Limits,
+    overwrite: bool,
+) -> None:
+    """Fine-tune a model on degraded copies of clean images, as `init` proposes it."""
     settings = resumed_adaptation(requested, out)
-    record = ResolvedSettings.of(requested, settings)
+    task = read_description(settings.given_model).task
+    wish = Wish(task, start=GivenModel(str(settings.given_model), task))
+    proposal = _proposal_for_images(source, datasets, wish)
+    proposed = with_recipe(proposal, wish, device_of(settings)).model
+    assert isinstance(proposed, ModelToTrain)
+    logger.info("%s: %s", source, proposal.reason)
+    model = as_model(task, proposed.settings, proposed.datasets, limits)
+    _require_free(out, [source], overwrite)
+    with _adapting(out, ResolvedSettings.of(requested, settings), model, settings, overwrite) as job:
+        stores = []
+        for number, (data, pairs) in enumerate(zip(proposal.training, proposal.derived, strict=False)):
+            clean, degraded = (_numbered(job, name, number) for name in ("input.ome.zarr", "pairs.zarr"))
+            size = (data.size[2] or UNKNOWN_PIXEL,) * 3
+            with with_user_paths({clean: data.typed_path, degraded: data.typed_path}):
+                acquire(
+                    data.typed_path,
+                    size,
+                    clean,
+                    data.name,
+                    images=True,
+                    reading=data.opening.reading,
+                    override=True,
+                )
+                degrade(clean, parse(Degrade, pairs.keys["degrade"]), degraded, pairs.name, images=False)
+            stores.append(degraded)
+        cut_patches(stores, job.model, job.store)
+        train_locally(job)
+
+
+def _proposal_for_images(source: Path, datasets: Sequence[RawData], wish: Wish) -> Proposal:
+    """Refuse noisy images, on which a model could not be compared with its start."""
+    proposal = propose([replace(data, kind="images") for data in datasets], wish)
+    if not proposal.derived:
+        raise DataError(f"{source}: these files are noisy, and neither pairs nor a volume; {FOR_IMAGES}")
+    return proposal
+
+
+def _adapt_to_volumes(
+    sources: Sequence[Path | str], out: Path, settings: Enhancement, limits: Limits, overwrite: bool
+) -> None:
+    """Fine-tune a model on volumes alone."""
+    requested = _with_default_model(sources[0], settings)
+    settings = resumed_adaptation(requested, out)
     description = read_description(settings.given_model)
-    _require_adaptable(settings.given_model.folder, description)
+    _require_adaptable(settings.given_model, description)
+    inputs = [_opened_volume(source, settings, description) for source in sources]
+    _require_free(out, [path for data in inputs for path in data.inputs], overwrite)
+    model = _model_for_volumes(inputs, description, limits, _interrupted(out))
+    with _adapting(out, ResolvedSettings.of(requested, settings), model, settings, overwrite) as job:
+        volumes = [_numbered(job, "input.ome.zarr", number) for number in range(len(inputs))]
+        with with_user_paths(dict(zip(volumes, map(str, sources), strict=True))):
+            for data, volume in zip(inputs, volumes, strict=True):
+                data.acquire(volume)
+            if distils(description):
+                logger.info("%s: %s", out, _distil(volumes, job, settings))
+            else:
+                masks = dict.fromkeys(model.datasets, settings.tissue_mask)
+                cut_patches(volumes, job.model, job.store, masks)
+                train_locally(job)
+
+
+def _opened_volume(source: Path | str, settings: Enhancement, description: Description) -> OpenedInput:
     data = OpenedInput(source, settings)
     for option, reason in data.decision.unused:
         warn_no_effect([option], reason)
     log_hint(data, displaced=data.is_displaced())
-    _require_free(out, data.inputs, overwrite)
     if distils(description) and data.source.shape[0] < FEWEST_SLICES:
         raise DataError(
             f"{source}: a denoiser learns from neighbouring slices, and needs {FEWEST_SLICES} or more; "
             f"{FOR_IMAGES}"
         )
-    factor = anisotropy_factor(data.size, str(source)) if description.fills_gaps else None
-    if factor and type(description.network) is NativeSpec and _parts(out).restored_planes:
-        model = settings_for_planes(data.source.voxels, factor, settings, limits)
-    else:
-        model = settings_for(factor, data.source.shape, settings, limits)
-    with _adapting(out, record, model, settings.device, overwrite) as job:
-        volume = job.store.with_name("input.ome.zarr")
-        with with_user_paths({volume: str(source)}):
-            data.acquire(volume)
-            if distils(description):
-                logger.info("%s: %s", out, _distil(volume, job, settings))
-            else:
-                cut_patches([volume], model, job.store, dict.fromkeys(model.datasets, settings.tissue_mask))
-                train_locally(job)
+    return data
 
 
-def _refuse_separate_images(source: Path | str, settings: Enhancement) -> None:
-    """Refuse files of different fields, unless the user names a model or calls them a volume."""
-    if not (describes_volume(settings) or settings.model_named) and holds_separate_images(str(source)):
-        raise DataError(
-            f"{source}: these files show different fields, and are neither pairs nor a volume; {FOR_IMAGES}"
+def _model_for_volumes(
+    inputs: Sequence[OpenedInput], description: Description, limits: Limits, recorded: dict[str, Any] | None
+) -> Model:
+    """Return the recipe for some volumes; the smallest of them sets the size of the patches."""
+    smallest = min(inputs, key=lambda data: min(data.source.shape[1:]))
+    settings = smallest.settings
+    names = ["volume", *(f"volume_{number}" for number in range(1, len(inputs)))]
+    if not description.fills_gaps:
+        return as_model(
+            "emdiffuse-n", keys_without_planes(None, smallest.source.shape, settings), names, limits
         )
+    factors = [anisotropy_factor(data.size, str(data.given)) for data in inputs]
+    if type(description.network) is NativeSpec and not began_with_interpolated_planes(recorded):
+        keys = keys_for_planes(smallest.source.voxels, factors, settings)
+    else:
+        keys = keys_without_planes(max(factors), smallest.source.shape, settings)
+    return as_model("vemdiffuse-a", keys, names, limits)
+
+
+def _numbered(job: TrainingJob, name: str, number: int) -> Path:
+    """Return the path of a store in the work folder; that of the first dataset has no number."""
+    return job.store.with_name(f"{number}-{name}" if number else name)
 
 
 @contextmanager
 def _adapting(
-    out: Path, record: ResolvedSettings, model: Model, device: str, overwrite: bool, pairs: int | None = None
+    out: Path,
+    record: ResolvedSettings,
+    proposed: Model,
+    settings: Enhancement,
+    overwrite: bool,
+    pairs: int | None = None,
 ) -> Iterator[TrainingJob]:
     """Yield a training job in the work folder, and afterwards move its model into place.
 
     `pairs` is the largest number of pairs that are used, which a resumed call must keep.
     """
-    if model.network.reverse_process and not _parts(out).reverse_process:
-        model = without_reverse_process(model)
-    if model.training.uncertainty_share and not _parts(out).uncertainty:
-        model = without_uncertainty(model, device)
+    model = _recipe(out, record, proposed, settings)
     with resumed(out, "adapting") as work:
-        parts = {
-            "restored_planes": model.patches.restored_planes,
-            "other_noise": model.augmentation.scan_noise,
-            "uncertainty": model.training.uncertainty_share,
-            "reverse_process": model.network.reverse_process,
-        }
-        used: dict[str, int] = {name: True for name, part in parts.items() if part}
-        if pairs is not None:
-            used["pairs"] = pairs
-        write_json(work / STATE, numbered("adaptation", {"settings": record.as_json(), **used}))
-        yield TrainingJob(
-            work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", device
-        )
+        state = {"settings": record.as_json(), "recipe": model.model_dump(mode="json"), "pairs": pairs}
+        write_json(work / STATE, numbered("adaptation", state))
+        name = plain_name(out.name, "adapted")
+        yield TrainingJob(work / "patches.zarr", model, name, work / "model", settings.device)
         best = work / "model" / "best"
         if not overwrite and (out / DESCRIPTION_FILE).exists() and _data_of(out) != _data_of(best):
             set_aside(out)
@@ -269,8 +368,19 @@ def _data_of(model: Path) -> list[str]:
     return []
 
 
-def _parts(out: Path) -> RecipeParts:
-    return recipe_parts(_interrupted(out))
+def _recipe(out: Path, record: ResolvedSettings, proposed: Model, settings: Enhancement) -> Model:
+    """Return the recipe with which the same work began, or else the `proposed` one."""
+    recorded = _interrupted(out)
+    if recorded is None:
+        return within_budget(proposed)
+    if "recipe" not in recorded:
+        return as_begun(proposed, recorded, gpu=device_of(settings) == "gpu")
+    stored = parse(Model, recorded["recipe"], str(work_folder(out, "adapting") / STATE))
+    purpose = {"task", "datasets", "factor", "thickness"}
+    if recorded["settings"] != record.as_json() or stored.canonical(purpose) != proposed.canonical(purpose):
+        return within_budget(proposed)
+    asked = {key: getattr(proposed.training, key) for key in ("minutes", "seed", "init_from")}
+    return stored.but(training=stored.training.but(**asked))
 
 
 def _interrupted(out: Path) -> dict[str, Any] | None:
@@ -281,12 +391,13 @@ def _interrupted(out: Path) -> dict[str, Any] | None:
     return {} if state.with_name("model").is_dir() else None  # the first version recorded nothing
 
 
-def _distil(volume: Path, job: TrainingJob, settings: Enhancement) -> str:
+def _distil(volumes: Sequence[Path], job: TrainingJob, settings: Enhancement) -> str:
     """Train a denoiser on targets from neighbouring slices, and return a sentence on what it gained."""
-    noisy = masked(open_volume(volume), settings.tissue_mask)
+    noisy = [masked(open_volume(volume), settings.tissue_mask) for volume in volumes]
     start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))
     with with_user_paths({}, quiet=True):
-        cut_patches([write_pairs(noisy, start, volume.with_name("pairs.zarr"))], job.model, job.store)
+        pairs = [write_pairs(each, start, _numbered(job, "pairs.zarr", n)) for n, each in enumerate(noisy)]
+        cut_patches(pairs, job.model, job.store)
         train_locally(job)
     return keep_better(noisy, start, job.experiment / "best")
 
@@ -335,22 +446,11 @@ def _require_free(out: Path, inputs: list[Path], overwrite: bool) -> None:
             )
 
 
-def _require_adaptable(folder: Path, description: Description) -> None:
+def _require_adaptable(model: ModelRef, description: Description) -> None:
     """Refuse models that cannot learn from the data alone, or cannot be compared with the result."""
-    if isinstance(description.network, PluginSpec):
-        raise ConfigError(
-            f"--model {folder}: the network of a plug-in cannot be adapted by this command; fine-tune it "
-            "with `init_from` in a configuration"
-        )
-    if isinstance(description.network, LinearSpec):
-        raise ConfigError("--model linear: this baseline has no weights to adapt; use `--model vemdiffuse`")
-    if isinstance(description.network, FirstNativeSpec):
-        raise ConfigError(
-            f"--model {folder}: models of this early version restore, but train no further; start from a "
-            "shipped model, or train a new one"
-        )
+    network_like(str(model))
     if not (description.fills_gaps or description.learned_from == "hidden pixels" or distils(description)):
         raise ConfigError(
-            f"--model {folder}: {description.task} cannot be adapted without ground truth; give a folder of "
-            "image pairs"
+            f"--model {model}: {description.task} cannot be adapted without ground truth; give a folder "
+            "of image pairs"
         )

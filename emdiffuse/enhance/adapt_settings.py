@@ -7,7 +7,7 @@ from fractions import Fraction
 from math import ceil
 from typing import Any, TypedDict
 
-from emdiffuse.config import Augmentation, Model, Network, Patches, Training
+from emdiffuse.config import Augmentation, Model, Patches
 from emdiffuse.config.datasets import training_factors
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.settings import Enhancement
@@ -15,16 +15,19 @@ from emdiffuse.imaging.slabs import window
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.models.specs import FILTERS, NativeSpec, NetworkSpec, PluginSpec, Unet3dSpec, UnetSpec
+from emdiffuse.models.specs import NativeSpec, NetworkSpec
 from emdiffuse.patches.gaps import left_out_factor
 from emdiffuse.patches.origins import training_length
-from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.training.recipes import disturbances_of, recipe, this_cpu
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.training.recipes import Device, disturbances_of, fine_tuning, this_cpu
+from emdiffuse.training.starting_model import network_like
 
 SIDES = (64, 48, 32, 16)
 """Candidate patch sizes; the largest that fits is used."""
 PATCHES = 4000
 """Maximum number of patches: more than one core uses in ten minutes."""
+USUAL_MINUTES, BUDGETS = 10, (0.1, 4)
+"""The time for which a recipe has its patches, and the range of the factor by which another changes them."""
 MAX_STEPS = 100_000
 """So many steps that the time ends a training first."""
 FEWEST_PAIRS = 8
@@ -58,46 +61,53 @@ def usable_pairs(minutes: float, pixels: int, device: str) -> int:
     return max(ceil(count), FEWEST_PAIRS)
 
 
-def settings_for_pairs(task: str, settings: Enhancement, side: int, limits: Limits) -> Model:
-    """Return the recipe for fine-tuning on pairs whose clean images are at least `side` pixels wide."""
-    description = read_description(settings.given_model)
-    spec = description.network
-    if description.task != task or description.context or type(spec) is not NativeSpec or spec.blind_spot:
-        raise ConfigError(
-            f"--model {settings.given_model}: it cannot learn from these pairs; use `--model {task}`"
-        )
-    keys = _fine_tuning(task, settings, side, limits)
-    keys["network"] = keys["network"].but(reverse_process=True)
-    model = parse(Model, {**keys, "datasets": ("pairs",)})
-    return model if spec.mean else without_reverse_process(model)  # which would start from scratch
+def within_budget(model: Model) -> Model:
+    """Return a recipe whose patches, and so the time to prepare them, are in proportion to its minutes."""
+    least, most = BUDGETS
+    budget = min(max((model.training.minutes or USUAL_MINUTES) / USUAL_MINUTES, least), most)
+    return model.but(patches=model.patches.but(limit=round(budget * model.patches.limit)))
 
 
-def settings_for_planes(volume: Voxels, factor: Fraction, settings: Enhancement, limits: Limits) -> Model:
+def device_of(settings: Enhancement) -> Device:
+    """Return the kind of device that will train."""
+    return "gpu" if resolve_device(settings.device).startswith("cuda") else this_cpu()
+
+
+def as_model(task: str, keys: dict[str, Any], datasets: Sequence[str], limits: Limits) -> Model:
+    """Return the model of a recipe that `init` proposes, with a limit on the time alone."""
+    training = keys["training"] | limits
+    network = network_like(training["init_from"]) | keys.get("network", {})
+    return parse(
+        Model, {**keys, "task": task, "datasets": datasets, "network": network, "training": training}
+    )
+
+
+def keys_for_planes(volume: Voxels, factors: Sequence[Fraction], settings: Enhancement) -> dict[str, Any]:
     """Return the recipe for fine-tuning a native model on the restored lateral planes of a volume."""
-    keys = _fine_tuning("vemdiffuse-a", settings, min(volume.shape[1:]), limits)
+    keys = fine_tuning("vemdiffuse-a", str(settings.given_model), device_of(settings), min(volume.shape[1:]))
     patches = keys["patches"]
-    factors = training_factors([factor])
+    whole = training_factors(factors)
     held_out = patches.get("validation", Patches().validation)
     patches["size"] = min(
-        patches["size"], _patch_size(volume.shape, max(factors), settings.thickness, held_out)
+        patches["size"], _patch_size(volume.shape, max(whole), settings.thickness, held_out)
     )
     keys["augmentation"]["disturbances"] = disturbances_of(volume, settings.thickness > 0)
-    return parse(Model, {**keys, "datasets": ("volume",), "factor": factors, "thickness": settings.thickness})
+    return {**keys, "factor": whole, "thickness": settings.thickness}
 
 
-def settings_for(
-    factor: Fraction | None, shape: Sequence[int], settings: Enhancement, limits: Limits
-) -> Model:
-    """Return the settings for learning from noisy images, or from interpolated lateral planes.
+def keys_without_planes(
+    factor: Fraction | None, shape: Sequence[int], settings: Enhancement
+) -> dict[str, Any]:
+    """Return the recipe for learning from noisy slices, or from interpolated lateral planes.
 
-    `factor` and `shape` (z, y, x) are those of the data; images have no factor.
+    `factor` and `shape` (z, y, x) are those of the data; a denoiser has no factor.
     """
     description = read_description(settings.given_model)
     spec = description.network
-    assert not isinstance(spec, PluginSpec)
+    keys: dict[str, Any]
     if factor is None:
         patches = Patches(size=_patch_size(shape), limit=PATCHES, context=description.context)
-        keys = {"task": "emdiffuse-n", "patches": patches}
+        keys = {"patches": patches}
         learning = {"blind_spot": getattr(spec, "blind_spot", None)}
         if distils(description):
             keys["patches"] = patches.but(overlap=0.0)
@@ -106,64 +116,23 @@ def settings_for(
                 "mean_share": 1.0 if getattr(spec, "mean", None) or description.has_variance else 0.75
             }
     else:
-        keys = {"task": "vemdiffuse-a", **_gap_settings(spec, factor, shape, settings.thickness)}
+        keys = _gap_settings(spec, factor, shape, settings.thickness)
         disturbances = description.corrects_slices
         keys["augmentation"] = Augmentation(gain=0.3, brightness_jump=0.03, disturbances=disturbances)
         learning = {"mean_share": 0.75}
-    training = Training(
-        learning_rate=3e-4,
-        warmup=50,
-        ema=0.99,
-        validate_every=50,
-        checkpoint_minutes=0.5,
-        init_from=str(settings.given_model),
-        **limits,
-        **learning,
-    )
-    return parse(
-        Model, {**keys, "datasets": ("volume",), "network": _network_like(spec), "training": training}
-    )
-
-
-def without_reverse_process(model: Model) -> Model:
-    """Return a recipe for images whose steps all train the mean, and whose samples only add grain."""
-    network = model.network.but(reverse_process=False)
-    return model.but(network=network, training=model.training.but(mean_share=1.0))
-
-
-def without_uncertainty(model: Model, device: str) -> Model:
-    """Return a recipe as it was before it learned the uncertainty, for work that began then."""
-    share = 1.0 if model.network.mean else 0.75
-    if resolve_device(device).startswith("cuda"):
-        share = 0.5
-    training = model.training.but(uncertainty_share=0.0, mean_share=share)
-    return model.but(training=training)
+    schedule = {
+        "learning_rate": 3e-4,
+        "warmup": 50,
+        "ema": 0.99,
+        "validate_every": 50,
+        "checkpoint_minutes": 0.5,
+    }
+    return {**keys, "training": {**schedule, **learning, "init_from": str(settings.given_model)}}
 
 
 def distils(description: Description) -> bool:
     """Return whether a model is adapted by `distillation`."""
     return description.denoises_images and description.learned_from != "hidden pixels"
-
-
-def _fine_tuning(task: str, settings: Enhancement, side: int, limits: Limits) -> dict[str, Any]:
-    """Return the keys that `init` proposes for fine-tuning a native model, with a limit on the time alone."""
-    spec = read_description(settings.given_model).network
-    gpu = resolve_device(settings.device).startswith("cuda")
-    assert isinstance(spec, NativeSpec)
-    sections = recipe(task, str(settings.given_model), "gpu" if gpu else this_cpu(), side)
-    sections["training"] |= limits
-    return {**sections, "task": task, "network": _network_like(spec)}
-
-
-def _network_like(spec: NativeSpec | UnetSpec | Unet3dSpec) -> Network:
-    """Return the settings of a network that can take the weights of another."""
-    return Network(
-        architecture=spec.architecture,
-        channels=spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
-        multipliers=spec.multipliers,
-        blocks=spec.blocks,
-        mean=spec.model_dump(exclude={"mean": FILTERS}).get("mean"),
-    )
 
 
 def _gap_settings(

@@ -12,6 +12,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import ceil
 from pathlib import Path
 
 import numpy as np
@@ -76,10 +77,11 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     return out
 
 
-def keep_better(volume: Volume, start: RestorationModel, folder: Path) -> str:
+def keep_better(volumes: Sequence[Volume], start: RestorationModel, folder: Path) -> str:
     """Compare a trained model with the starting one, leave the better in its folder, and say which."""
     trained = RestorationModel.load(folder, str(start.device))
-    stacks = probe_stacks(volume, TEST_WINDOWS, _split(volume)[1])
+    count = ceil(TEST_WINDOWS / len(volumes))
+    stacks = [stack for volume in volumes for stack in probe_stacks(volume, count, _split(volume)[1])]
     # an estimate favours the method whose noise spectrum it assumes, so it assumes that of the start
     student = start.description.student
     filters = [WienerFilter(stack, None if student else posterior_mean(start, stack[0])) for stack in stacks]

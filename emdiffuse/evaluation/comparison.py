@@ -171,16 +171,13 @@ def _refuse_training_data(restored: Volume, source: Volume, truth: Volume) -> No
     kept = {file.sha256: file.kept_every for file in source.facts.sources if file.kept_every}
     training_sources = restored.restoration.training_sources
     trained = [file for file in training_sources if kept.get(file.sha256, 0) != file.kept_every]
-    # or from other pages of two paired stacks
-    pages = {file.sha256: set(file.pages) for file in truth.facts.sources if file.pages}
-    paired = [file for file in trained if file.pages and file.sha256 in pages]
-    other_pages = [file for file in paired if pages[file.sha256].isdisjoint(file.pages)]
-    trained = [file for file in trained if file not in other_pages]
     # a model may learn from the noisy images if it never saw the clean ones
-    seen_clean = {file.sha256 for file in trained if file.seen_as != "degraded"}
-    seen_as_target = {file.sha256 for file in trained if file.seen_as is None}
+    seen_clean = [file for file in trained if file.seen_as != "degraded"]
+    seen_as_target = [file for file in trained if file.seen_as is None]
     for volume, files in ((truth, seen_clean), (source, seen_as_target)):
-        if any(file.sha256 in files for file in volume.facts.sources):
+        scored = {file.sha256: file for file in volume.facts.sources}
+        # or from other pages or another part of the same files
+        if any(file.overlaps(scored[file.sha256]) for file in files if file.sha256 in scored):
             raise DataError(f"{volume.path}: the model was trained on these files; use others")
 
 

@@ -49,7 +49,7 @@ from emdiffuse.evaluation.comparison import (
 )
 from emdiffuse.evaluation.methods import absent_baselines, baselines_of, reference_of
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr
-from emdiffuse.evaluation.provenance import baselines_link, evaluation_link
+from emdiffuse.evaluation.provenance import baselines_link, evaluation_link, lpips_link
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
 from emdiffuse.evaluation.tables import as_csv, csv_rows, table
 from emdiffuse.evaluation.trust import assess
@@ -246,7 +246,7 @@ def _baselines_link(data: EvaluationData, lpips: Path | None) -> Link:
     source, truth = [
         volume.facts.made or made_by("unknown", str(volume.path), {}) for volume in (data.input, data.truth)
     ]
-    weights = raw_file(lpips) if lpips else None
+    weights = lpips_link(lpips, raw_file)
     return baselines_link(data.input.facts.dataset or "", settings, source, truth, weights)
 
 

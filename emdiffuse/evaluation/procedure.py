@@ -20,6 +20,7 @@ from emdiffuse.config import MINIMUM_FACTOR, Sampler, layout
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.evaluation.training_history import training_sentences
 from emdiffuse.models.description import weights_hash
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
@@ -47,10 +48,14 @@ KEPT_DEFECTS = {
 
 @dataclass(frozen=True)
 class CitedModel:
-    """The name of a model, and the SHA-256 of its weights, unless they had no part in the result."""
+    """The name of a model, and the SHA-256 of its weights, unless they had no part in the result.
+
+    `training` has the sentences on how the user trained it.
+    """
 
     name: str
     weights: str | None
+    training: tuple[str, ...] = ()
 
 
 @cache
@@ -60,8 +65,10 @@ def cite(folder: Path, name: str, weights: str | None) -> CitedModel:
     A copy of a shipped model is cited by its version and the shipped file, since importing saves it anew.
     """
     with suppress(EmdiffuseError):  # the model is gone
-        if weights == weights_hash(folder) and (version := shipped_version(folder)):
-            return CitedModel(version, weights_hash(model_folder(version)))
+        if weights == weights_hash(folder):
+            if version := shipped_version(folder):
+                return CitedModel(version, weights_hash(model_folder(version)))
+            return CitedModel(name, weights, tuple(training_sentences(folder)))
     return CitedModel(name, weights)
 
 
@@ -242,6 +249,7 @@ class Procedure:
             yield "The slices were placed at their stated positions along z."
         if not self._has_network:
             return
+        yield from self.model.training
         if self.facts.shown_inverted:
             yield "The contrast was inverted for the network, and inverted back afterwards."
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ from zipfile import BadZipFile
 import numpy as np
 
 from emdiffuse.config import Calibration, Config, Restoration, layout
+from emdiffuse.config.paths import ALEXNET, FETCHED
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import Link, digest, made_by, read_link
 
@@ -25,6 +27,15 @@ def baselines_link(
 ) -> Link:
     """Return the provenance of the scores of the classical methods."""
     return made_by("baselines", name, settings, source, truth, *([lpips] if lpips else []))
+
+
+def lpips_link(weights: Path | str | None, of_file: Callable[[Path], Link]) -> Link | None:
+    """Return the provenance of the weights of LPIPS, if it is measured."""
+    if not weights:
+        return None
+    return (
+        made_by("raw", str(weights), {"url": ALEXNET}) if Path(weights) == FETCHED else of_file(Path(weights))
+    )
 
 
 def evaluation_link(names: dict[str, Any], reliable: float | None, restored: Link, baselines: Link) -> Link:

@@ -101,6 +101,15 @@ def tissue_region(array: Voxels, valid: Box | None = None) -> Box:
     return hull(boxes) if boxes and min(shape_of(hull(boxes))) >= 2 * CELL else area
 
 
+def tissue_mask(image: NDArray[Any]) -> NDArray[np.bool_]:
+    """Return the pixels of an image (y, x) that lie in its tissue, or all of them if none stands out."""
+    survey = Survey.of(image[None], 0, _whole(image[None]))
+    tissue = (
+        survey.tissue(survey.highest) if np.isfinite(survey.highest) else np.ones_like(survey.noise, np.bool_)
+    )
+    return survey.pixels(tissue)
+
+
 def widened(box: Box, area: Box) -> Box:
     """Return a box (y, x) in the tissue with the cells around it, which hold the edge of the tissue."""
     return intersect(tuple(slice(each.start - CELL, each.stop + CELL) for each in box), area)

@@ -72,7 +72,7 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
 
 def _usage(description: Description) -> list[str]:
     """Return how the model is run."""
-    network = description.network.model_dump(exclude={"residual_scale"})
+    network = description.network.model_dump(exclude={"residual_scale", "mean"})
     factor_option = "--factor N " if description.fills_gaps else ""
     calls = plural(description.sampler.steps, "network evaluation")
     sampling = f"A sample takes {calls} ({description.sampler.name}) by default."

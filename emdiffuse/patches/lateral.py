@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Interpolated planes are blurred and noisy, whereas the model is applied to sharp slices. So a few blocks of
+* Interpolated planes are blurred and noisy, whereas the model is applied to sharp slices. So blocks of
   the volume are restored by the shipped model, each on its own, and all gaps are cut from these.
 * In every patch, z runs along the rows. The detail along z is the shipped model's guess, so only errors that
   are averaged over a slice spacing count in training (`training.lateral`). The trained model is judged by the
@@ -37,7 +37,8 @@ from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.provenance import digest
 
 RESTORER = "vemdiffuse@4"
-"""The version is fixed, so that patches depend on their settings alone."""
+"""The model for settings without a `restorer`. It is fixed, so that patches depend on them alone."""
+PATCHES_PER_BLOCK = 750
 MOST_BLOCKS = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
 
 Images = NDArray[np.float32]
@@ -53,7 +54,10 @@ class RestoredSource(GapSource):
     def _blocks(self) -> dict[int, list[Box]]:
         """Blocks with tissue in the region of each split, chosen at random."""
         splits = (TRAINING, VALIDATION) if self.validated else (TRAINING,)
-        return {split: list(islice(self._with_tissue(split), MOST_BLOCKS[split])) for split in splits}
+        most = dict(MOST_BLOCKS)
+        if self.model.patches.restorer:
+            most[TRAINING] = ceil(self.model.patches.limit / PATCHES_PER_BLOCK / len(self.model.datasets))
+        return {split: list(islice(self._with_tissue(split), most[split])) for split in splits}
 
     @property
     def _boxes(self) -> list[Box]:
@@ -68,9 +72,10 @@ class RestoredSource(GapSource):
         """Restore a block into a file, which is mapped for each use, so that memory does not add up."""
         from emdiffuse.models.blocks import restore_block  # which loads PyTorch
 
-        path = self.work / f"{digest(self.made.hash, str(box))}.npy"
+        restorer = self.model.patches.restorer or RESTORER
+        path = self.work / f"{digest(self.made.hash, restorer, str(box))}.npy"
         if not path.exists():
-            block = restore_block(model_folder(RESTORER), self._read(box), self._grid_of(box))
+            block = restore_block(model_folder(restorer), self._read(box), self._grid_of(box))
             with replaced_file(path) as temporary, temporary.open("wb") as file:
                 np.save(file, block.astype(np.float16))
         return path

@@ -20,6 +20,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field, JsonValue, ValidationError, model_validator
 
+from emdiffuse.config.reading import Crop, are_apart
 from emdiffuse.config.settings import Record, Section, added_field
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import ADDED, added_attributes
@@ -37,7 +38,7 @@ class SourceFile(Record):
     `kept_every` is the slice step of a thinned volume. `seen_as` is set if a model was trained only on the
     noisy pixels of the file or on degraded copies, never on the clean image. A very large file is hashed in
     pieces of `piece_bytes`, and `sha256` is then that of their checksums. `pages` are those of a stack that
-    served as image pairs.
+    served as image pairs, and `crop` is the part that was read.
     """
 
     path: str
@@ -47,6 +48,13 @@ class SourceFile(Record):
     seen_as: Literal["noisy", "degraded"] | None = None
     piece_bytes: int | None = added_field(None, ge=1)
     pages: tuple[int, ...] = added_field(())
+    crop: Crop | None = added_field(None)
+
+    def overlaps(self, other: SourceFile) -> bool:
+        """Return whether two records may share pixels."""
+        if self.sha256 != other.sha256 or are_apart(self.crop, other.crop):
+            return False
+        return not (self.pages and other.pages and set(self.pages).isdisjoint(other.pages))
 
 
 def digest(*values: object) -> str:

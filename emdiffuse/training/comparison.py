@@ -56,7 +56,7 @@ from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.recipes import TYPICAL_SECTIONS
-from emdiffuse.training.validation import validation_rows
+from emdiffuse.training.validation import crps, validation_rows
 
 Errors = NDArray[np.float64]
 
@@ -96,6 +96,11 @@ class Improvement(NamedTuple):
     def clear(self) -> bool:
         """Whether the gain exceeds its uncertainty, and is worth having."""
         return self.decibels > max(self.error, SMALLEST_GAIN)
+
+    @property
+    def reversed(self) -> Improvement:
+        """The gain of the other model."""
+        return Improvement(-self.decibels, self.error)
 
 
 class Scores(NamedTuple):
@@ -269,16 +274,13 @@ def _denoised(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
 def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
     """Return the squared continuous ranked probability score of a model's samples in each block.
 
-    It is lowest for samples that are distributed like the truth, so it punishes too little spread as well as
-    too much (Gneiting and Raftery 2007, doi 10.1198/016214506000001437). The samples are given the noise of
-    the truth, which would otherwise reward too much spread.
+    The samples are given the noise of the truth, which would otherwise reward too much spread.
     """
     scores = []
     for trial in trials[:SAMPLED_REGIONS]:
         samples = [trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1)]
         first, second = np.random.default_rng(0).normal(samples, sqrt(trial.noise))
-        score = (abs(first - trial.truth) + abs(second - trial.truth) - abs(first - second)) / 2
-        scores.append(trial.in_blocks(score / trial.input.intensity.span))
+        scores.append(trial.in_blocks(crps(first, second, trial.truth) / trial.input.intensity.span))
     return np.square(np.concatenate(scores))
 
 

@@ -20,6 +20,8 @@ def describe_validation(entry: dict[str, float]) -> str:
             f"{loss}validation error {entry['validation_loss']:.5f} against noisy pixels, noise included "
             f"(input {entry['plain_loss']:.5f})"
         )
+    if "validation_crps" in entry:
+        loss += f"CRPS of samples {entry['validation_crps']:.4f}, "
     return (
         f"{loss}validation PSNR {entry['validation_psnr']:.2f} dB (input {entry['plain_psnr']:.2f}), "
         f"SSIM {entry['validation_ssim']:.3f} (input {entry['plain_ssim']:.3f})"

@@ -49,7 +49,7 @@ TIMED_SECONDS = 10.0
 class Choice(NamedTuple):
     """Whether the `trained` weights are kept, and their gain in dB over a `rival` on some `data`.
 
-    The `objection` says why they do not, despite a clear gain.
+    The `objection` says why they do not, despite a clear gain. `samples` is any clear gain of samples.
     """
 
     trained: bool
@@ -58,6 +58,7 @@ class Choice(NamedTuple):
     data: str
     objection: str = ""
     rival: str = "the starting model"
+    samples: float = 0.0
 
     @classmethod
     def unmeasured(cls, reason: str) -> Choice:
@@ -103,7 +104,8 @@ class Outlook(Record):
         direction = "better" if choice.gain > 0 else "worse"
         measured = f"{abs(choice.gain):.2f} ± {choice.error:.2f} dB {direction}"
         if choice.trained:
-            return f"kept: step {self.kept_step}, {measured} than {choice.rival} on {choice.data}"
+            samples = f"; its samples were {choice.samples:.2f} dB better (CRPS)" if choice.samples else ""
+            return f"kept: step {self.kept_step}, {measured} than {choice.rival} on {choice.data}{samples}"
         reason = f"but {choice.objection}" if choice.objection else "which is no clear gain"
         return f"kept: the starting model, unchanged; the best step was {measured} on {choice.data}, {reason}"
 
@@ -138,7 +140,9 @@ def outlook(history: History, ended: str, choice: Choice | None = None) -> Outlo
 
 
 def score(entry: dict[str, float]) -> float:
-    """Return the score that selects weights, in dB: PSNR against the truth, or else against noisy pixels."""
+    """Return the score that selects weights, in dB: that of samples, or else the PSNR of the mean."""
+    if "validation_crps" in entry:
+        return 20 * math.log10(2 / max(entry["validation_crps"], 1e-6))
     if "validation_psnr" in entry:
         return entry["validation_psnr"]
     return 10 * math.log10(4 / max(entry["validation_loss"], 1e-12))

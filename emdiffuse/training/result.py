@@ -1,8 +1,8 @@
 """The model that a training run leaves: its best state, or the starting model unless that is beaten.
 
-New weights are kept only if their gain exceeds its own uncertainty (`comparison`). If the sampler was trained
-too, its samples must not be clearly worse than those of the starting model. A starting model of another zoom
-cannot be kept, so the gain is then stated over the best that the user could have done without training.
+New weights are kept only if their mean or their samples are clearly better (`comparison`), and neither is
+clearly worse. A starting model of another zoom cannot be kept, so the gain is then stated over the best that
+the user could have done without training.
 What was learned from lateral planes must also win along z, and only that gain is stated.
 A model of simulated examples is meant for other data than those held out, and only must not be clearly worse.
 A model that loses to the shipped one records by how much, and warns whenever it is used.
@@ -14,8 +14,9 @@ from collections.abc import Iterator
 from functools import partial
 from math import sqrt
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import imagecodecs
 import numpy as np
 import torch
 from numpy.typing import NDArray
@@ -26,6 +27,7 @@ from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.process import Process
+from emdiffuse.core.published import PublishedProcess
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio, tissue_pixels
 from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
@@ -48,7 +50,7 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.lateral import RESTORER
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.atomic import replaced_file, write_json
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger
@@ -66,13 +68,12 @@ from emdiffuse.training.comparison import (
     trials_along_z,
     trials_of,
 )
+from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.outlook import Choice, outlook
+from emdiffuse.training.run import Run
 from emdiffuse.training.state import TrainingState
-from emdiffuse.training.validation import restored_patches
+from emdiffuse.training.validation import batch_picture, restored_patches
 from emdiffuse.version import __version__
-
-if TYPE_CHECKING:
-    from emdiffuse.training.run import Run
 
 NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
 """Default sampler of a native model: see ``benchmarks/README.md``."""
@@ -90,6 +91,17 @@ NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
 
 
 def finish(run: Run, best: Path) -> None:
+    """Write the model into a folder, with a picture of the first batch; all other processes wait."""
+    if run.ranks.first:
+        examples = draw_batch(run.patches, run.model, 0, np.arange(run.model.training.batch))
+        with replaced_file(best / "batch.png") as picture:
+            picture.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
+        _write_model(run, best)
+        run.status.unlink(missing_ok=True)
+    run.ranks.wait()
+
+
+def _write_model(run: Run, best: Path) -> None:
     """Write the chosen weights with their description, history and card, and log the assessment."""
     model = run.model
     patches = run.patches
@@ -175,13 +187,21 @@ class _Comparison:
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
             return trained.description, self._choose_along_z(trained, gain)
-        if self.model.simulates_examples:  # it is meant for other data too, so it need only be no worse here
-            loss = Improvement(-gain.decibels, gain.error)
-            wanted = not loss.clear
-        else:
-            wanted = gain.clear
-        objection = self._objection(trained) if wanted else ""
-        return trained.description, Choice(wanted and not objection, *gain, self._data, objection)
+        return trained.description, self._choose(trained, gain, self._data)
+
+    def _choose(self, trained: RestorationModel, gain: Improvement, data: str) -> Choice:
+        """Choose by the `gain` of the mean on some `data`, and by that of the samples."""
+        if gain.reversed.clear:
+            return Choice(False, *gain, data)
+        samples = self._gain_of_samples(trained)
+        # a model of simulated examples is meant for other data too, so it need only be no worse here
+        is_wanted = gain.clear or self.model.simulates_examples
+        if not (is_wanted or samples.clear):
+            return Choice(False, *gain, data)
+        objection = self._objection() or ("its samples were worse" if samples.reversed.clear else "")
+        return Choice(
+            not objection, *gain, data, objection, samples=samples.decibels if samples.clear else 0.0
+        )
 
     def shortfall(self, network: nn.Module, description: Description) -> float | None:
         """Return by how many dB a network is worse than the other model, 0 if unclear, or else None."""
@@ -202,11 +222,10 @@ class _Comparison:
         gain = scores_of(trained, trials).gain_over(scores_of(self.start, trials))
         # the planes along y and those along x hold the same voxels, so half of the blocks are repeats
         gain = Improvement(gain.decibels, sqrt(2) * gain.error)
-        objection = ""
-        if gain.clear:
-            objection = self._objection(trained) if lateral.clear else "it was no better in lateral planes"
         data = "slices left out along z (the gain at the real spacing, which is half as wide, is unknown)"
-        return Choice(gain.clear and not objection, *gain, data, objection)
+        if lateral.reversed.clear or (gain.clear and not lateral.clear):
+            return Choice(False, *gain, data, "it was no better in lateral planes" if gain.clear else "")
+        return self._choose(trained, gain, data)
 
     def _least_gain(self, scores: Scores) -> tuple[str, Improvement]:
         """Return the strongest rival of a model with another zoom than its start, and the gain over it."""
@@ -229,14 +248,12 @@ class _Comparison:
             return "held-out patches of lateral planes (the gain along z is unknown)"
         return "held-out patches"
 
-    def _objection(self, trained: RestorationModel) -> str:
+    def _objection(self) -> str:
         """Return why weights that score well enough are not kept, if there is such a reason."""
         if self.model.training.uncertainty_share == 1:
             return "only the uncertainty was to be trained"
         planes = self.patches.facts.lateral
-        if planes and planes.objection:
-            return planes.objection
-        return "its samples were worse" if self._has_worse_samples(trained) else ""
+        return planes.objection if planes else ""
 
     def _loaded(self, network: nn.Module, description: Description, name: str) -> RestorationModel:
         save_model(self.work / name, network, description)
@@ -249,16 +266,17 @@ class _Comparison:
         examples = restored_patches(
             model.network, model.process, self.patches, self.model.augmentation, self.published
         )
+        if self.published and isinstance(self.start.process, PublishedProcess):  # both only draw samples
+            return Scores(np.square([example.crps for example in examples]))
         return Scores(np.array([example.error(example.restored) for example in examples]))
 
-    def _has_worse_samples(self, trained: RestorationModel) -> bool:
+    def _gain_of_samples(self, trained: RestorationModel) -> Improvement:
+        """Return by how much the samples of a model are better; 0 if they cannot be compared."""
         models = (trained.description, self.start.description)
         comparable = not any(each.mean_only or each.draws_residuals for each in models)
         if not (self.trials and comparable and self.model.training.trains_sampler):
-            return False
-        return Improvement.of(
-            sample_errors(self.start, self.trials), sample_errors(trained, self.trials)
-        ).clear
+            return Improvement(0.0, 0.0)
+        return Improvement.of(sample_errors(trained, self.trials), sample_errors(self.start, self.trials))
 
 
 def _with_periodic_filter(trained: Description, start: Description) -> Description | None:
@@ -385,5 +403,7 @@ def _slices_known(patches: PatchStore, model: Model, start: Description | None) 
 
 def _inherited_sources(model: Model) -> tuple[SourceFile, ...]:
     """Return the training sources of the starting model, and of the one that restored the patches."""
-    teachers = [model.training.init_from, RESTORER if model.patches.restored_planes else None]
+    teachers = [model.training.init_from]
+    if model.patches.restored_planes:
+        teachers.append(model.patches.restorer or RESTORER)
     return tuple(source for name in teachers if name for source in training_sources(model_folder(name)))

@@ -13,7 +13,6 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import imagecodecs
 import numpy as np
 from torch import Tensor
 
@@ -27,7 +26,7 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
-from emdiffuse.runtime.files.atomic import replaced_file, write_json
+from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.work_folders import require_short_path
 from emdiffuse.runtime.interruption import Interrupted, Stop
 from emdiffuse.runtime.progress import logger, progress
@@ -36,14 +35,14 @@ from emdiffuse.stores.facts import require_made
 from emdiffuse.stores.provenance import Link
 from emdiffuse.training import checkpoints
 from emdiffuse.training.curve import STATS_FILE
-from emdiffuse.training.feed import batch_rows, batches, draw_batch
+from emdiffuse.training.feed import batch_rows, batches
 from emdiffuse.training.outlook import Timing
 from emdiffuse.training.parallel import Ranks, process_group
 from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
-from emdiffuse.training.result import finish
 from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps
+from emdiffuse.training.starting_model import require_same_width
 from emdiffuse.training.state import TrainingState, new_state, resume, save, saved_weight_names
-from emdiffuse.training.validation import batch_picture, validate
+from emdiffuse.training.validation import validate
 
 if TYPE_CHECKING:  # only installed for training
     from torch.utils.tensorboard import SummaryWriter
@@ -63,6 +62,7 @@ def open_run(
     require_cut_for(patches, model)
     patches_link = require_made(patches.facts, store)
     model = pin_starting_model(model, name, patches_link, experiment)
+    require_same_width(model, name)
     initial = model.training.init_from
     folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])
@@ -190,16 +190,6 @@ class Run:
                 f"{self.folder}: received {signal.Signals(self._signal).name}; the state after step "
                 f"{self.state.step} is saved; start again to resume",
             )
-
-    def finish(self, out: Path) -> None:
-        """Write the model into a folder, with a picture of the first batch."""
-        if self.ranks.first:
-            examples = draw_batch(self.patches, self.model, 0, np.arange(self.model.training.batch))
-            with replaced_file(out / "batch.png") as partial:
-                partial.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
-            finish(self, out)
-            self.status.unlink(missing_ok=True)
-        self.ranks.wait()
 
     @property
     def status(self) -> Path:

@@ -33,6 +33,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.training.feed import DIFFUSION, DROPOUT, seed_of
 from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.optimizers import learning_rate, update, update_average
+from emdiffuse.training.result import finish
 from emdiffuse.training.run import Run, open_run
 from emdiffuse.training.uncertainty import UncertaintyRound
 
@@ -78,9 +79,11 @@ def train(
     with open_run(local_path(store), model, name, local_path(experiment), device, stop or Stop()) as run:
         _take_steps(run)
         if model.training.uncertainty_share:
-            run = UncertaintyRound.after(run)
-            _take_steps(run)
-        run.finish(local_path(experiment) / "best")
+            last_round = UncertaintyRound.after(run)
+            _take_steps(last_round)
+            last_round.finish(local_path(experiment) / "best")
+        else:
+            finish(run, local_path(experiment) / "best")
 
 
 def _take_steps(run: Run) -> None:

@@ -43,6 +43,7 @@ from emdiffuse.runtime.status import TRAINING_STATUS
 from emdiffuse.runtime.wording import plural
 from emdiffuse.training.comparison import trials_of
 from emdiffuse.training.optimizers import new_optimizer
+from emdiffuse.training.result import finish
 from emdiffuse.training.run import Run
 from emdiffuse.training.state import TrainingState, resume
 
@@ -63,7 +64,7 @@ class UncertaintyRound(Run):
     @classmethod
     def after(cls, run: Run) -> UncertaintyRound:
         """Settle the mean of a run whose steps are done, and begin or resume the round that follows."""
-        run.finish(run.folder / "mean")
+        finish(run, run.folder / "mean")
         mean = RestorationModel.load(run.folder / "mean", str(run.ranks.device))
         assert isinstance(mean.process, NativeProcess)
         asked = run.model.training

@@ -4,8 +4,9 @@ It selects the best state. Whether that is better than the starting model is dec
 
 Conventions
 -----------
-* A native network is validated by its posterior mean in one evaluation, the published one by 8 evaluations on
-  fewer patches; both beside the plain estimate (the input, or linear interpolation).
+* A native network is validated by its posterior mean in one evaluation, beside the plain estimate (the input,
+  or linear interpolation). The published one draws two samples of fewer patches, and is judged by their
+  `crps`, because the PSNR of a sample favours blur.
 * Without clean images there is no PSNR against a truth: instead the mean squared error against hidden noisy
   pixels, or against the second scan, is measured (`validation_loss`, `plain_loss`). Both include the noise
   variance, which no model can remove; they compare models on the same pixels.
@@ -18,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 import torch
@@ -58,16 +59,35 @@ Images = NDArray[np.float32]
 
 
 class Restored(NamedTuple):
-    """A validation patch: the input (H, W), and its estimates and target (D, H, W), NaN where it has none."""
+    """A validation patch: the input (H, W), and its estimates and target (D, H, W), NaN where it has none.
+
+    If `restored` is a sample, `second` is another one.
+    """
 
     source: Images
     plain: Images
     restored: Images
     target: Images
+    second: Images | None = None
+
+    @property
+    def crps(self) -> float:
+        """The score of the two samples; for a single estimate, this is its mean absolute error."""
+        second = self.restored if self.second is None else self.second
+        return float(np.nanmean(crps(self.restored, second, self.target)))
 
     def error(self, estimate: Images) -> float:
         """Return the mean squared error of one of the estimates."""
         return float(np.nanmean(np.square(estimate - self.target)))
+
+
+def crps(first: NDArray[Any], second: NDArray[Any], truth: NDArray[Any]) -> NDArray[Any]:
+    """Estimate the continuous ranked probability score of each pixel from two samples.
+
+    It is lowest for samples that are distributed like the truth, so it punishes too little spread as well as
+    too much (Gneiting and Raftery 2007, doi 10.1198/016214506000001437).
+    """
+    return np.asarray(abs(first - truth) + abs(second - truth) - abs(first - second)) / 2
 
 
 def validate(
@@ -123,14 +143,16 @@ def restored_patches(
             )
             batch = batch._replace(condition=condition)
         with torch.inference_mode():
-            restored = process.sample(network, batch.to(device), sampler, partial(_noise, row, batch, device))
+            noises = [partial(_noise, row, batch, device, draw * steps) for draw in range(min(steps, 2))]
+            samples = [process.sample(network, batch.to(device), sampler, noise) for noise in noises]
         present = ~batch.positions[0].isnan()
         plain = plain_estimate(batch.condition, batch.positions, spot)
-        estimates = [plain, restored.float().cpu()]
+        estimates = [plain, *(sample.float().cpu() for sample in samples)]
         if axis := slice_axis(patches):
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
-        images = (image[0, present].numpy() for image in (*estimates, target))
-        yield Restored(batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy(), *images)
+        baseline, restored, *second = (image[0, present].numpy() for image in estimates)
+        source = batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy()
+        yield Restored(source, baseline, restored, target[0, present].numpy(), *second)
 
 
 def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:
@@ -138,8 +160,8 @@ def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:
     return list(map(int, patches.validation[:: max(len(patches.validation) // count, 1)][:count]))
 
 
-def _noise(row: int, batch: Batch, device: torch.device, step: int) -> Tensor:
-    generator = torch.Generator().manual_seed(seed_of(row, step, VALIDATION))
+def _noise(row: int, batch: Batch, device: torch.device, offset: int, step: int) -> Tensor:
+    generator = torch.Generator().manual_seed(seed_of(row, offset + step, VALIDATION))
     return torch.randn(batch.shape, generator=generator).to(device)
 
 
@@ -147,6 +169,8 @@ def _scores(examples: Sequence[Restored], measured: bool) -> dict[str, float]:
     """Return PSNR and SSIM of both estimates if the targets are `measured`, and else their squared errors."""
     scores: dict[str, list[float]] = defaultdict(list)
     for example in examples:
+        if example.second is not None:
+            scores["validation_crps"].append(example.crps)
         for name, image in (("validation", example.restored), ("plain", example.plain)):
             if measured:
                 scores[f"{name}_psnr"].append(min(psnr(image, example.target, 2.0), MAX_PSNR))
@@ -161,8 +185,8 @@ def _scores(examples: Sequence[Restored], measured: bool) -> dict[str, float]:
 def _preview(examples: Sequence[Restored]) -> Picture:
     """Draw the first examples; where a target has only hidden pixels, the input stands in for the others."""
     rows = []
-    for source, *stacks in examples[:PREVIEWS]:
-        images = [stack[len(stack) // 2] for stack in stacks]
+    for source, plain, restored, target, _ in examples[:PREVIEWS]:
+        images = [stack[len(stack) // 2] for stack in (plain, restored, target)]
         rows.append([source, *(np.where(np.isnan(image), source, image) for image in images)])
     return montage(rows)
 

@@ -31,6 +31,7 @@ SHOWN = {
     "emdiffuse",
     "export",
     "git",
+    "hf",
     "make",
     "napari",
     "pip",

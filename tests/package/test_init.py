@@ -6,7 +6,9 @@ import itertools
 import re
 import shutil
 
+import numpy as np
 import pytest
+import simulated
 import tifffile
 import yaml
 from helpers import write_volume
@@ -25,6 +27,7 @@ from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.creation.survey import survey, with_unique_names
 from emdiffuse.project.creation.write import slurm_profile
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
+from emdiffuse.training.starting_model import require_same_width
 
 
 @pytest.fixture(autouse=True)
@@ -40,7 +43,10 @@ def raw(tmp_path_factory, specimen):
     tifffile.imwrite(folder / "cubes.tif", specimen[:16, :64, :64])
     tifffile.imwrite(folder / "more_cubes.tif", specimen[16:32, :64, :64])
     write_volume(folder / "sized.ome.zarr", specimen[:13:6, :64, :64], (60, 10, 10))
-    tifffile.imwrite(folder / "noisy.tif", specimen[0, :160, :96])
+    tifffile.imwrite(folder / "deep.tif", np.concatenate([specimen, specimen[::-1]])[:80, :64, :64])
+    tifffile.imwrite(folder / "grainy.tif", simulated.with_noise(specimen[32:48, :64, :64], 25))
+    tifffile.imwrite(folder / "clean.tif", np.tile(specimen[0], (2, 1)))
+    tifffile.imwrite(folder / "noisy.tif", simulated.with_noise(specimen[:1, :160, :96], 25)[0])
     for part in ("pairs/noisy", "pairs/clean", "pair", "scans", "slices", "empty"):
         (folder / part).mkdir(parents=True)
     for role in ("noisy", "clean"):
@@ -67,7 +73,9 @@ CASES = {
     "numbered slices": (("slices",), (THICK,), "vemdiffuse-a", ["slices"], ["slices"]),
     "with an isotropic one": (("thick.tif", "cubes.tif"), (THICK, CUBE), "vemdiffuse-i", ["cubes"], ["thick"]),
     "two isotropic ones": (("cubes.tif", "more_cubes.tif"), (CUBE,), "vemdiffuse-i", ["cubes"], ["more_cubes_thin"]),
-    "an isotropic volume alone": (("cubes.tif",), (CUBE,), "emdiffuse-n", ["cubes"], ["cubes"]),
+    "an isotropic volume alone": (("deep.tif",), (CUBE,), "vemdiffuse-i", ["deep"], ["deep_test_thin"]),
+    "noisy isotropic ones": (("grainy.tif", "cubes.tif"), (CUBE,), "emdiffuse-n", ["grainy", "cubes"], ["grainy", "cubes"]),
+    "clean images": (("clean.tif",), (CUBE,), "emdiffuse-n", ["clean_pairs"], ["clean_test_degraded"]),
     "pairs and images": (("pairs", "scans"), (CUBE,), "emdiffuse-n", ["pairs"], ["cell_a", "cell_b", "cell_c", "pairs_test"]),
     "pairs alone": (("pairs",), (CUBE,), "emdiffuse-n", ["pairs"], ["pairs_test"]),
     "pairs and a volume": (("pairs", "thick.tif"), (CUBE, THICK), "emdiffuse-n", ["pairs"], ["thick", "pairs_test"]),
@@ -87,7 +95,52 @@ def test_init_configures_every_kind_of_data(case, raw, tmp_path):
         assert rivals == ([shipped_model_for(task)] if config.truth(item) else [])
     assert all(config.truth(item) for item in config.restorations if item not in trained)
     assert (tmp_path / "run/datasets.tsv").exists() == (len({*restored} - {"pairs_test"}) > 1)
-    assert bool(model.training.init_from) == (case != "an isotropic volume alone")  # little data
+    assert bool(model.training.init_from) == (case != "noisy isotropic ones")
+
+
+@pytest.mark.parametrize("recipe", ["fine-tune", "published"])
+@pytest.mark.parametrize(
+    ("task", "names", "learned"),
+    [
+        ("emdiffuse-n", ("pairs",), ("pairs",)),
+        ("emdiffuse-r", ("clean.tif",), ("clean_pairs",)),
+        ("vemdiffuse-i", ("pairs", "deep.tif", "sized.ome.zarr"), ("deep",)),
+        ("vemdiffuse-a", ("deep.tif", "sized.ome.zarr"), ("sized",)),
+    ],
+)
+def test_named_task_is_trained_and_compared_with_the_shipped_model(
+    task, names, learned, recipe, raw, tmp_path
+):
+    sizes = tuple(THICK if name.startswith("sized") else CUBE for name in names)
+    cluster = Cluster(gpu_partition="gpu" if task.endswith(("-r", "-i")) else None)
+    wishes = {"train": False, "task": task, "recipe": recipe, "cluster": cluster}
+    config = written(tmp_path / "run", raw, *names, sizes=sizes, **wishes)
+    ((name, model),) = ((name, model) for name, model in config.models.items() if model.datasets)
+    assert (model.task, model.datasets) == (task, learned)
+    assert (model.network.architecture == "unet") == (not model.training.init_from) == (recipe == "published")
+    (rival,) = (item for item in config.restorations if item.model == "shipped")
+    ours = config.beside(rival)
+    assert {item.model for item in ours} == {name}
+    assert bool(config.truth(rival)) == (task != "vemdiffuse-a")
+    assert len({item.sampler for item in ours}) == (2 if config.truth(rival) else 1)  # the mean and a sample
+
+
+def test_pairs_and_both_kinds_of_volumes_train_a_denoiser_and_a_model_of_gaps(raw, tmp_path):
+    config = written(tmp_path / "run", raw, "pairs", "cubes.tif", "thick.tif", sizes=(CUBE, CUBE, THICK))
+    (item,) = config.restorations_of("thick")
+    assert (config.models[item.model].datasets, config.models[item.denoiser].datasets) == (
+        ("cubes",),
+        ("pairs",),
+    )
+
+
+def test_named_model_is_fine_tuned_at_its_own_width(raw, tmp_path, small_model):
+    given = GivenModel(str(small_model), read_description(small_model).task)
+    model = written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), model=given).models["gaps"]
+    assert (model.task, model.training.init_from) == ("vemdiffuse-a", str(small_model))
+    require_same_width(model, "gaps")
+    with pytest.raises(ConfigError, match=r"models\.gaps\.network\.channels"):
+        require_same_width(model.but(network=model.network.but(channels=64)), "gaps")
 
 
 @pytest.mark.parametrize(
@@ -131,7 +184,9 @@ def test_init_names_data_that_the_model_cannot_use(raw, tmp_path, caplog):
 
 def test_init_accepts_any_voxel_size_for_a_denoiser(raw, tmp_path):
     model = GivenModel("emdiffuse-n", "emdiffuse-n")
-    assert written(tmp_path / "run", raw, "thick.tif", sizes=((15, 10, 10),), model=model).restorations
+    assert written(
+        tmp_path / "run", raw, "thick.tif", sizes=((15, 10, 10),), model=model, train=False
+    ).restorations
 
 
 def test_init_proposes_the_shipped_denoiser_for_noisy_images(raw, tmp_path):
@@ -172,7 +227,7 @@ def test_pixel_shape_and_slice_thickness_reach_the_dataset(sheet, raw, tmp_path)
 
 def test_init_uses_an_existing_model(raw, tmp_path, small_model):
     given = GivenModel(str(small_model), read_description(small_model).task)
-    config = written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), model=given, sheet=True)
+    config = written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), model=given, sheet=True, train=False)
     assert config.models["restorer"].weights == str(small_model)
     assert [item.dataset for item in config.restorations] == ["thick"]
 
@@ -209,7 +264,11 @@ MISTAKES = {
     "one pair": (("pair",), {"sizes": (CUBE,)}, "pair: .*--raw"),
     "small images alone": (("scans",), {"sizes": (CUBE,)}, "cell_a.tif: 64 x 64 .*--model"),
     "too thick": (("thick.tif",), {"sizes": ((250, 10, 10),)}, "thick.tif: .*25"),
-    "a model for others": (("scans",), {"sizes": (CUBE,), "model": GivenModel("m", "vemdiffuse-i")}, "--model m: .*--raw"),
+    "a model for others": (("scans",), {"sizes": (CUBE,), "model": GivenModel("m", "vemdiffuse-i"), "train": False}, "--model m: .*--raw"),
+    "a task for others": (("thick.tif",), {"sizes": (THICK,), "task": "vemdiffuse-i"}, "isotropic volume.*vemdiffuse-a"),
+    "too few slices": (("cubes.tif",), {"sizes": (CUBE,), "task": "vemdiffuse-i"}, "cubes.tif: 16 slices.*44"),
+    "no clean images": (("noisy.tif",), {"recipe": "published"}, "--recipe published: .*noisy"),
+    "a model of another task": (("pairs",), {"task": "emdiffuse-r", "model": GivenModel("emdiffuse-n", "emdiffuse-n")}, "--model .*--task"),
 }  # fmt: skip
 
 

@@ -173,6 +173,7 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "datasets": (MODEL, ["iso2"]),
     "weights": ({"task": "vemdiffuse-i", "weights": "given"}, "given2"),
     "plugins": (MODEL, ["plugin.py"]),
+    "recipe": ({**MODEL, "network": {**NETWORK, "architecture": "unet", "channels": 32}}, "published"),
     "factor": (MODEL, 2),
     "thickness": (MODEL, 0.5),
     "patches.size": (MODEL, 24),
@@ -184,6 +185,10 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.context": (OF_NOISE, 1),
     "patches.left_out_slices": (OF_PLANES, True),
     "patches.restored_planes": (OF_PLANES, True),
+    "patches.restorer": (
+        {**OF_PLANES, "patches": {**OF_PLANES["patches"], "restored_planes": True}},
+        "vemdiffuse@5",
+    ),
     "examples.simulated": (
         {**OF_TWO, "examples": {"simulated": {"iso": 1, "iso2": 1}}},
         {"iso": 1, "iso2": 9},

@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* See `emdiffuse.evaluation.metrics`. Torchmetrics computes LPIPS, with AlexNet as backbone. The user supplies
-  the AlexNet weights; nothing is downloaded.
+* See `emdiffuse.evaluation.metrics`. Torchmetrics computes LPIPS, with AlexNet as backbone. Its weights are a
+  file of the user, or torchvision fetches them. If it cannot, LPIPS is NaN, and all else is measured.
 * The backbone learned from photographs: the distance compares methods, and guarantees nothing about tissue.
 * Torch is imported only if LPIPS is requested.
 """
@@ -19,11 +19,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.paths import ALEXNET, require_lpips
+from emdiffuse.config.paths import ALEXNET, FETCHED, require_lpips
 from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, ratio
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import require_torchvision
+from emdiffuse.runtime.progress import logger
 
 SMALLEST = 31
 """Side in pixels of the smallest plane that has features at every stage of AlexNet."""
@@ -32,7 +33,7 @@ SMALLEST = 31
 class Lpips:
     """Learned perceptual image patch similarity (Zhang et al. 2018, arXiv 1801.03924, version 0.1).
 
-    `backbone` is a file with torchvision's AlexNet weights.
+    `backbone` is a file with torchvision's AlexNet weights, or `FETCHED`.
     """
 
     def __init__(self, backbone: Path) -> None:
@@ -40,8 +41,11 @@ class Lpips:
         require_torchvision("LPIPS")
         import torch
         from torchmetrics.image.lpip import LearnedPerceptualImagePatchSimilarity
-        from torchvision.models import alexnet
+        from torchvision.models import AlexNet_Weights, alexnet
 
+        if backbone == FETCHED:
+            AlexNet_Weights.IMAGENET1K_V1.get_state_dict(progress=False, check_hash=True, weights_only=True)
+            backbone = Path(torch.hub.get_dir()) / "checkpoints" / Path(ALEXNET).name
         try:
             # weights_only: unpickling, as torchvision does, could run code
             weights = torch.load(backbone, map_location="cpu", weights_only=True)
@@ -78,7 +82,14 @@ class Lpips:
         return distance
 
 
-_lpips = lru_cache(maxsize=1)(Lpips)
+@lru_cache(maxsize=1)
+def _lpips(backbone: Path) -> Lpips | None:
+    try:
+        return Lpips(backbone)
+    except OSError as error:
+        message = "LPIPS is left out, as its weights cannot be fetched (%s); download %s, and give its path"
+        logger.warning(message, error, ALEXNET)
+        return None
 
 
 class Perceptual(Metric):
@@ -92,13 +103,13 @@ class Perceptual(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        if setting.lpips is not None:
-            self.network = _lpips(setting.lpips)
+        self.network = _lpips(setting.lpips) if setting.lpips else None
+        if setting.lpips:
             self.per_plane("distance", "voxels")
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the distance of every tile, weighted by its size."""
-        if self.setting.lpips is None:
+        if self.network is None:
             return
         scale = (self.setting.low, self.setting.data_range)
         for row in block.costly:

@@ -39,6 +39,10 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
         return replace(entry, model=proposal.model_name) if model.named else entry
 
     denoises_slices = model.task == "emdiffuse-n" and not model.noisy and data.kind == "volume"
+    for part in proposal.further:
+        if data in part.restored:  # its gaps are filled by a model of their own
+            own_denoiser = model.name if denoises_slices else None
+            return replace(entry, model=part.model_name, denoiser=entry.denoiser or own_denoiser)
     if not denoises_slices or data.ratio > LARGEST_FACTOR:
         return replace(entry, model=model.name)
     if data.isotropic:
@@ -53,7 +57,7 @@ def as_training_data(data: RawData, proposal: Proposal) -> RawData:
     """
     models = [part.model for part in proposal.parts if isinstance(part.model, ModelToTrain)]
     is_trained_on = any(data.name in model.datasets for model in models)
-    if data.kind == "pairs" or not (is_trained_on or data in proposal.thinned):
+    if data.kind == "pairs" or not (is_trained_on or any(data in part.tests for part in proposal.parts)):
         return data
     if data in proposal.restored:
         data = replace(data, float32=has_few_counts(data.open_source()))

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from emdiffuse.acquisition.sizes import SQUARE, unknown_size
 from emdiffuse.config import Config, validate
 from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size, with_sides_of_file
@@ -24,7 +25,16 @@ from emdiffuse.project.completion import Project, complete
 from emdiffuse.project.creation.cluster import Cluster, complete_cluster
 from emdiffuse.project.creation.entries import as_training_data, entry_for, lines_of, surveyed_decision
 from emdiffuse.project.creation.opening import PLAINLY, Opening
-from emdiffuse.project.creation.proposal import GivenModel, Proposal, propose, shipped_for, with_recipe
+from emdiffuse.project.creation.proposal import (
+    GivenModel,
+    Proposal,
+    Wish,
+    other_tasks,
+    propose,
+    shipped_for,
+    with_given_model,
+)
+from emdiffuse.project.creation.settings import with_recipe
 from emdiffuse.project.creation.survey import Kind, RawData, first_scans, survey, with_unique_names
 from emdiffuse.project.creation.write import (
     MAX_INLINE_DATASETS,
@@ -43,6 +53,7 @@ from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import WINDOWS
 from emdiffuse.training.recipes import Device, this_cpu
+from emdiffuse.training.starting_model import network_like
 
 Ask = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
@@ -73,6 +84,19 @@ class InitOptions:
     denoiser: GivenModel | None = None
     roles: tuple[str, str] | None = None
     opening: Opening = PLAINLY
+    task: str | None = None
+    recipe: str | None = None
+
+    @property
+    def trains(self) -> bool:
+        """Whether the user asks for a training, of which `model` is then the start."""
+        return bool(self.train or self.task or self.recipe)
+
+    @property
+    def fills_gaps(self) -> bool | None:
+        """Whether the task or the model is one of volumes; None if neither is named."""
+        task = self.task or (self.model and self.model.task)
+        return TASKS[task].volumetric if task else None
 
 
 @ending_at(LAST_COMPLETE)
@@ -86,12 +110,10 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         logger.info("%s", data)
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
     _warn_of_ignored(options, datasets)
-    proposal = propose(datasets, options.model or (None if options.train else shipped_for(datasets)))
     gpus = _gpu_count()
-    proposal = with_recipe(proposal, _training_device(options.cluster, gpus))
-    logger.info("%s", proposal.reason)
+    proposal = _proposal(datasets, options, _training_device(options.cluster, gpus))
     for data in datasets:
-        if data not in proposal.used:
+        if data.typed_path not in proposal.used:
             logger.warning(
                 "%s: left out, as this model cannot use it; run init again for it", data.typed_path
             )
@@ -99,7 +121,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     proposal = proposal.with_data(partial(as_training_data, proposal=proposal))
     sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > MAX_INLINE_DATASETS)
     files = {
-        "config.yaml": config_text(proposal, entries, options.denoiser, sheet),
+        "config.yaml": config_text(proposal, entries, options.denoiser, sheet, _wish(options).is_stated),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
         "profiles/local/profile.yaml": local_profile(machine.cores(), gpus, len(datasets)),
         "profiles/slurm/profile.yaml": slurm_profile(complete_cluster(options.cluster, ask)),
@@ -118,6 +140,38 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         raise
     _log_hint(folder, proposal, sheet)
     return proposal
+
+
+def _wish(options: InitOptions) -> Wish:
+    return Wish(options.task, options.recipe, options.model if options.trains else None)
+
+
+def _proposal(datasets: Sequence[RawData], options: InitOptions, device: Device) -> Proposal:
+    """Choose the models, and say why, and which other tasks the data suit."""
+    if not options.trains and (given := options.model or shipped_for(datasets)):
+        proposal = with_given_model(datasets, given)
+        logger.info("%s", proposal.reason)
+        return proposal
+    wish = _with_recipe_of_start(_wish(options))
+    proposal = with_recipe(propose(datasets, wish), wish, device)
+    logger.info("%s", proposal.reason)
+    others = other_tasks(datasets, *(part.model.task for part in proposal.parts))
+    if others and not (wish.task or wish.start):
+        logger.info("with `--task`, these data can also train %s", " or ".join(others))
+    return proposal
+
+
+def _with_recipe_of_start(wish: Wish) -> Wish:
+    """Add the recipe that the starting model needs, and refuse options that do not suit it."""
+    if wish.start is None:
+        return wish
+    name = wish.start.weights
+    if wish.task and shipped_model_for(wish.task) != shipped_model_for(wish.start.task):
+        raise ConfigError(f"--model {name}: it was trained for {wish.start.task}; leave it out, or `--task`")
+    recipe = "published" if network_like(wish.start.path)["architecture"] == "unet" else "fine-tune"
+    if wish.recipe not in (None, recipe):
+        raise ConfigError(f"--model {name}: its network needs `--recipe {recipe}`; leave out one of the two")
+    return replace(wish, recipe=recipe)
 
 
 def _require_extras(cluster: Cluster) -> None:
@@ -158,8 +212,6 @@ def _log_hint(folder: Path, proposal: Proposal, sheet: bool) -> None:
 
 
 def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
-    if options.train and options.model:
-        warn_no_effect(["train"], "a model is given")
     if options.roles and not any(data.roles == options.roles for data in datasets):
         warn_no_effect(["roles"], "no pairs in these data are named like that")
     keys = options.opening.dataset_keys(is_volume=True)
@@ -186,7 +238,7 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
             _may_be_separate(options, size),
             options.roles,
             expects_volume,
-            trains=options.model is None,
+            trains=options.trains or options.model is None,
             opening=replace(options.opening, size=size, canvas=expects_volume, images=options.images),
         )
         datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
@@ -218,8 +270,7 @@ def _may_be_separate(options: InitOptions, size: Size | None) -> bool | None:
     """Return whether the numbered files of a folder are separate datasets; None if it is unknown."""
     if options.images:
         return options.sheet
-    fills_gaps = options.model is not None and TASKS[options.model.task].volumetric
-    one_volume = fills_gaps or options.instrument or _as_tuple(options.thickness)
+    one_volume = options.fills_gaps or options.instrument or _as_tuple(options.thickness)
     has_spacing = size is not None and size[0] not in (None, size[1])
     return False if one_volume or has_spacing or options.opening.needs_volume else None
 
@@ -241,7 +292,7 @@ def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
         if ask is None:
             raise unknown_size(data.typed_path, data.size, "`--images` (if these are separate images)")
         data = replace(data, size=with_sides_of_file(_ask_size(data, ask), data.size))
-    if data.isotropic or (options.model and not TASKS[options.model.task].volumetric):
+    if data.isotropic or options.fills_gaps is False:
         return replace(data, thickness=None)
     if ask is not None and data.thickness is None and not data.instrument:
         question = (

@@ -2,13 +2,12 @@
 
 Conventions
 -----------
-* Anisotropic volumes get their gaps filled. Isotropic volumes are training data for that; one on its own is
-  denoised. Images are restored.
+* The user's `Wish` may name the task, the recipe and the starting model. A task is trained on all data that
+  suit it. Without one, it follows from the data (`likely_task`).
 * Pairs are training data, except for those that are held out to evaluate the model: the owner's own test
   data, or else a few. Each kind of pairs trains a model of its own, and the first restores the other data.
+* Without pairs, clean images are degraded, and a denoiser learns from noisy ones alone.
 * A shipped model is fine-tuned on every device, and kept unless the result is better.
-* Images alone are assumed to be noisy, and the shipped denoiser restores them. On request, a denoiser learns
-  from them instead.
 * A *given* model is used unchanged: its folder, or the name of a shipped one. If none is named and the data
   contain nothing to learn from, a shipped model is proposed.
 """
@@ -18,7 +17,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from math import ceil
 from pathlib import Path
 from typing import Any
 
@@ -28,19 +26,26 @@ from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import default_model
 from emdiffuse.models.description import read_description
+from emdiffuse.project.creation import holding_out
+from emdiffuse.project.creation.holding_out import Derived, held_out
 from emdiffuse.project.creation.survey import RawData, as_given
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
-from emdiffuse.training.recipes import Device, disturbances_of, recipe
+from emdiffuse.training.recipes import is_noisy
 
 PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
-HELD_OUT_FRACTION = 1 / 8
-"""Fraction of the specimens or fields of pairs that are held out."""
-MAX_HELD_OUT = 5
-"""Largest number of them."""
 THINNING = 6
-"""Factor by which an isotropic volume is thinned for an evaluation."""
+"""Factor by which an isotropic volume is thinned, if no volume with gaps is given."""
+SAME_PIXEL = 1.2
+"""Ratio up to which images count as equally fine."""
+NEEDS = {
+    "emdiffuse-n": "pairs of a fast and a slow scan, or images or a volume",
+    "emdiffuse-r": "pairs of a coarse and a fine scan, or fine images",
+    "vemdiffuse-i": "an isotropic volume",
+    "vemdiffuse-a": "an anisotropic volume",
+}
+"""What each task learns from."""
 
 
 @dataclass(frozen=True)
@@ -48,18 +53,39 @@ class GivenModel:
     """An existing model: its `weights` in the configuration and its task.
 
     Unless the user has `named` it, it is not written, and the workflow chooses a model for each dataset.
+    `typed` is its name from the working directory, where that differs.
     """
 
     weights: str
     task: str
     named: bool = True
+    typed: str = ""
+
+    @property
+    def path(self) -> str:
+        """The name by which it can be read now."""
+        return self.typed or self.weights
+
+
+@dataclass(frozen=True)
+class Wish:
+    """What the user has said about a training; `start` is the model to fine-tune."""
+
+    task: str | None = None
+    recipe: str | None = None
+    start: GivenModel | None = None
+
+    @property
+    def is_stated(self) -> bool:
+        """Whether anything was said. The report then compares the model with the shipped one in any case."""
+        return self != Wish()
 
 
 @dataclass(frozen=True)
 class ModelToTrain:
     """A model to train. `factors` is empty for images; a `noisy` model learns without clean images.
 
-    `settings` holds its remaining keys in the configuration; see `with_recipe`.
+    `settings` holds its remaining keys in the configuration; see `settings.with_recipe`.
     """
 
     name: str
@@ -74,15 +100,15 @@ class ModelToTrain:
 class Proposal:
     """A proposed configuration.
 
-    `training` data are not restored. `thinned` volumes are reduced to every `THINNING`-th slice, restored,
-    and compared with the original. `reason` explains the choice in one sentence. `tests` are pairs that only
-    evaluate the model. `further` holds a proposal for each other kind of pairs.
+    `training` data are not restored. `reason` explains the choice in one sentence. `tests` only evaluate the
+    model: they are pairs, or the truth of the last of the `derived` datasets. `further` holds a proposal for
+    each other model.
     """
 
     model: GivenModel | ModelToTrain
     restored: tuple[RawData, ...]
     training: tuple[RawData, ...] = ()
-    thinned: tuple[RawData, ...] = ()
+    derived: tuple[Derived, ...] = ()
     reason: str = ""
     tests: tuple[RawData, ...] = ()
     further: tuple[Proposal, ...] = ()
@@ -98,17 +124,16 @@ class Proposal:
             self,
             restored=tuple(map(change, self.restored)),
             training=tuple(map(change, self.training)),
-            thinned=tuple(map(change, self.thinned)),
+            tests=tuple(map(change, self.tests)),
+            further=tuple(part.with_data(change) for part in self.further),
         )
 
     @property
-    def used(self) -> list[RawData]:
-        """All data that have a purpose."""
-        return [
-            data
-            for part in self.parts
-            for data in (*part.restored, *part.training, *part.thinned, *part.tests)
-        ]
+    def used(self) -> set[str]:
+        """The paths of all data that have a purpose."""
+        return {
+            data.typed_path for part in self.parts for data in (*part.restored, *part.training, *part.tests)
+        }
 
     @property
     def tested(self) -> list[RawData]:
@@ -120,7 +145,9 @@ class Proposal:
 
     @property
     def test_scales(self) -> dict[str, int]:
-        """The names of the datasets of pairs that evaluate the model, each with its scale."""
+        """The names of the datasets that evaluate the model, each with the scale of its pairs, or 1."""
+        if self.derived:
+            return {self.derived[-1].name: 1}
         parts = {f"{data.name}_test": data.scale for data in self.tested}
         return parts | {data.name: data.scale for data in self.tests}
 
@@ -135,73 +162,64 @@ def named_model(model: str | None, folder: Path) -> GivenModel | None:
     if model is None:
         return None
     location = model if model in SHIPPED else as_given(model, folder)
-    return GivenModel(location, read_description(model_folder(model)).task)
+    return GivenModel(location, read_description(model_folder(model)).task, typed=model)
 
 
-def held_out(data: RawData) -> list[str]:
-    """Return the names that select the pairs to hold out; none unless others remain for training."""
-    if data.own_test:
-        return list(data.own_test)
-    if len(data.groups) < 2:
-        return []
-    count = min(ceil(len(data.groups) * HELD_OUT_FRACTION), MAX_HELD_OUT)
-    return [name for group in data.groups[-count:] for name in group]
+def suitable(datasets: Sequence[RawData], task: str) -> tuple[RawData, ...]:
+    """Return the data from which a task can learn; pairs are better than images alone."""
+    if task == "vemdiffuse-a":
+        return tuple(data for data in datasets if data.anisotropic)
+    if task == "vemdiffuse-i":
+        return tuple(data for data in datasets if data.kind == "volume" and data.isotropic)
+    pairs = [data for data in datasets if data.kind == "pairs"]
+    of_task = tuple(data for data in pairs if (data.scale > 1) == (task == "emdiffuse-r"))
+    return of_task or _without_pairs(datasets)
 
 
-def _supervised(
-    name: str, task: str, training: Sequence[RawData], factors: tuple[int, ...] = ()
-) -> ModelToTrain:
-    return ModelToTrain(name, task, tuple(data.name for data in training), factors)
+def _without_pairs(datasets: Sequence[RawData]) -> tuple[RawData, ...]:
+    return tuple(data for data in datasets if data.kind != "pairs")
 
 
-def with_recipe(proposal: Proposal, device: Device) -> Proposal:
-    """Add the settings for training on the proposed data; gaps are trained like those that will be filled."""
-    model = proposal.model
-    proposal = replace(proposal, further=tuple(with_recipe(part, device) for part in proposal.further))
-    if isinstance(model, GivenModel) or model.noisy:
-        return proposal
-    volumetric = TASKS[model.task].volumetric
-    training = proposal.training or proposal.restored
-    init_from = "vemdiffuse" if volumetric else model.task
-    side = min(min(data.shape[1:]) for data in training)
-    keys: dict[str, Any] = recipe(model.task, init_from, device, side)
-    if volumetric and proposal.restored:
-        thicknesses = [data.slice_thickness for data in proposal.restored]
-        thin, thick = min(thicknesses), max(thicknesses)
-        volume, *isotropic = (
-            data.open_source().voxels for data in (proposal.restored[0], *proposal.training[:1])
-        )
-        keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
-        keys = {"thickness": thick if thin == thick else [thin, thick], **keys}
-    settings = {key: value for key, value in keys.items() if value}
-    return replace(proposal, model=replace(model, settings=settings))
+def likely_task(datasets: Sequence[RawData], start: GivenModel | None) -> str:
+    """Return the task that a starting model, or else some data without pairs, suggest."""
+    isotropic = suitable(datasets, "vemdiffuse-i")
+    if start and not TASKS[start.task].volumetric:
+        return start.task
+    if start or suitable(datasets, "vemdiffuse-a"):
+        return "vemdiffuse-i" if isotropic else "vemdiffuse-a"
+    is_deep = any(data.shape[0] >= holding_out.fewest_slices(THINNING) for data in isotropic)
+    has_test = is_deep or len(isotropic) > 1
+    return "vemdiffuse-i" if has_test and not _are_noisy(isotropic) else "emdiffuse-n"
 
 
-def propose(datasets: Sequence[RawData], given: GivenModel | None) -> Proposal:
-    """Choose a model, and the data that it restores.
+def _are_noisy(datasets: Sequence[RawData]) -> bool:
+    return any(is_noisy(data.open_source().voxels) for data in datasets)
 
-    Volumes must have a voxel size. If all are isotropic, the last is thinned for evaluation.
-    """
-    if given is None or TASKS[given.task].volumetric:
-        _require_supported_ratios(datasets)
-    if given is not None:
-        return _with_given_model(datasets, given)
+
+def propose(datasets: Sequence[RawData], wish: Wish) -> Proposal:
+    """Choose the models to train, and the data that they restore. Volumes must have a voxel size."""
     pairs = tuple(data for data in datasets if data.kind == "pairs")
-    images = tuple(data for data in datasets if data.kind == "images")
-    anisotropic = tuple(data for data in datasets if data.anisotropic)
-    isotropic = tuple(data for data in datasets if data.kind == "volume" and data.isotropic)
-    if pairs:
-        return _from_pairs(pairs, images or anisotropic or isotropic)
-    if anisotropic:
-        return _for_gaps(anisotropic, isotropic)
-    if len(isotropic) > 1:
-        model = _supervised("gaps", "vemdiffuse-i", isotropic[:-1], (THINNING,))
-        reason = (
-            f"{isotropic[-1].name} is thinned to every {THINNING}th slice, restored, and compared with "
-            "itself (to denoise the volumes instead, use --model emdiffuse-n)"
+    if pairs and not (wish.task or wish.start):
+        return _from_everything(pairs, datasets, wish)
+    task = wish.task or likely_task(datasets, wish.start)
+    training = suitable(datasets, task)
+    if not training:
+        raise ConfigError(
+            f"{task} learns from {NEEDS[task]}, but --raw has none; add some, check --voxel-size, or choose "
+            f"`--task` {' or '.join(other_tasks(datasets, task))}"
         )
-        return Proposal(model, (), isotropic[:-1], isotropic[-1:], reason)
-    return _from_noisy(isotropic + images)
+    if TASKS[task].volumetric:
+        return _for_gaps(task, training, suitable(datasets, "vemdiffuse-a"), wish)
+    if training[0].kind == "pairs":
+        return _from_pairs(training, _without_pairs(datasets))
+    if task == "emdiffuse-n" and _are_noisy(training):
+        return _from_noisy(training)
+    return _from_clean(task, training)
+
+
+def other_tasks(datasets: Sequence[RawData], *tasks: str) -> list[str]:
+    """Return the tasks that the data also suit."""
+    return [task for task in TASKS if task not in tasks and suitable(datasets, task)]
 
 
 def _require_supported_ratios(datasets: Sequence[RawData]) -> None:
@@ -227,42 +245,77 @@ def shipped_for(datasets: Sequence[RawData]) -> GivenModel | None:
     return GivenModel(name, SHIPPED[name], named=False)
 
 
-def _is_trainable(images: RawData) -> bool:
-    """Return whether images are large enough for training patches and separate validation patches."""
-    count, height, width = images.shape
-    return width >= PATCH and height >= (PATCH if count > 1 else 2 * PATCH + MARGIN)
-
-
-def _from_noisy(images: tuple[RawData, ...]) -> Proposal:
-    """Propose a denoiser that learns from noisy images alone."""
-    training = list(filter(_is_trainable, images))
-    if not training:
-        _, height, width = images[0].shape
-        raise ConfigError(
-            f"{images[0].typed_path}: {height} x {width} pixels are too few to learn from; name a model with "
-            "--model, such as emdiffuse-n, or add a folder of image pairs (noisy and clean) with another "
-            "--raw"
-        )
-    model = ModelToTrain("denoise", "emdiffuse-n", tuple(data.name for data in training), noisy=True)
-    return Proposal(
-        model, images, reason="there are no clean images, so a denoiser learns from the noisy images alone"
-    )
-
-
-def _with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposal:
+def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposal:
     """Propose to restore all data that the given model can restore."""
+    volumetric = TASKS[given.task].volumetric
+    if volumetric:
+        _require_supported_ratios(datasets)
     if not given.named:
         return Proposal(given, tuple(datasets), reason="the data are restored by the shipped models")
-    volumetric = TASKS[given.task].volumetric
-    usable = (data for data in datasets if data.kind != "pairs")
-    suitable = tuple(data for data in usable if not volumetric or data.anisotropic)
-    if not suitable:
+    restored = tuple(data for data in _without_pairs(datasets) if not volumetric or data.anisotropic)
+    if not restored:
         supported = "an anisotropic volume" if volumetric else "images or a volume"
         raise ConfigError(
             f"--model {given.weights}: this model restores {supported}, but --raw has none; add one"
         )
     reason = f"the data are restored by {given.weights} ({TASKS[given.task].title})"
-    return Proposal(given, suitable, reason=reason)
+    return Proposal(given, restored, reason=reason)
+
+
+def _trainable(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
+    """Return the images that are large enough for training patches and separate validation patches."""
+
+    def is_large(count: int, height: int, width: int) -> bool:
+        return width >= PATCH and height >= (PATCH if count > 1 else 2 * PATCH + MARGIN)
+
+    large = tuple(data for data in stacks if is_large(*data.shape))
+    if not large:
+        _, height, width = stacks[0].shape
+        raise ConfigError(
+            f"{stacks[0].typed_path}: {height} x {width} pixels are too few to learn from; give larger "
+            "images or a folder of pairs, or use a shipped model as it is, such as `--model emdiffuse-n`"
+        )
+    return large
+
+
+def _from_noisy(images: tuple[RawData, ...]) -> Proposal:
+    """Propose a denoiser that learns from noisy images alone."""
+    model = ModelToTrain("denoise", "emdiffuse-n", _names(_trainable(images)), noisy=True)
+    return Proposal(
+        model, images, reason="there are no pairs, so a denoiser learns from the noisy images alone"
+    )
+
+
+def _from_clean(task: str, images: tuple[RawData, ...]) -> Proposal:
+    """Propose a model that learns from degraded copies. Super-resolution restores any coarser images."""
+    pixels = {data.name: data.size[2] or 1 for data in images if data.sized and task == "emdiffuse-r"}
+    finest = min(pixels.values(), default=1)
+    coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL * finest)
+    clean = [_as_images(data) for data in images if data not in coarse]
+    training, test = holding_out.divide_images(clean)
+    training = _trainable(training)
+    pairs = [holding_out.degraded_pairs(data, task) for data in training]
+    model = ModelToTrain(_model_name(task), task, tuple(each.name for each in pairs))
+    reason = f"a model learns from degraded copies of the images, which count as clean ({TASKS[task].title})"
+    return Proposal(model, coarse, training, (*pairs, holding_out.degraded_test(test, task)), reason, (test,))
+
+
+def _as_images(data: RawData) -> RawData:
+    return (
+        data if data.opening.needs_volume else replace(data, kind="images", instrument=None, thickness=None)
+    )
+
+
+def _from_everything(pairs: tuple[RawData, ...], datasets: Sequence[RawData], wish: Wish) -> Proposal:
+    """Propose a model for each kind of pairs, and one for gaps if there are both kinds of volumes."""
+    _require_supported_ratios(datasets)
+    images = tuple(data for data in datasets if data.kind == "images")
+    isotropic, anisotropic = (suitable(datasets, task) for task in ("vemdiffuse-i", "vemdiffuse-a"))
+    if not (isotropic and anisotropic):
+        return _from_pairs(pairs, images or anisotropic or isotropic)
+    proposal = _from_pairs(pairs, images + anisotropic)
+    gaps = _for_gaps("vemdiffuse-i", isotropic, anisotropic, wish)
+    return replace(proposal, reason=f"{proposal.reason}; {gaps.reason}", further=(*proposal.further, gaps))
 
 
 def _from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> Proposal:
@@ -294,10 +347,10 @@ def _from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> Proposal:
     training = tuple(data for data in pairs if data not in tests)
 
     task = "emdiffuse-r" if scale > 1 else "emdiffuse-n"
-    name = "sharpen" if scale > 1 else "denoise"
+    name = _model_name(task)
     if name in taken:
         name += "_scans" if repeated else f"_{scale}x"
-    model = ModelToTrain(name, task, tuple(data.name for data in training), noisy=repeated)
+    model = ModelToTrain(name, task, _names(training), noisy=repeated)
     learner = f"'{name}'" if taken else "a model"
     if repeated:
         reason = (
@@ -311,13 +364,35 @@ def _from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> Proposal:
     return replace(proposal, reason=reason)
 
 
-def _for_gaps(anisotropic: tuple[RawData, ...], isotropic: tuple[RawData, ...]) -> Proposal:
+def _for_gaps(
+    task: str, training: tuple[RawData, ...], anisotropic: tuple[RawData, ...], wish: Wish
+) -> Proposal:
     """Propose to fill the gaps of anisotropic volumes, learned from isotropic ones or their own planes."""
-    factors = training_factors(data.ratio for data in anisotropic)
-    model = _supervised(
-        "gaps", "vemdiffuse-i" if isotropic else "vemdiffuse-a", isotropic or anisotropic, factors
+    _require_supported_ratios(anisotropic)
+    ratios = [data.ratio for data in anisotropic] or [THINNING]
+    factors = training_factors(map(round, ratios) if wish.recipe == "published" else ratios)
+    model = ModelToTrain("gaps", task, _names(training), factors)
+    if task == "vemdiffuse-a":
+        return Proposal(
+            model, anisotropic, reason="a model learns from the xy planes of the volumes themselves"
+        )
+    reason = "a model learns to fill gaps from isotropic volumes"
+    if anisotropic and not wish.is_stated:
+        return Proposal(model, anisotropic, training, reason=reason)
+
+    factor = factors[-1]
+    thickness = max((data.slice_thickness for data in anisotropic), default=0)
+    training, test = holding_out.divide_volumes(training, factor, thickness)
+    thinned = holding_out.thinned(test, factor, thickness)
+    reason += f"; {test.name} is thinned by a factor of {factor}, restored, and compared with itself"
+    return Proposal(
+        replace(model, datasets=_names(training)), anisotropic, training, (thinned,), reason, (test,)
     )
-    reason = "there is no isotropic volume, so a model learns from the xy planes of the volumes themselves"
-    if isotropic:
-        reason = "a model learns to fill gaps from isotropic volumes"
-    return Proposal(model, anisotropic, isotropic, reason=reason)
+
+
+def _names(datasets: Sequence[RawData]) -> tuple[str, ...]:
+    return tuple(data.name for data in datasets)
+
+
+def _model_name(task: str) -> str:
+    return "sharpen" if task == "emdiffuse-r" else "denoise"

@@ -10,6 +10,7 @@ import builtins
 import csv
 import io
 from dataclasses import dataclass, replace
+from importlib.util import find_spec
 from pathlib import Path
 
 import jinja2
@@ -20,7 +21,8 @@ from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.cluster import Cluster
 from emdiffuse.project.creation.entries import GIVEN_DENOISER, Entry
-from emdiffuse.project.creation.proposal import THINNING, GivenModel, ModelToTrain, Proposal, held_out
+from emdiffuse.project.creation.holding_out import held_out
+from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_GPU_THREADS, MAX_MINUTES
 from emdiffuse.runtime.errors import ConfigError
@@ -54,8 +56,10 @@ def _render(template: str, **values: object) -> str:
     return environment.get_template(template).render(values)
 
 
-def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel | None, sheet: bool) -> str:
-    """Return ``config.yaml``."""
+def config_text(
+    proposal: Proposal, entries: list[Entry], denoiser: GivenModel | None, sheet: bool, thorough: bool
+) -> str:
+    """Return ``config.yaml``. A `thorough` report also shows samples, and always the shipped model."""
     listed = () if sheet else proposal.restored
     training = [
         data for part in proposal.parts for data in (*part.training, *part.tests) if data not in listed
@@ -65,20 +69,20 @@ def config_text(proposal: Proposal, entries: list[Entry], denoiser: GivenModel |
     if sheet and len(alike) == 1:
         entries = list(alike)
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
-    shown = [data.name for data in (*proposal.restored, *proposal.thinned, *tested)]
+    shown = [data.name for data in (*proposal.restored, *tested)]
     shown += [data.name for part in proposal.parts for data in part.tests]
-    rivals = _rivals(proposal)
+    rivals = _rivals(proposal, thorough)
     return _render(
         "config.yaml.j2",
         version=__version__,
         reason="".join(filter(str.isprintable, proposal.reason[0].upper() + proposal.reason[1:])),
         sheet=sheet,
-        datasets=[*listed, *training, *(data for data in proposal.thinned if data not in training)],
-        thinned=proposal.thinned,
+        datasets=[*listed, *training],
+        thorough=thorough,
+        has_lpips=find_spec("torchmetrics") is not None,
         tested=tested,
         parts=() if is_decided else proposal.parts,
         rivals=rivals,
-        factor=THINNING,
         model_name=proposal.model_name,
         tasks=TASKS,
         entries=entries,
@@ -98,12 +102,13 @@ class _Rival:
     datasets: list[str]
 
 
-def _rivals(proposal: Proposal) -> list[_Rival]:
-    """Return the shipped model of each task that has test data."""
+def _rivals(proposal: Proposal, always: bool) -> list[_Rival]:
+    """Return the shipped model of each task that has test data; `always`, it else restores a dataset too."""
     rivals: list[_Rival] = []
     for part in proposal.parts:
-        datasets = [f"{data.name}_thin" for data in part.thinned]
-        datasets += [name for name, scale in part.test_scales.items() if scale <= SHIPPED_ZOOM]
+        datasets = [name for name, scale in part.test_scales.items() if scale <= SHIPPED_ZOOM]
+        if always and not part.test_scales:
+            datasets = [data.name for data in part.restored[:1]]
         if datasets:
             name = f"shipped_{part.model_name}" if rivals else "shipped"
             weights = shipped_model_for(part.model.task)

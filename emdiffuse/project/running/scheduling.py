@@ -26,6 +26,7 @@ from emdiffuse.project.running.keeping import jobs_behind, refused_conversions
 from emdiffuse.project.running.run import Run
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training import slurm
+from emdiffuse.training.starting_model import require_same_width
 
 GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
@@ -215,7 +216,10 @@ class Scheduling:
             nodes = request.get("nodes", 1)
             if ignored := slurm.not_passed_on(resources, self.invocation.slurm_settings):
                 yield f"Training jobs are submitted by emdiffuse, which does not pass on {', '.join(ignored)}"
-        batch = self.run.config.model_to_train(model, self.run.folder).training.batch
+        settings = self.run.config.model_to_train(model, self.run.folder)
+        if self.run.config.models[model].training.init_from not in self.run.config.models:
+            require_same_width(settings, model)
+        batch = settings.training.batch
         if batch % (per_node * nodes):
             raise ConfigError(
                 f"models.{model}.training.batch: {per_node * nodes} processes cannot share a batch of "

@@ -29,6 +29,7 @@ from emdiffuse.evaluation.provenance import (
     calibration_link,
     check_link,
     evaluation_link,
+    lpips_link,
     report_hash,
 )
 from emdiffuse.models.description import model_link, read_description
@@ -296,7 +297,7 @@ class Staleness:
         recorded = read_link(layout.baselines(self.results, dataset, baselines))
         item = self.config.restoration_with(dataset, baselines)
         truth = self._registered(self.config.truth_store(item))
-        lpips = self._raw_file(Path(self.config.lpips)) if self.config.lpips else None
+        lpips = lpips_link(self.config.lpips, self._raw_file)
         expected = baselines_link(dataset, recorded.settings, self._source(item), truth, lpips)
         return difference(recorded, expected)
 

@@ -8,6 +8,7 @@
 * Tiles overlap; their maps are blended with weights that fall towards the edges. A tile whose flow cannot be
   trusted is dropped, with a reason. Pixels that no tile covers, or where forward and backward flow disagree,
   are masked.
+* Only the tissue is judged. In resin the flow is arbitrary, so that follows the tissue around it.
 * A pair that is already aligned, within the accuracy of this method, stays bit-identical. The global
   shift is known better than local displacements: if these are too small to measure, only the shift is
   corrected.
@@ -25,6 +26,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, peak
 from emdiffuse.imaging.refinement import refined
+from emdiffuse.imaging.sampling import tissue_mask
 from emdiffuse.imaging.warping import (
     Image,
     Map,
@@ -126,8 +128,10 @@ def register_pair(
         raise NotRegistered(
             f"the images do not show the same field (correlation at most {ncc['homography']:.2f})"
         )
-    final, covered, quality = _by_tiles(target, source, coarse, flow)
-    if not covered.any():
+    tissue = tissue_mask(target) & tissue_mask(warp(source, mapped(coarse.matrix, positions)))
+    tissue |= not tissue.any()
+    final, covered, quality = _by_tiles(target, source, tissue, coarse, flow)
+    if not covered[tissue].any():
         raise NotRegistered(f"no part can be registered ({_reasons(quality['tiles'])})")
     ncc["after"] = _correlation(target, source, final, covered)
     if ncc["after"] < ncc["homography"]:
@@ -137,7 +141,7 @@ def register_pair(
     mask = covered & inside(final, source.shape)
     quality |= {
         "ncc": ncc,
-        **_extent(final - positions, mask),
+        **_extent(final - positions, mask, tissue),
         "inliers": coarse.inliers,
         "magnification": magnification,
     }
@@ -153,7 +157,7 @@ def register_pair(
                 moving.copy(), np.ones(target.shape, np.bool_), np.zeros_like(positions), quality
             )
         mask = inside(final, source.shape)
-        quality |= _extent(final - positions, mask)
+        quality |= _extent(final - positions, mask, tissue)
     if quality["rejected"] > limits.rejected:
         raise NotRegistered(
             f"{quality['rejected']:.0%} of the pixels cannot be registered ({_reasons(quality['tiles'])})"
@@ -163,13 +167,13 @@ def register_pair(
     )
 
 
-def _extent(displacement: Map, mask: NDArray[np.bool_]) -> dict[str, Any]:
-    """Return how far a map moves pixels, and the fraction that is masked."""
+def _extent(displacement: Map, mask: NDArray[np.bool_], tissue: NDArray[np.bool_]) -> dict[str, Any]:
+    """Return how far a map moves pixels, and the fraction of the tissue that is masked."""
     sizes = np.hypot(*displacement)[mask] if mask.any() else np.zeros(1)
     median, percentile_95 = (float(np.percentile(sizes, share)) for share in (50, 95))
     return {
         "displacement": {"median": median, "percentile_95": percentile_95},
-        "rejected": float(1 - mask.mean()),
+        "rejected": float(1 - mask[tissue].mean()),
     }
 
 
@@ -231,7 +235,7 @@ def coarse_homography(fixed: Image, moving: Image) -> Homography:
 
 
 def _by_tiles(
-    fixed: Image, moving: Image, coarse: Homography, flow: Flow
+    fixed: Image, moving: Image, tissue: NDArray[np.bool_], coarse: Homography, flow: Flow
 ) -> tuple[Map, NDArray[np.bool_], dict[str, Any]]:
     """Return the map, the mask of trusted pixels, and counts of tiles."""
     positions = mapped(coarse.matrix, identity(fixed.shape))
@@ -241,7 +245,9 @@ def _by_tiles(
     for box in boxes:
         corner = np.array([side.start for side in box], np.float64)
         try:
-            tile_map, mismatch = _tile(fixed[box], moving, coarse.matrix @ translation(corner), flow)
+            tile_map, mismatch = _tile(
+                fixed[box], moving, tissue[box], coarse.matrix @ translation(corner), flow
+            )
         except NotRegistered as error:
             dropped[str(error)] += 1
             continue
@@ -252,8 +258,9 @@ def _by_tiles(
     covered = total > 0
     total = np.where(covered, total, 1)
     disagreement /= total
+    judged = disagreement[covered & tissue]
     quality = {
-        "forward_backward": float(np.median(disagreement[covered])) if covered.any() else None,
+        "forward_backward": float(np.median(judged)) if judged.size else None,
         "tiles": {"count": len(boxes), "dropped": dict(dropped)},
     }
     final = (positions + moved / total).astype(np.float32)
@@ -273,7 +280,9 @@ def _weight(shape: tuple[int, ...]) -> NDArray[np.float64]:
     return np.outer(*ramps)
 
 
-def _tile(fixed: Image, moving: Image, matrix: Matrix, flow: Flow) -> tuple[Map, Image]:
+def _tile(
+    fixed: Image, moving: Image, tissue: NDArray[np.bool_], matrix: Matrix, flow: Flow
+) -> tuple[Map, Image]:
     """Return the map of a tile and its forward-backward disagreement, or raise `NotRegistered`.
 
     `fixed` is the tile, `moving` the whole image, and `matrix` the homography between them.
@@ -282,17 +291,24 @@ def _tile(fixed: Image, moving: Image, matrix: Matrix, flow: Flow) -> tuple[Map,
     valid = inside(mapped(matrix, positions), moving.shape)
     if valid.mean() < MIN_OVERLAP:
         raise NotRegistered("outside the other image")
+    judged = valid & tissue
+    if not judged.any():
+        return mapped(matrix, positions), np.zeros(fixed.shape, np.float32)
     matrix, before = _refit_homography(fixed, moving, matrix)
     warped = warp(moving, mapped(matrix, positions))
     if min(np.ptp(fixed), np.ptp(warped)) == 0:
         raise NotRegistered("blank")
     forward = refined(fixed, warped, flow(fixed, warped))
     backward = refined(warped, fixed, flow(warped, fixed))
-    flowed = positions + forward
-    mismatch = np.where(valid, np.hypot(*(forward + composed(flowed, backward))), 0).astype(np.float32)
-    if np.median(mismatch[valid]) > WORST_DISAGREEMENT:
+    mismatch = np.hypot(*(forward + composed(positions + forward, backward)))
+    mismatch = np.where(judged, mismatch, 0).astype(np.float32)
+    if np.median(mismatch[judged]) > WORST_DISAGREEMENT:
         raise NotRegistered("forward and backward flow disagree")
-    tile_map = mapped(matrix, flowed)
+
+    # Beyond the edge of the tissue, the flow fades into its median.
+    weight = np.minimum(2 * smoothed(tissue.astype(np.float32), BROAD), 1)
+    typical = np.median(forward[:, judged], axis=1)[:, None, None]
+    tile_map = mapped(matrix, positions + weight * forward + (1 - weight) * typical)
     if _correlation(fixed, moving, tile_map) < before - GAIN:
         raise NotRegistered("the flow does not make the images more similar")
     return tile_map, mismatch

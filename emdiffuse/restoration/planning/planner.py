@@ -131,7 +131,7 @@ def plan_chain(
         files = (*training_sources(chain.model), *volume.restoration.training_sources)
         if chain.denoiser and plan.facts.denoising:
             files += training_sources(chain.denoiser)
-        sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages): f for f in files}.values())
+        sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages, f.crop): f for f in files}.values())
         plan = plan.but(facts=plan.facts.but(training_sources=sources))
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)

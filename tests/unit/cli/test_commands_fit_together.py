@@ -135,10 +135,12 @@ def test_dry_run_describes_the_result(monkeypatch):
     assert "--precision bfloat16" in foreseen
 
 
-def save_fields(related):
+def save_fields(related, side=64):
     Path("fields").mkdir()
     for number in range(1, 4):
-        tissue = gaussian_filter(np.random.default_rng(0 if related else number).normal(size=(64, 64)), 1.5)
+        tissue = gaussian_filter(
+            np.random.default_rng(0 if related else number).normal(size=(side, side)), 1.5
+        )
         noise = np.random.default_rng(10 + number).normal(0, 5, tissue.shape)
         tifffile.imwrite(f"fields/liver_{number}.tif", (128 + 100 * tissue + noise).astype(np.uint8))
 
@@ -154,7 +156,7 @@ def test_separate_images_keep_their_names(related, first):
 
 
 def test_adapt_sends_separate_images_to_a_project():
-    save_fields(related=False)
+    save_fields(related=False, side=144)
     with pytest.raises(EmdiffuseError, match="init --train"):
         run("adapt fields --out mine")
 

@@ -115,7 +115,6 @@ def test_each_option_of_enhance_acts_or_is_named(kind, enhance):
         ("view a.tif", "--samples 2"),
         ("view a.tif --napari", "--port 8000"),
         ("enhance a.tif --dry-run", "--even"),
-        ("init made --raw a.tif --images --model emdiffuse-n", "--train"),
         ("init made --raw a.tif --images", "--thickness 1"),
     ],
 )

@@ -19,7 +19,7 @@ from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import Model
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, newest
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import read_description
@@ -32,6 +32,7 @@ from emdiffuse.runtime.files.work_folders import mark
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.training import recipes
 from emdiffuse.training import train as training
 from emdiffuse.training.train import train
 
@@ -156,13 +157,49 @@ def test_only_work_of_an_earlier_version_learns_from_interpolated_planes(thin, t
         adapt(thin, tmp_path / "mine", Enhancement(model_folder("vemdiffuse"), factor=Fraction(6)))
     patches = stopped.value.value
     assert (patches.left_out_slices, patches.restored_planes) == (began == {}, began != {})
+    assert patches.restorer == (f"vemdiffuse@{newest('vemdiffuse')}" if began is None else None)
+
+
+def recipe_of(monkeypatch, *arguments):
+    """Return the stores and the settings with which `adapt` would cut its patches."""
+
+    def stop(stores, model, *more):
+        raise StopIteration((stores, model))
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt.cut_patches", stop)
+    with pytest.raises(StopIteration) as stopped:
+        adapt(*arguments)
+    return stopped.value.value
+
+
+def test_preparation_follows_the_minutes_and_the_stored_recipe_is_resumed(thin, tmp_path, monkeypatch):
+    settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
+    _, short = recipe_of(monkeypatch, thin, tmp_path / "short", settings, 1)
+    _, long = recipe_of(monkeypatch, thin, tmp_path / "long", settings, 20)
+    assert long.patches.limit == 20 * short.patches.limit
+    monkeypatch.setitem(recipes.COMMON, "optimizer", "adamw")  # as a later version might
+    assert recipe_of(monkeypatch, thin, tmp_path / "short", settings, 1)[1] == short
+    assert recipe_of(monkeypatch, thin, tmp_path / "new", settings, 1)[1] != short
+
+
+@pytest.mark.parametrize(("model", "slices"), [("vemdiffuse", slice(0, 25, 6)), ("emdiffuse-r", 0)])
+def test_all_stacks_or_clean_images_of_a_folder_train_one_model(
+    specimen, tmp_path, monkeypatch, model, slices
+):
+    (tmp_path / "raw").mkdir()
+    for number, name in enumerate(("control", "mutant", "rescue")):
+        values = np.rot90(specimen, number, (1, 2))[slices]
+        tifffile.imwrite(tmp_path / f"raw/{name}.tif", values, photometric="minisblack")
+    settings = Enhancement(model_folder(model), voxel_size=(60, 10, 10) if model == "vemdiffuse" else None)
+    stores, recipe = recipe_of(monkeypatch, tmp_path / "raw", tmp_path / "mine", settings)
+    assert recipe.training.init_from == model
+    assert len(stores) == len(recipe.datasets) == (3 if model == "vemdiffuse" else 2)
 
 
 @pytest.mark.parametrize(
     ("shape", "task", "message"),
     [
         ((5, 24, 84), None, "24 x 84"),
-        ((5, 100, 84), "emdiffuse-r", "--model .*emdiffuse-r"),
         ((5, 100, 84), "emdiffuse-n", "a.tif: .*neighbouring"),
     ],
 )

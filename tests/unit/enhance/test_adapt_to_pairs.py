@@ -21,6 +21,7 @@ from emdiffuse.enhance.check_files import check_files
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.comparison import compare
+from emdiffuse.evaluation.training_history import training_sentences
 from emdiffuse.imaging.matching import resized
 from emdiffuse.models.description import read_description, weights_hash
 from emdiffuse.models.importing import import_model
@@ -76,6 +77,8 @@ def test_adapt_learns_the_zoom_and_keeps_a_model_of_other_data(tmp_path, monkeyp
     whole, tiled = (np.asarray(emdiffuse.restore(scan, out, tile=tile), float) for tile in (256, 144))
     assert whole.shape == (201, 201) and np.abs(whole - tiled).mean() < 0.3
     assert read_description(out).draws_residuals
+    registration, training = training_sentences(out)
+    assert "RAFT" in registration and "fine-tuned from emdiffuse-r" in training and "1 step " in training
 
 
 def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):

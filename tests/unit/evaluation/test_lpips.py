@@ -5,17 +5,21 @@ from __future__ import annotations
 import importlib.util
 import json
 import re
+import shutil
+from pathlib import Path
+from urllib.error import URLError
 
 import numpy as np
 import pytest
 import torch
 from evaluating import Case, tissue
-from torchvision.models import alexnet
+from torchvision.models import AlexNet_Weights, alexnet
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import validate
 from emdiffuse.evaluation import blocks
+from emdiffuse.evaluation.metrics import perceptual
 from emdiffuse.evaluation.metrics.perceptual import Lpips
 from emdiffuse.runtime.errors import ConfigError
 
@@ -105,6 +109,28 @@ def test_evaluation_includes_lpips_on_request(tmp_path, backbone, lpips, monkeyp
     assert all(np.isnan(halves)) and result is None, "tiles of 20 rows are too small for the backbone"
     case.run()
     assert "lpips" not in json.loads((tmp_path / "out.json").read_text())["methods"]["linear"]["xy"]
+
+
+@pytest.mark.parametrize("online", [True, False])
+def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, backbone, monkeypatch, online):
+    def download(weights, **options):
+        if not online:
+            raise URLError("no route")
+        (tmp_path / "hub/checkpoints").mkdir(parents=True, exist_ok=True)
+        shutil.copy(backbone, tmp_path / "hub/checkpoints" / Path(weights.url).name)
+        return torch.load(backbone)
+
+    monkeypatch.setattr(torch.hub, "get_dir", lambda: str(tmp_path / "hub"))
+    monkeypatch.setattr(AlexNet_Weights, "get_state_dict", download)
+    monkeypatch.setattr(torch.hub, "set_dir", lambda folder: None)
+    monkeypatch.setattr(perceptual, "_lpips", perceptual._lpips.__wrapped__)
+    case = Case(tmp_path, tissue((5, 40, 40)))
+    case.put("restored", case.linear())
+    paths = [str(tmp_path / f"{name}.ome.zarr") for name in ("restored", "thin", "truth")]
+    ran = CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "a.json"), "--lpips", "torchvision"])
+    assert ran.exit_code == 0, ran.output
+    scores = json.loads((tmp_path / "a.json").read_text())["methods"]["restored"]["xy"]
+    assert scores["psnr"]["mean"] and bool(scores["lpips"]["mean"]) == online
 
 
 SMALL = {

@@ -125,6 +125,19 @@ def test_aligned_pair_stays_bit_identical(scans, flow):
 
 
 @pytest.mark.slow
+def test_small_cell_in_resin_is_registered_by_its_tissue(scans, flow):
+    cell = np.s_[20:140, 170:300]
+    clean = np.full((224, 320), 190, np.float32)
+    clean[cell] = scans[0][cell]
+    streaks = cv2.blur(np.random.default_rng(0).normal(0, 50, clean.shape), (9, 1))
+    shift = np.array([2.3, -3.4], np.float32)
+    moving = simulated.with_noise(warp(clean, identity(clean.shape) - shift[:, None, None]), 3)
+    registered = register_pair(simulated.with_noise(clean + streaks, 8), moving, flow)
+    assert np.abs(registered.displacement[:, *cell] - shift[:, None, None]).mean() < 0.5
+    assert registered.mask.mean() > 0.9
+
+
+@pytest.mark.slow
 def test_subpixel_shift_is_removed(scans, flow):
     clean, noisy = scans
     shift = (0.15, -0.1)

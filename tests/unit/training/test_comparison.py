@@ -24,7 +24,10 @@ from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.comparison import Improvement, Trial, sample_errors, trials_of
+from emdiffuse.training.outlook import score
+from emdiffuse.training.result import _Comparison
 from emdiffuse.training.train import train
+from emdiffuse.training.validation import Restored, _scores
 
 
 def uint8(values):
@@ -42,6 +45,27 @@ def test_equal_models_seldom_differ_clearly():
     assert np.mean([gain.clear for gain in gains]) < 0.05
     better = Improvement.of(0.9 * difficulty * random.lognormal(0, 0.02, 12), difficulty)
     assert better.clear and better.decibels == pytest.approx(0.46, abs=better.error + 0.02)
+
+
+@pytest.mark.parametrize(
+    ("mean", "samples", "kept"), [(1, 0, True), (0, 1, True), (0, 0, False), (1, -1, False), (-1, 1, False)]
+)
+def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(mean, samples, kept):
+    comparison = object.__new__(_Comparison)
+    comparison.model = model_settings()
+    comparison.patches = SimpleNamespace(facts=SimpleNamespace(lateral=None))
+    comparison._gain_of_samples = lambda trained: Improvement(samples, 0.1)
+    assert comparison._choose(None, Improvement(mean, 0.1), "regions").trained == kept
+
+
+def test_state_with_true_samples_beats_one_with_blurred_samples_of_higher_psnr():
+    truth, first, second = np.random.default_rng(0).normal(0, 0.1, (3, 1, 64, 64))
+    sharp, blurred = (
+        _scores([Restored(truth[0], truth, spread * first, truth, spread * second)], True)
+        for spread in (1, 0.2)
+    )
+    assert blurred["validation_psnr"] > sharp["validation_psnr"]
+    assert score(sharp) > score(blurred)
 
 
 @pytest.mark.slow

@@ -1,0 +1,34 @@
+"""The recipe of the paper (Lu et al. 2024, doi 10.1038/s41467-024-49125-z), for `recipe: published`.
+
+The values are those of the authors' code, github.com/Luchixiang/EMDiffuse; their batch is 16 on each of four
+GPUs. ``docs/explanation/coming-from-emdiffuse.md`` lists what still differs.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+PUBLISHED: dict[str, dict[str, Any]] = {
+    "patches": {"size": 256, "overlap": 0.125},
+    "augmentation": {"blur": 0.5},
+    "network": {"architecture": "unet", "dropout": 0.2},
+    "training": {
+        "steps": 1_000_000,
+        "batch": 64,
+        "learning_rate": 5e-5,
+        "ema": 0.9999,
+        "weight_decay": 0,
+        "validate_every": 5000,
+        "patience": None,
+    },
+}
+
+
+def with_published_defaults(model: dict[str, Any]) -> dict[str, Any]:
+    """Fill in what the entry of a model leaves open; it then has the hash of one that spells it all out."""
+    completed = {key: value for key, value in model.items() if key != "recipe"}
+    for section, defaults in PUBLISHED.items():
+        given = model.get(section, {})
+        if isinstance(given, dict):
+            completed[section] = defaults | given
+    return completed

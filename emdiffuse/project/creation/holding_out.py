@@ -1,0 +1,122 @@
+"""Hold out test data from volumes and clean images, and derive the inputs that have them as their truth."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from math import ceil
+from typing import Any
+
+from emdiffuse.config.reading import Crop
+from emdiffuse.imaging.slabs import window
+from emdiffuse.project.creation.survey import RawData
+from emdiffuse.runtime.errors import ConfigError
+
+HELD_OUT_FRACTION = 1 / 8
+"""Fraction of the specimens, fields or slices that are held out."""
+MAX_HELD_OUT = 5
+"""Largest number of specimens, fields or images that are held out."""
+TEST_GAPS = (3, 16)
+"""Smallest and largest number of gaps in the held-out end of an isotropic volume."""
+MOST_DEGRADED = 200
+"""Number of slices of a stack that are made into pairs; neighbouring ones would add little."""
+DEGRADATIONS: dict[str, dict[str, Any]] = {
+    "emdiffuse-n": {"noise": {"electrons": [20, 400], "gaussian": [0.02, 0.1], "correlation": [0, 0.5]}},
+    "emdiffuse-r": {"bin": 2, "noise": {"electrons": [100, 800], "gaussian": [0, 0.03]}},
+}
+"""How clean images become the fast or coarse scans of a task."""
+
+
+@dataclass(frozen=True)
+class Derived:
+    """A dataset that is made from another one, with its `keys` in the configuration."""
+
+    name: str
+    keys: dict[str, Any]
+    comment: str
+
+
+def held_out(data: RawData) -> list[str]:
+    """Return the names that select the pairs to hold out; none unless others remain for training."""
+    if data.own_test:
+        return list(data.own_test)
+    if len(data.groups) < 2:
+        return []
+    return [name for group in data.groups[-_count(len(data.groups)) :] for name in group]
+
+
+def _count(total: int) -> int:
+    return min(ceil(total * HELD_OUT_FRACTION), MAX_HELD_OUT)
+
+
+def fewest_slices(factor: int, thickness: float = 0) -> int:
+    """Return the depth of an isotropic volume that holds a gap for training and one for validation."""
+    return 7 * factor + 2 * ceil(window(factor, thickness))
+
+
+def divide_volumes(
+    volumes: Sequence[RawData], factor: int, thickness: float
+) -> tuple[tuple[RawData, ...], RawData]:
+    """Return isotropic volumes to train on, and one to test on: the last, or the end of a single one."""
+    *others, last = volumes
+    if others:
+        return tuple(others), last
+    depth, height, _ = last.shape
+    needed = fewest_slices(factor, thickness)
+    if depth < needed:
+        raise ConfigError(
+            f"{last.typed_path}: {depth} slices are too few to learn gaps with a factor of {factor}; give a "
+            f"volume of at least {needed}"
+        )
+    fewest, most = TEST_GAPS
+    length = factor * min(max(round(depth * HELD_OUT_FRACTION / factor), fewest), most) + 1
+    return _split(last, 0, length) if depth - length >= needed else _split(last, 1, height // 4)
+
+
+def divide_images(stacks: Sequence[RawData]) -> tuple[tuple[RawData, ...], RawData]:
+    """Return clean images to train on, and some to test on; of a single image, these are its last rows."""
+    *others, last = stacks
+    count, height, _ = last.shape
+    if count > 1:
+        training, test = _split(last, 0, _count(count))
+        return (*others, *training), test
+    return (tuple(others), last) if others else _split(last, 1, height // 4)
+
+
+def _split(data: RawData, axis: int, length: int) -> tuple[tuple[RawData], RawData]:
+    """Divide data along an axis, so that the second part has some `length`."""
+    border = data.shape[axis] - length
+    test = replace(_part(data, axis, border, data.shape[axis]), name=f"{data.name}_test")
+    return (_part(data, axis, 0, border),), test
+
+
+def _part(data: RawData, axis: int, start: int, stop: int) -> RawData:
+    """Crop data, which the user may have cropped already."""
+    crop = data.opening.reading.crop or Crop()
+    key = "zyx"[axis]
+    offset, _ = getattr(crop, key) or (0, 0)
+    crop = crop.but(**{key: (offset + start, offset + stop)})
+    shape = list(data.shape)
+    shape[axis] = stop - start
+    keys = data.further_keys | {"crop": crop.model_dump(mode="json", exclude_none=True)}
+    opening = replace(data.opening, reading=data.opening.reading.but(crop=crop))
+    return replace(data, shape=(shape[0], shape[1], shape[2]), opening=opening, further_keys=keys)
+
+
+def thinned(volume: RawData, factor: int, thickness: float) -> Derived:
+    """Return the anisotropic version of an isotropic volume."""
+    keys = {"dataset": volume.name, "factor": factor, **({"thickness": thickness} if thickness else {})}
+    return Derived(f"{volume.name}_thin", {"keep_every": keys}, "the omitted slices are the ground truth")
+
+
+def degraded_pairs(clean: RawData, task: str) -> Derived:
+    """Return the pairs on which a task is trained, if there are only clean images."""
+    every = ceil(clean.shape[0] / MOST_DEGRADED)
+    keys = {"dataset": clean.name, **DEGRADATIONS[task], **({"every": every} if every > 1 else {})}
+    return Derived(f"{clean.name}_pairs", {"degrade": keys}, "simulated scans; make them resemble yours")
+
+
+def degraded_test(clean: RawData, task: str) -> Derived:
+    """Return the degraded images on which such a model is scored."""
+    keys = {"degrade": {"dataset": clean.name, **DEGRADATIONS[task], "seed": 1}, "images": True}
+    return Derived(f"{clean.name}_degraded", keys, "held out from training, to evaluate the model")

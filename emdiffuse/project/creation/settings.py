@@ -1,0 +1,91 @@
+"""Give each proposed model the settings of its recipe."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from emdiffuse.config.published import PUBLISHED
+from emdiffuse.config.shipped import is_shipped_name, shipped_model_for
+from emdiffuse.project.creation.proposal import ModelToTrain, Proposal, Wish
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.progress import logger
+from emdiffuse.training.recipes import Device, disturbances_of, fine_tuning
+from emdiffuse.training.starting_model import network_like
+
+SMALLEST_PATCH = 32
+"""Side of the smallest patch of the published recipe, in pixels."""
+
+
+def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
+    """Add the settings for training on the proposed data."""
+    model = proposal.model
+    assert isinstance(model, ModelToTrain)
+    start = wish.start.path if wish.start else shipped_model_for(model.task)
+    if wish.recipe == "published":
+        keys = _published(proposal, model, wish)
+    elif model.noisy:
+        keys = _without_clean_images(start if wish.start or wish.recipe else None)
+    else:
+        keys = _fine_tuned(proposal, model, start, device)
+    if wish.start:
+        keys["training"]["init_from"] = wish.start.weights
+    settings = {key: value for key, value in keys.items() if value}
+    further = tuple(with_recipe(part, wish, device) for part in proposal.further)
+    return replace(proposal, model=replace(model, settings=settings), further=further)
+
+
+def _fine_tuned(proposal: Proposal, model: ModelToTrain, start: str, device: Device) -> dict[str, Any]:
+    """Return the recipe that fine-tunes a model; gaps are trained like those that will be filled."""
+    side = min(min(data.shape[1:]) for data in proposal.training or proposal.restored)
+    keys: dict[str, Any] = fine_tuning(model.task, start, device, side)
+    if not (model.factors and proposal.restored):
+        return keys
+    thicknesses = [data.slice_thickness for data in proposal.restored]
+    thin, thick = min(thicknesses), max(thicknesses)
+    volume, *isotropic = (
+        data.open_source().voxels for data in (proposal.restored[0], *proposal.training[:1])
+    )
+    keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
+    return {"thickness": thick if thin == thick else [thin, thick], **keys}
+
+
+def _without_clean_images(start: str | None) -> dict[str, Any]:
+    """Return the recipe for noisy images; from scratch, half the blocks take twice the steps."""
+    patches = {"size": 64, "overlap": 0.5}
+    training = {"minutes": 10, "validate_every": 100}
+    if start is None:
+        return {"patches": patches, "network": {"blocks": 1}, "training": training}
+    network = {} if is_shipped_name(start) else network_like(start) | {"mean": None}
+    return {"patches": patches, "network": network, "training": {"init_from": start, **training}}
+
+
+def _published(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str, Any]:
+    """Return the recipe of the paper, with the keys that a user is likely to change."""
+    if model.noisy:
+        raise ConfigError(
+            "--recipe published: it needs pairs or clean images, but these are all noisy; add some, or use "
+            "`--recipe fine-tune`"
+        )
+    training = {key: PUBLISHED["training"][key] for key in ("steps", "batch", "validate_every")}
+    keys: dict[str, Any] = {"recipe": "published", "patches": {"size": _published_size(proposal, model)}}
+    if wish.start:
+        keys["network"] = network_like(wish.start.path)
+    return keys | {"training": training}
+
+
+def _published_size(proposal: Proposal, model: ModelToTrain) -> int:
+    """Halve the published size of a patch until the data have room for it, and for a validation patch."""
+    room = []
+    for data in proposal.training or proposal.restored:
+        count, height, width = data.shape
+        divides_rows = model.task == "vemdiffuse-a" or count < 3
+        room += [height // 2.5 if divides_rows else height, width]
+    if any(data.kind == "pairs" for data in proposal.training):  # registration masks their edges
+        room = [0.9 * side for side in room]
+    size: int = PUBLISHED["patches"]["size"]
+    while size > max(min(room), SMALLEST_PATCH):
+        size //= 2
+    if size < PUBLISHED["patches"]["size"]:
+        logger.warning("the images are too small for the published patches, so these have %d pixels", size)
+    return size

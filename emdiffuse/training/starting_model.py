@@ -1,0 +1,53 @@
+"""Which models can be fine-tuned, and which settings of the network their weights require."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from emdiffuse.config import Model, Network
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.description import DESCRIPTION_FILE, read_description
+from emdiffuse.models.specs import FILTERS, FirstNativeSpec, LinearSpec, NativeSpec, Unet3dSpec, UnetSpec
+from emdiffuse.runtime.errors import ConfigError
+
+
+def network_like(start: str) -> dict[str, Any]:
+    """Return the section `network` that takes the weights of the model that ``--model`` names."""
+    spec = read_description(model_folder(start)).network
+    if isinstance(spec, LinearSpec):
+        raise ConfigError("--model linear: this baseline has no weights to adapt; use `--model vemdiffuse`")
+    if isinstance(spec, FirstNativeSpec):
+        raise ConfigError(
+            f"--model {start}: models of this early version restore, but train no further; start from a "
+            "shipped model, or train a new one"
+        )
+    if not isinstance(spec, NativeSpec | UnetSpec | Unet3dSpec):
+        raise ConfigError(
+            f"--model {start}: the network of a plug-in cannot be adapted by this command; fine-tune it "
+            "with `init_from` in a configuration"
+        )
+    return {
+        "architecture": spec.architecture,
+        "channels": spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
+        **spec.model_dump(mode="json", include={"multipliers", "blocks", "mean"}, exclude={"mean": FILTERS}),
+    }
+
+
+def require_same_width(model: Model, name: str) -> None:
+    """Refuse a width that fine-tuning cannot give, because the starting model has another."""
+    start = model.training.init_from
+    if not start or not (model_folder(start) / DESCRIPTION_FILE).is_file():  # it is still to be made
+        return
+    spec = read_description(model_folder(start)).network
+    if not isinstance(spec, NativeSpec | UnetSpec | Unet3dSpec):
+        return
+    widths = {
+        "channels": spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
+        "multipliers": spec.multipliers,
+    }
+    for key, width in widths.items():
+        if getattr(model.network, key) not in (width, getattr(Network(), key)):
+            raise ConfigError(
+                f"models.{name}.network.{key}: fine-tuning keeps the width of '{start}'; remove `{key}`, or "
+                "remove `training.init_from` to train a network of this width from scratch"
+            )
