@@ -183,8 +183,8 @@ class Alignment(Section):
         "auto",
         description="`check` only measures the alignment, and `auto` warps pairs and checks volumes. "
         "`shift`, `rigid`, `affine` and `elastic` align the slices of a volume, and name the most flexible "
-        "transform that a slice may get. `warp` follows the optical flow if the anisotropy factor is at "
-        "most 2, and otherwise equals `elastic`. `if-needed` equals `elastic`: every method leaves "
+        "transform that a slice may get. "
+        "For a volume, `warp` and `if-needed` equal `elastic`: every method leaves "
         "slices as they are where none is displaced by more than `tolerance`.",
     )
     tolerance: float = Field(
@@ -192,7 +192,8 @@ class Alignment(Section):
         gt=0,
         description="The largest displacement, in pixels, at which the slices of an isotropic volume count "
         "as aligned. At an anisotropy factor R, `check` lets a slice jump by `tolerance` x sqrt(R), and "
-        "the tissue drift by `tolerance` x R per slice.",
+        "the tissue drift by `tolerance` x R per slice. More is a finding, and a stack is refused if "
+        "most of its slices exceed twice these limits.",
     )
     weights: PathText = Field(
         "shipped",
@@ -214,7 +215,7 @@ class Alignment(Section):
     drift: Literal["keep", "remove"] = added_field(
         "keep",
         description="What to do with a steady drift of a volume, which looks like oblique tissue. `remove` "
-        "needs the `method` `shift`, `rigid`, `affine`, `elastic` or `if-needed`.",
+        "needs a `method` that aligns the slices.",
     )
     equal_brightness: bool = added_field(
         False,
@@ -224,7 +225,7 @@ class Alignment(Section):
 
     @model_validator(mode="after")
     def _drift_can_be_removed(self) -> Alignment:
-        if self.drift == "remove" and (self.method in ("auto", "check", "warp") or self.transforms):
+        if self.drift == "remove" and (not self.moves_slices or self.transforms):
             raise ValueError("a drift is removed only by estimated transforms; set `method: elastic`")
         return self
 

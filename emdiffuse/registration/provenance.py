@@ -13,7 +13,7 @@ from emdiffuse.stores.volume import open_volume
 
 SHIPPED = Path(__file__).parent / "weights" / "raft_small_em.safetensors"
 MAX_FLOW_SPACING = 2.0
-"""Slice spacing in pixels up to which the method `warp` uses optical flow."""
+"""Slice spacing in pixels up to which the method `warp` once used optical flow; finished work keeps its hash."""
 
 XML_FILES = "*.[xX][mM][lL]"
 
@@ -43,7 +43,7 @@ def link_of_transforms(path: Path) -> Link:
 
 
 def is_widely_spaced(store: Path) -> bool:
-    """Return whether slices are so far apart that the flow between them is mostly tissue."""
+    """Return whether the provenance of the method `warp` names it `elastic`."""
     spacing, _, pixel = open_volume(store).voxel_size
     return spacing > MAX_FLOW_SPACING * pixel
 

@@ -11,7 +11,7 @@ import shutil
 from pathlib import Path
 
 from emdiffuse.config import Alignment
-from emdiffuse.registration.provenance import is_widely_spaced, registration_link
+from emdiffuse.registration.provenance import registration_link
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.outputs import require_free
@@ -45,11 +45,7 @@ def register(store: Path, alignment: Alignment, out: Path, quality: Path, figure
         from emdiffuse.registration.register_images import pass_images
 
         pass_images(store, out, quality, figure)
-    elif alignment.method == "warp" and not is_widely_spaced(store):
-        from emdiffuse.registration.stacks.flow_alignment import align_slices
-
-        align_slices(store, alignment, out, quality, figure)
-    elif alignment.method not in ("auto", "check"):
+    elif alignment.moves_slices:
         from emdiffuse.registration.stacks.register_volume import AlignmentJob, align_volume
 
         job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
@@ -74,7 +70,7 @@ def move_slices(
     """
     from emdiffuse.registration.stacks.register_volume import AlignmentJob
 
-    if alignment.method in ("auto", "check"):
+    if not alignment.moves_slices:
         raise ConfigError(
             f"alignment.method: '{alignment.method}' moves no slices; set it to elastic, or less"
         )
@@ -83,11 +79,6 @@ def move_slices(
     is_complete = (out / "zarr.json").exists() and not first_missing(out)
     if is_complete and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
-    elif alignment.method == "warp" and not is_widely_spaced(store):
-        from emdiffuse.registration.stacks.flow_alignment import help_to_align
-
-        if share:
-            help_to_align(store, alignment, out, share)
     elif measure:
         job.measure(share)
     elif share is None:

@@ -191,11 +191,7 @@ def measure(
         network_seconds[name] = voxels[name] * costs[key] * NETWORK_SECONDS
     voxels[""] = sum(voxels[name] for name in network_seconds)
     voxels |= {f"/{name}": sum(map(voxels.__getitem__, m.datasets)) for name, m in config.models.items()}
-    with_flow = [
-        name
-        for name, dataset in config.datasets.items()
-        if dataset.pairs is not None or dataset.alignment.method == "warp"
-    ]
+    with_flow = [name for name, dataset in config.datasets.items() if dataset.pairs is not None]
     return {
         "voxels": voxels,
         "network_seconds": network_seconds,
@@ -207,7 +203,7 @@ def measure(
 
 def _lacks_record(config: Config, item: Restoration, folder: Path) -> bool:
     """Return whether the input of a restoration comes from an earlier version, or from no measuring job."""
-    if item.real_slices or config.datasets[item.dataset].alignment.method == "warp":
+    if item.real_slices:
         return True
     stores = (path(folder / layout.RESULTS, item.dataset) for path in (layout.acquired, layout.registered))
     return any((store / "0").exists() and not (store / "0" / layout.RECORD).exists() for store in stores)

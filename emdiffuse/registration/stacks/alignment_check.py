@@ -22,6 +22,7 @@ from emdiffuse.registration.stacks.judging import (
     Quality,
     describe_drift,
     describe_unrelated,
+    is_unaligned,
     judge,
 )
 from emdiffuse.registration.stacks.solving import Settings, smallest_field
@@ -43,14 +44,6 @@ MIN_SIDE = 256
 """Smallest side of such a field, in pixels."""
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
-
-
-class NotAligned(DataError):
-    """Raised if a volume is not aligned; `reason` names the slices and their offsets."""
-
-    def __init__(self, message: str, reason: str) -> None:
-        super().__init__(message)
-        self.reason = reason
 
 
 class CachedVolume(SourceView):
@@ -128,13 +121,8 @@ def check_volume(volume: Volume, tolerance: float) -> Quality:
     return check_stack(CachedVolume(volume), z / x, tolerance)
 
 
-def check_alignment(
-    volume: Path, alignment: Alignment, out: Path, quality: Path, figure: Path, provenance: Link | None = None
-) -> None:
-    """Write a quality file and a figure, then hard-link the volume to `out` or raise `NotAligned`.
-
-    Pass `provenance` if the slices were moved; the default does not depend on the settings of the check.
-    """
+def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
+    """Write a quality file and a figure, then hard-link the volume to `out`, unless it was never aligned."""
     opened = open_volume(volume)
     report = report_of(opened, check_volume(opened, alignment.tolerance))
     if report["unrelated"]:
@@ -144,13 +132,12 @@ def check_alignment(
         report["conclusion"] += f" {drift}"
     write_json(quality, report)
     draw_quality(report, figure)
-    if not report["aligned"]:
-        raise NotAligned(
+    if is_unaligned(report):
+        raise DataError(
             f"{volume}: the slices are not aligned: {report['reason']}; set `alignment: {{method: elastic}}` "
-            "to align them, or raise `alignment.tolerance` of the dataset",
-            report["reason"],
+            "to align them, or raise `alignment.tolerance` of the dataset"
         )
-    link_registered(opened, report, out, provenance)
+    link_registered(opened, report, out)
 
 
 def report_of(volume: Volume, quality: Quality) -> dict[str, Any]:

@@ -25,6 +25,8 @@ Quality = dict[str, Any]
 """The content of a quality file, with distances in pixels."""
 NOTABLE_DRIFT = 10.0
 """Distance in pixels from which the drift through a whole stack is mentioned."""
+GROSS = 2.0
+"""Multiple of the limits by which most slices are off in a stack that was never aligned."""
 
 
 def judge(
@@ -63,6 +65,15 @@ def judge(
     verdict = _verdict(quality, reason) if is_large else _too_small(links.size, settings.spacing)
     is_aligned = not (quality["conclusive"] and reason)
     return {"aligned": is_aligned, "conclusion": f"The slices are {verdict}.", "reason": reason, **quality}
+
+
+def is_unaligned(quality: Quality) -> bool:
+    """Return whether most slices are far off as a whole. Any lesser misalignment is only a finding."""
+    limits = quality["limits"]
+    offsets = [np.hypot(each["y"], each["x"]) for each in quality["slices"]]
+    jitters = _summary(offsets)["median"] > GROSS * limits["jitter"]
+    drifts = quality["drift"]["pixels"] > GROSS * limits["drift"]
+    return not quality["aligned"] and (jitters or drifts)
 
 
 def _limits(settings: Settings, is_evenly_spaced: bool) -> dict[str, float]:

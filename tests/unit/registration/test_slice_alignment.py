@@ -14,12 +14,10 @@ from emdiffuse.config import Alignment
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
-from emdiffuse.registration.pairs.raft import Flow
 from emdiffuse.registration.register import move_slices, register
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.alignment_check import check_stack
 from emdiffuse.registration.stacks.estimation import estimate
-from emdiffuse.registration.stacks.flow_alignment import corrections
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.transforms import Transforms, matrix_of
 from emdiffuse.stores.volume import open_volume
@@ -261,22 +259,13 @@ def test_aligned_volume_is_passed_on_bit_identical(specimen, tmp_path):
 
 
 @pytest.mark.slow
-def test_warp_follows_the_flow_between_close_slices(specimen, tmp_path):
+def test_warp_aligns_close_slices_as_elastic_does(specimen, tmp_path):
     values = specimen[:8, 20:156, 20:156].copy()
     values[4] = specimen[4, 23:159, 16:152]
     report, result = run(write_volume(tmp_path / "v.ome.zarr", values, (10, 10, 10)), tmp_path, method="warp")
-    assert report["aligned"] and "They were moved by up to" in report["conclusion"]
+    assert report["aligned"] and "slices were moved" in report["conclusion"]
     truth = specimen[:8, 20:156, 20:156]
     assert unlike(result.array[:, :, :], truth, 4) < 0.5 * unlike(values, truth, 4)
-
-
-@pytest.mark.slow
-def test_oblique_tissue_is_kept(specimen, tmp_path):
-    slant = np.stack(
-        [specimen[0, 2 * z : 2 * z + 128, 8:136] for z in range(10)]
-    )  # 2 pixels a slice, exactly
-    volume = open_volume(write_volume(tmp_path / "v.ome.zarr", slant, (10, 10, 10)))
-    assert np.abs(corrections(volume, Flow())).max() < 0.3
 
 
 def test_jump_is_linked_although_the_tissue_looks_alike_upside_down(specimen):

@@ -223,9 +223,21 @@ def test_volume_is_copied_across_file_systems(tmp_path, acquired, specimen, monk
     assert not chunks(acquired)[0].samefile(chunks(out)[0])
 
 
+@pytest.mark.usefixtures("no_figure")
+def test_volume_with_one_displaced_slice_is_passed_on_with_a_warning(tmp_path, specimen, caplog):
+    shifts = np.zeros((12, 2), int)
+    shifts[7] = (4, -3)
+    volume = write_volume(tmp_path / "bad.ome.zarr", shifted(specimen[:12], shifts), (10.0, 10.0, 10.0))
+    out, quality, figure = paths(tmp_path)
+    check_alignment(volume, Alignment(), out, quality, figure)
+    assert 7 in open_volume(out).facts.alignment["exceeding"]
+    assert "not aligned: slice 7 by" in caplog.text
+
+
 @pytest.mark.slow
 def test_misaligned_volume_is_not_passed_on(tmp_path, specimen):
     shifts = np.zeros((12, 2), int)
+    shifts[1::2] = (2, -2)
     shifts[7] = (4, -3)
     volume = write_volume(tmp_path / "bad.ome.zarr", shifted(specimen[:12], shifts), (10.0, 10.0, 10.0))
     out, quality, figure = paths(tmp_path)

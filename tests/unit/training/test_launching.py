@@ -21,7 +21,6 @@ from submitit.core.utils import DelayedSubmission
 from emdiffuse.cli import main
 from emdiffuse.config import Model
 from emdiffuse.config.settings import parse
-from emdiffuse.registration.stacks.alignment_check import NotAligned
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.runtime.progress import setup
@@ -207,14 +206,8 @@ def test_requeue_that_kills_scontrol_is_awaited(tmp_path, monkeypatch, scontrol,
         setup()
 
 
-@pytest.mark.parametrize(
-    "mistake",
-    [
-        DataError("p.zarr is empty; cut it again", Path("p.zarr")),
-        NotAligned("a: odd", "slice 3 by 2"),
-    ],
-)
-def test_error_keeps_its_details_across_processes(mistake):
+def test_error_keeps_its_details_across_processes():
+    mistake = DataError("p.zarr is empty; cut it again", Path("p.zarr"))
     other = pickle.loads(pickle.dumps(mistake))
     assert (type(other), str(other), vars(other)) == (type(mistake), str(mistake), vars(mistake))
 
