@@ -120,15 +120,10 @@ def stack_trials(stack: Pixels) -> Iterator[Trial]:
         None,
     )
     middle = len(stack) // 2
-    image, (y, x) = stack[middle], np.indices(stack.shape[1:])
+    image = stack[middle]
     defects = {
         "blank": (noisy(0 * image + 20, 1), "odd slices"),
         "inverted slice": (255 - image, "odd slices"),
-        "fold": (
-            np.where(np.abs(y - len(image) / 2 - 0.2 * (x - x.mean())) < 8, image / 4, image),
-            "local damage",
-        ),
-        "debris": (np.where(np.hypot(y - 45, x - 60) < 20, 5, image), "local damage"),
         "out of focus": (noisy(gaussian_filter(image, 2.5), 5), "blurred slices"),
     }
     for name, (damaged, detector) in defects.items():

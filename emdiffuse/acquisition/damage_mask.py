@@ -28,9 +28,9 @@ SIDE = 256
 """Side of the regions of that sample, in pixels."""
 
 
-def check_damage_mask(source: Source, mask: Source) -> None:
-    """Refuse an implausible mask of a source, and otherwise state the fraction that it marks."""
-    marked, persistent, exact = _coverage(mask)
+def check_damage_mask(source: Source, mask: Source) -> list[int]:
+    """Refuse an implausible mask of a source, or state the fraction that it marks and return its slices."""
+    marked, persistent, exact, zs = _coverage(mask)
     share = f"{'' if exact else 'about '}{100 * marked:.3g} % of {source.name}"
     if marked > MAX_MARKED or persistent > max(MAX_PERSISTENT, marked / 2):
         raise DataError(
@@ -39,11 +39,12 @@ def check_damage_mask(source: Source, mask: Source) -> None:
         )
     if not marked:
         warn_once("%s: this mask marks %s; check that it is not 0 where there is damage", mask.name, share)
-        return
+        return []
     announce("%s: %s is marked as damaged, and is filled in from the neighbouring slices", mask.name, share)
     if persistent:
         message = "%s: pixels stay as they are if they are also marked in the %d slices on both sides"
         warn_once(message, mask.name, REACH)
+    return sorted(zs)
 
 
 def marked_share(mask: Source, z: int) -> float:
@@ -51,20 +52,22 @@ def marked_share(mask: Source, z: int) -> float:
     return float(stretched(mask, (mask.shape[0], SIDE, SIDE)).read(z, z + 1).mean())
 
 
-def _coverage(mask: Source) -> tuple[float, float, bool]:
-    """Return the fractions that are marked, and marked through `RUN` slices, and whether they are exact."""
+def _coverage(mask: Source) -> tuple[float, float, bool, set[int]]:
+    """Return the fractions marked at all and through `RUN` slices, whether they are exact, and the slices."""
     cell = list(map(ceil_to, (RUN, SIDE, SIDE), mask.block))
     exact = prod(mask.shape) <= MAX_READ
     most = MAX_READ if exact else max(MAX_READ // prod(cell), 3)
     regions = sorted(random_cells(mask.shape, cell, most))  # in the order of the file
     marked = persistent = 0
+    zs: set[int] = set()
     for z, y, x in regions:
         throughout = np.ones(shape_of((y, x)), np.bool_)
         for first in range(z.start, z.stop, mask.block[0]):
             values = mask.read(first, min(first + mask.block[0], z.stop), y, x)
             marked += int(np.count_nonzero(values))
+            zs.update((first + np.flatnonzero(values.any((1, 2)))).tolist())
             throughout &= values.all(axis=0)
         if z.stop - z.start >= min(RUN, mask.shape[0]):
             persistent += int(np.count_nonzero(throughout)) * (z.stop - z.start)
     total = sum(prod(shape_of(region)) for region in regions)
-    return marked / total, persistent / total, exact
+    return marked / total, persistent / total, exact, zs

@@ -18,7 +18,8 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from emdiffuse.acquisition.damage import Appearance, appearance_of, damaged_region
+from emdiffuse.acquisition.appearance import Appearance, appearance_of
+from emdiffuse.acquisition.damage import damaged_region
 from emdiffuse.acquisition.thumbnails import Area
 from emdiffuse.core.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
@@ -75,14 +76,14 @@ def findings_of_damage(damage: Iterable[Damage], action: Action = "kept") -> lis
     return findings
 
 
-def damaged_thumbnails(thumbnails: Iterable[tuple[int, Image]], core: Box = ()) -> Pieces:
+def damaged_thumbnails(thumbnails: Iterable[tuple[int, Image]], binning: int, core: Box = ()) -> Pieces:
     """Return the damage in each of a series of numbered thumbnails, except the first and the last."""
     recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
     damaged = {}
     for z, thumbnail in thumbnails:
         recent.append((z, appearance_of(thumbnail)))
         numbers, appearances = zip(*recent, strict=True)
-        mask = damaged_region(appearances, core) if len(recent) == 3 else None
+        mask = damaged_region(appearances, binning, core) if len(recent) == 3 else None
         if mask is not None:
             pieces = cv2.connectedComponentsWithStats(mask.view(np.uint8))[2][1:]
             damaged[numbers[1]] = [
@@ -147,7 +148,7 @@ def _search(source: Source, field: Area, blocks: Sequence[Box], zs: range, journ
     for block in blocks:
         seen = expand(block, OVERLAP, field.shape)
         thumbnails = [(z, images[z][relative_to(seen, bins)]) for z in numbers]
-        inputs.append((thumbnails, relative_to(block, seen)))
+        inputs.append((thumbnails, field.binning, relative_to(block, seen)))
     return journal.recalled(("damage", inputs), lambda: list(starmap(damaged_thumbnails, inputs)))
 
 
@@ -160,7 +161,8 @@ def _with_neighbours(source: Source, zs: range) -> list[int]:
 def mask_of(source: Source, damage: Damage) -> Mask | None:
     """Return the damaged bins of an area, if the source shows any."""
     numbers = _with_neighbours(source, range(damage.z, damage.z + 1))
-    return damaged_region([appearance_of(damage.area.of_slice(source, z)) for z in numbers], damage.core)
+    slices = [appearance_of(damage.area.of_slice(source, z)) for z in numbers]
+    return damaged_region(slices, damage.area.binning, damage.core)
 
 
 class DetectedDamage:

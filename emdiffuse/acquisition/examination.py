@@ -9,7 +9,7 @@ from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.readers.base import Source
 from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.findings import slices_of
+from emdiffuse.stores.findings import Finding, slices_of
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
@@ -19,6 +19,7 @@ def examined(volume: Volume, source: Source, crop: Crop | None) -> VolumeFacts:
     screened = volume.facts.findings or ()
     explained = slices_of(finding for finding in screened if finding.kind in ("damaged", "blank"))
     changes = find_changes(record_of(volume), explained)
+    changes = [each for each in changes if not _is_only_motion(source, each)]
     changes = [with_rest(finding, source.shape[0], crop) for finding in changes]
     warn_of(source, changes)
 
@@ -30,3 +31,15 @@ def examined(volume: Volume, source: Source, crop: Crop | None) -> VolumeFacts:
         pictures = evidence.take_pictures(source.voxels, pictured, tissue, source.missing)
         evidence.save_arrays(volume.path / evidence.FILE, pictures)
     return volume.facts.but(findings=tuple(findings), slice_files=slice_files(source))
+
+
+def _is_only_motion(source: Source, finding: Finding) -> bool:
+    """Return whether slices are brighter or darker only because the field has moved to other content."""
+    zs = (finding.first - 1, finding.first) if finding.first else (finding.last + 1, finding.last)
+    if finding.kind not in ("brighter", "darker") or set(zs) & {*source.missing, source.shape[0]}:
+        return False
+    from emdiffuse.acquisition.thumbnails import Area  # both load OpenCV
+    from emdiffuse.imaging.slice_matching.overlay import common_change
+
+    usual, changed = (Area.of(source.valid).of_slice(source, z) for z in zs)
+    return bool(abs(common_change(usual, changed)) < abs(changed.mean() - usual.mean()) / 2)

@@ -71,13 +71,14 @@ def screened(
 
     With `among`, the result holds only for those slices, and the caller checks the mask of damage.
     """
-    if source.damage is not None and not among:
-        check_damage_mask(source, source.damage)
+    marked = [] if source.damage is None or among else check_damage_mask(source, source.damage)
+    masked = tuple(findings_for("masked", marked, "filled in"))
     if source.odd_slices == "keep":
-        return source if source.damage is None else _filled(source)
+        return source if source.damage is None else Repaired(source, Corrections(findings=masked))
     region = _region_of(source, bounded=among is not None)
     odd, medians = classify(source, journal, region, among)
     corrections = _decide(source, region, aligning, odd, medians)
+    corrections = replace(corrections, findings=masked + corrections.findings)
     if corrections.repaired or source.damage is not None:
         return Repaired(source, corrections, odd.damage if source.repair else ())
     return Corrected(source, corrections)
@@ -172,7 +173,7 @@ def classify(
     odd = find_odd_slices(compared, reread, cuts)
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
         odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
-    explained = {*odd.inverted, *odd.unmatched, *chain(*odd.unusable.values())}
+    explained = {*odd.inverted, *chain(*odd.unusable.values())}
     damage = [Damage(z, region, pieces) for row in rows if row for z, pieces in row[2].items()]
     if among:  # only a repair is worth reading whole slices for a region
         damage += search_blocks(source, source.valid if source.repair else region.box, zs, None)
@@ -259,19 +260,19 @@ def _compare(source: Source, region: Area, journal: Journal, zs: range) -> Itera
     for _, group in groupby(zs, lambda z: z // STRETCH):
         stretch = list(group)
         present = [(z, preview) for z, preview in islice(previews, len(stretch)) if z not in missing]
-        compare = partial(_compare_previews, preceding, present)
-        rows = iter(journal.recalled(("comparisons", preceding, present), compare))
+        compare = partial(_compare_previews, preceding, present, region.binning)
+        rows = iter(journal.recalled(("comparisons", preceding, present, region.binning), compare))
         yield from (None if z in missing else next(rows) for z in stretch)
         preceding = [*preceding, *present][-MAX_LAG:]
         present.clear()  # before the next previews are read
 
 
 def _compare_previews(
-    preceding: Sequence[tuple[int, Image]], previews: Sequence[tuple[int, Image]]
+    preceding: Sequence[tuple[int, Image]], previews: Sequence[tuple[int, Image]], binning: int
 ) -> list[Compared]:
     """Compare some numbered thumbnails, which follow the `preceding` ones."""
     comparer = Comparer()
-    damaged = damaged_thumbnails([*preceding[-2:], *previews])
+    damaged = damaged_thumbnails([*preceding[-2:], *previews], binning)
     rows = []
     of_previous: Pieces = {}
     for z, thumbnail in (*preceding, *previews):

@@ -13,7 +13,7 @@ from emdiffuse.stores.volume import open_volume
 
 SHIPPED = Path(__file__).parent / "weights" / "raft_small_em.safetensors"
 MAX_FLOW_SPACING = 2.0
-"""Slice spacing in pixels up to which the method `warp` once used optical flow; finished work keeps its hash."""
+"""Slice spacing in pixels up to which `warp` once used optical flow; finished work keeps its hash."""
 
 XML_FILES = "*.[xX][mM][lL]"
 

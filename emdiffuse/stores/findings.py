@@ -29,6 +29,7 @@ KINDS = {
     "magnified": "at another magnification",
     "inverted": "inverted in contrast",
     "damaged": "damaged by a fold, a tear or debris",
+    "masked": "marked as damaged by your mask",
     "blurred": "out of focus",
     "noisy": "much noisier than the rest",
     "brighter": "much brighter than the slices before",
@@ -112,7 +113,7 @@ class Finding(Record):
     def advice(self, findings: Sequence[Finding]) -> str:
         """Return the setting for another treatment, as a sentence; `findings` are all those of the stack."""
         them = "it" if self.first == self.last else "them"
-        if self.kind in ("excluded", "missing"):
+        if self.kind in ("excluded", "missing", "masked", "noisy"):
             return ""
         if self.action == "filled in":
             return "To keep it as it was measured, use `repair: false`."
@@ -124,13 +125,19 @@ class Finding(Record):
             return "To give all slices the same brightness, a project takes `repair: brightness`."
         if self.kind == "unrelated":
             return "Check the order of the files, or state the depth of each slice with `positions: FILE`."
-        if self.kind == "displaced" and self.is_lasting:
-            return "To apply the alignment of another program, use `alignment: {transforms: FILE}`."
+        if self.kind == "displaced":
+            return (
+                "If the stack was only checked, use `alignment: {method: elastic}`; otherwise apply the "
+                "alignment of another program with `alignment: {transforms: FILE}`."
+            )
         if self.rest:
             sides = ", ".join(f"{axis}: {list(side)}" for axis, side in self.rest if side)
             return f"To restore only the longest part without them, use `crop: {{{sides}}}`."
         excluded = slices_of(finding for finding in findings if finding.kind == "excluded")
-        return f"To leave {them} out, use `without: {as_ranges(excluded.union(self.slices))}`."
+        setting = f"`without: {as_ranges(excluded.union(self.slices))}`"
+        if self.kind == "blurred":
+            return f"An estimate is worse than a moderate blur, so use {setting} only if no membrane shows."
+        return f"To leave {them} out, use {setting}."
 
     def describe(self, findings: Sequence[Finding]) -> str:
         """Return the statement, the treatment and the advice."""

@@ -47,7 +47,7 @@ def damaged_shares(findings: Sequence[Finding], shape: Sequence[int]) -> NDArray
     grid = CellGrid(tuple(slice(0, length) for length in sides))
     shares = np.zeros(count)
     for finding in findings:
-        if finding.kind == "damaged":
+        if finding.kind in ("damaged", "masked"):
             cells = np.zeros(grid.shape, np.bool_)
             for top, bottom, left, right in finding.regions:
                 cells[grid.cells((slice(top, bottom), slice(left, right)))] = True

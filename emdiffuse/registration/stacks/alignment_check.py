@@ -54,6 +54,7 @@ class CachedVolume(SourceView):
         self.wrap(open_source(str(volume.path)))
         self.odd_slices = "keep"  # acquisition has screened them
         self.missing = volume.facts.missing
+        self.findings = volume.facts.findings or ()
         self.bar = self.shape[1] - volume.valid[0].stop
         self.evenly_spaced = not volume.facts.positions
         self._cached = Array(volume.array.path, CACHE_BYTES)

@@ -20,7 +20,7 @@ from functools import cached_property
 import numpy as np
 from scipy.linalg.lapack import dpotrf, dtrtri
 
-from emdiffuse.registration.stacks.patches import Values
+from emdiffuse.imaging.slice_matching.patches import Values
 
 ITERATIONS, CONVERGED = 25, 0.05
 """Most updates of the variances, and the change of the log-likelihood at which they end."""

@@ -123,6 +123,8 @@ def estimate(
         notes = [TOO_SMALL]
     elif not quality["aligned"]:
         notes = ["no transform explains their displacements"]
+    elif quality["unrelated"] or quality["damaged"] or not quality["pairs"]:
+        notes = ["not all of them could be matched"]
     pixel = source.voxel_size[2] if source.voxel_size else None
     remaining = describe_drift(quality, pixel and known_size(pixel)) if drift == "keep" else ""
     return StackAlignment(transforms, notes, quality["unrelated"], remaining, quality)

@@ -17,8 +17,7 @@ from math import ceil
 import cv2
 import numpy as np
 
-from emdiffuse.imaging.warping import Image, about_centre, smoothed
-from emdiffuse.registration.stacks.patches import (
+from emdiffuse.imaging.slice_matching.patches import (
     CHANCE,
     FITTED,
     MIN_ERROR,
@@ -30,6 +29,7 @@ from emdiffuse.registration.stacks.patches import (
     summits,
     texture_of,
 )
+from emdiffuse.imaging.warping import Image, about_centre, smoothed
 
 BAND = (0.6, 1.2)
 """Scales of the detail within a texture, in pixels. Finer ones were better only without noise."""

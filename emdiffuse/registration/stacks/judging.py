@@ -5,6 +5,7 @@
 * Tissue bends more between slices that are farther apart, so the limit is the tolerance times the square root
   of the slice spacing in pixels. Oblique tissue may drift by the tolerance times the spacing.
 * Two slices are *unrelated* if both show tissue, but do not match. Sections were lost or misplaced.
+* A stack is called aligned only if no slice is unrelated, or has damage that the conversion has kept.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import numpy as np
 
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box
+from emdiffuse.imaging.slice_matching.patches import SIGNIFICANCE
 from emdiffuse.registration.stacks.measuring import Measurements
 from emdiffuse.registration.stacks.solving import Settings, Solution, smallest_field
 from emdiffuse.runtime.wording import first_few
@@ -25,6 +27,8 @@ Quality = dict[str, Any]
 """The content of a quality file, with distances in pixels."""
 NOTABLE_DRIFT = 10.0
 """Distance in pixels from which the drift through a whole stack is mentioned."""
+COMMON_DRIFT = 0.8
+"""Drift per slice, relative to the scatter of the patches, from which it may be the microscope's."""
 GROSS = 2.0
 """Multiple of the limits by which most slices are off in a stack that was never aligned."""
 
@@ -47,12 +51,14 @@ def judge(
         "limits": limits,
         "field": [[int(side.start), int(side.stop)] for side in field],
         "drift": {"y": float(drift[0]), "x": float(drift[1]), "pixels": float(np.hypot(*drift))},
+        "scatter": _summary([link.matches.spread.scatter for link in links if link.matches])["median"],
         "jitter": _summary(sizes.tolist()),
         "shift": _summary(np.hypot(*steps.T).tolist()),
         "ncc": {"median": float(np.median(correlations)), "smallest": min(correlations)},
         "exceeding": np.flatnonzero(sizes > limits["jitter"]).tolist(),
         "blank": [link.z for link in links if link.is_blank],
-        "unrelated": _unrelated(links) if is_large else [],
+        "unrelated": _unrelated(links, pairs, limits["drift"]) if is_large else [],
+        "damaged": [each.first for each in links.source.findings if each.kind == "damaged" and each.is_open],
         "pairs": pairs,
         "slices": _slices(pairs),
         "regions": {
@@ -101,7 +107,10 @@ def _verdict(quality: Quality, reason: str) -> str:
         return "assumed to be aligned: they have too little structure in common to judge"
     if reason:
         return f"not aligned: {reason}"
-    return f"aligned: no region is more than {quality['limits']['jitter']:.1f} pixels off its neighbours"
+    if unmatched := sorted({*quality["unrelated"], *quality["damaged"]}):
+        return f"in place where they match, but some tissue of {in_words(unmatched)} could not be matched"
+    limit = quality["limits"]["jitter"]
+    return f"aligned: no matched region is more than {limit:.1f} pixels off its neighbours"
 
 
 def _too_small(size: tuple[int, int], spacing: float) -> str:
@@ -121,12 +130,20 @@ def _slices(pairs: list[dict[str, float]]) -> list[dict[str, float]]:
     ]
 
 
-def _unrelated(links: Measurements) -> list[int]:
-    """Return the slices that show other tissue than the next one."""
-    neighbours = pairwise(links)
-    return [
-        first.z for first, then in neighbours if first.has_tissue and then.has_tissue and not then.matches
-    ]
+def _unrelated(links: Measurements, pairs: list[dict[str, float]], fastest: float) -> list[int]:
+    """Return the slices whose tissue does not continue in the next one with an image.
+
+    Across a gap, the match must be firm, and must leave no more motion than the `fastest` tissue has.
+    """
+    speeds = {pair["slice"]: np.hypot(pair["y"], pair["x"]) for pair in pairs}
+    unrelated = []
+    for first, then in pairwise(link for link in links if not link.is_blank):
+        continues = then.matches is not None
+        if then.z - then.earlier > 1:
+            continues = then.significance > SIGNIFICANCE and speeds[then.earlier] <= fastest
+        if first.has_tissue and then.has_tissue and not continues:
+            unrelated.append(first.z)
+    return unrelated
 
 
 def _describe_excess(quality: Quality) -> str:
@@ -159,10 +176,12 @@ def describe_drift(quality: Quality, pixel_size: float | None) -> str:
     if total < NOTABLE_DRIFT:
         return ""
     distance, unit = (total * pixel_size, "nm") if pixel_size else (total, "pixels")
+    statement = f"The content drifts by {distance:.0f} {unit} ({distance / len(pairs):.2f} per slice)"
+    if total / len(pairs) < COMMON_DRIFT * quality["scatter"]:
+        return f"{statement}; its regions move in different directions, as those of tissue do."
     return (
-        f"The content drifts by {distance:.0f} {unit} ({distance / len(pairs):.2f} per slice), as oblique "
-        "tissue would too; if the microscope has drifted, add `--drift remove`, or set "
-        "`alignment.drift` in a project."
+        f"{statement} as a whole, which oblique tissue may do too; if the microscope has drifted, add "
+        "`--drift remove`, or set `alignment.drift` in a project."
     )
 
 
@@ -170,7 +189,7 @@ def describe_unrelated(zs: Sequence[int]) -> str:
     """Return the warning for slices that show other tissue than the next one."""
     return (
         f"the tissue does not continue after {in_words(zs)} (counted from 0), so whatever is restored there "
-        "is invented; check whether sections were lost or are in a wrong order"
+        "is invented, and may be out of place; check whether sections were lost or are in a wrong order"
     )
 
 

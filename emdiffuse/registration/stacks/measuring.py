@@ -11,20 +11,18 @@ read region by region, for all slices together, because these share chunks.
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from math import prod
 from typing import Any
 
 import numpy as np
 
-from emdiffuse.core.boxes import Box, cells_in, expand, intersect, relative_to, shape_of
-from emdiffuse.imaging.warping import Image, binned
-from emdiffuse.readers.base import Source
-from emdiffuse.registration.stacks.fine_shift import detail_of, refinement
-from emdiffuse.registration.stacks.patches import (
+from emdiffuse.core.boxes import Box, cells_in, expand, relative_to, shape_of
+from emdiffuse.imaging.slice_matching.matcher import Matcher
+from emdiffuse.imaging.slice_matching.patches import (
     CONTRAST_WINDOW,
     RADIUS,
     SIDE,
@@ -32,17 +30,22 @@ from emdiffuse.registration.stacks.patches import (
     Matches,
     PatchGrid,
     Search,
+    significance_of,
     texture_of,
 )
-from emdiffuse.registration.stacks.poses import Pose, nearby_pose, searched_pose
+from emdiffuse.imaging.warping import Image, binned
+from emdiffuse.readers.base import Source
+from emdiffuse.registration.stacks.fine_shift import detail_of, refinement
 from emdiffuse.runtime.journal import Journal
-from emdiffuse.runtime.threads import Memo, thread_count
+from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.digests import UNKNOWN, pixel_digests
 
 STRETCH = 32
 """Number of slices that are measured together."""
 FINEST, RATIO = 2, 4
 """Binning of the finest level, and its ratio between levels."""
+ACROSS_GAPS = (4, 8)
+"""Binnings at which slices are also compared across lost ones, where only the larger structures continue."""
 OVERVIEW = 2**20
 """Most pixels of an overview."""
 SMALL_FIELD = 2**19
@@ -51,16 +54,10 @@ REGION = 1024
 """Side of the regions in which a chunked volume is read, in pixels."""
 REACH = 4
 """Number of earlier slices among which a slice looks for its match."""
-CONTROL_GAIN = 1.35
-"""Factor by which a weak match must exceed its control. Neighbours at a factor of 10 reach about 1.9."""
 PATIENCE = 5
 """Number of recent slices without a firm match, after which large rotations are no longer searched."""
-ROUNDS = 3
-"""Most searches at one level. Each extends the match from the part of the field that was within reach."""
 SWAP_GAIN = 1.1
 """Factor by which two slices must match their neighbours better in the other order."""
-STRUCTURE = 0.65
-"""Correlation between adjacent pixels of a texture that noise stays below; tissue has about 0.8."""
 
 
 @dataclass(frozen=True)
@@ -82,7 +79,7 @@ class Link:
     @property
     def significance(self) -> float:
         """That of its matches, or 0 without any."""
-        return self.matches.significance if self.matches else 0.0
+        return significance_of(self.matches)
 
     def packed(self) -> dict[str, Any]:
         """Return the link as a record for a journal."""
@@ -93,12 +90,12 @@ class Link:
         return vars(self) | {"matches": (found.grid.binning, found.linear, found.shift, patches)}
 
     @classmethod
-    def unpacked(cls, record: dict[str, Any], grids: dict[int, PatchGrid]) -> Link:
+    def unpacked(cls, record: dict[str, Any], grids: Callable[[int], PatchGrid]) -> Link:
         """Return the link of a record, given the grid of each binning."""
         if record["matches"] is None:
             return cls(**record)
         binning, linear, shift, text = record["matches"]
-        grid = grids[binning]
+        grid = grids(binning)
         patches = np.frombuffer(base64.b64decode(text), np.float16).reshape(len(grid.centres), -1, 3)
         return replace(cls(**record), matches=Matches(grid, linear, shift, patches[..., :2], patches[..., 2]))
 
@@ -119,7 +116,7 @@ class Measurements:
         self.depth = source.shape[0]
         self.size = source.shape[1:]
         self._journal = journal
-        self._grids = {grid.binning: grid for grid in levels(self.size)}
+        self._grids = cache(partial(PatchGrid, self.size))
         self._stretch = lru_cache(3 if journal.folder else None)(self._recorded)
         self._digests = [UNKNOWN] * self.depth
         if journal.memory is not None:
@@ -163,19 +160,18 @@ def measure_stretch(source: Source, zs: range, needed: list[int]) -> list[dict[s
     return [link.packed() for link in links]
 
 
-class _Stretch:
+class _Stretch(Matcher):
     """Some slices of a source, with their overviews."""
 
     def __init__(self, source: Source, zs: list[int], pool: ThreadPoolExecutor) -> None:
         self.source = source
-        self.size = source.shape[1:]
         self.pool = pool
         self.region = REGION if source.block[0] > 1 else 4 * REGION
-        coarsest, *others = levels(self.size)
-        self.finer_levels = [grid for grid in others if prod(self.size) > OVERVIEW * grid.binning**2]
-        self.levels = [coarsest, *others[: len(others) - len(self.finer_levels)]]
-        self.binning = self.levels[-1].binning
-        self._textures: Memo[Image] = Memo((REACH + 1) * len(self.levels))
+        size = source.shape[1:]
+        coarsest, *others = levels(size)
+        self.finer_levels = [grid for grid in others if prod(size) > OVERVIEW * grid.binning**2]
+        in_memory = [coarsest, *others[: len(others) - len(self.finer_levels)]]
+        super().__init__({}, in_memory[-1].binning, in_memory, FINEST)
 
         whole = self._whole(self.binning)
         overviews = np.empty((len(zs), *shape_of(whole)), np.float32)
@@ -184,33 +180,15 @@ class _Stretch:
                 overview[box] = self._read(z, self.binning, box)
         self.overviews = {z: image for z, image in zip(zs, overviews, strict=True) if np.ptp(image) > 0}
 
-    def _whole(self, binning: int) -> Box:
-        return tuple(slice(0, n // binning) for n in self.size)
-
     def _read(self, z: int, binning: int, box: Box) -> Image:
         sides = (slice(int(side.start) * binning, int(side.stop) * binning) for side in box)
         return binned(self.source.read(z, z + 1, *sides)[0], binning)
 
-    def _texture(self, z: int, binning: int, box: Box) -> Image:
-        """Return a box of the texture of a binned slice, which is 0 beyond its edges."""
-        texture = np.zeros(shape_of(box), np.float32)
-        whole = self._whole(binning)
-        inside = intersect(box, whole)
-        if min(shape_of(inside)) <= 0:
-            return texture
-        if binning < self.binning:
-            known = expand(inside, CONTRAST_WINDOW, shape_of(whole))
-            values = texture_of(self._read(z, binning, known))
-        else:
-            known = whole
-            ratio = binning // self.binning
-            values = self._textures.get((z, binning), lambda: texture_of(binned(self.overviews[z], ratio)))
-        texture[relative_to(inside, box)] = values[relative_to(inside, known)]
-        return texture
-
-    def _run(self, search: Search, first: int, second: int, *region: Box) -> None:
-        binning = search.grid.binning
-        search.run(partial(self._texture, first, binning), partial(self._texture, second, binning), *region)
+    def _texture_within(self, z: int, binning: int, box: Box) -> Image:
+        if binning >= self.binning:
+            return super()._texture_within(z, binning, box)
+        known = expand(box, CONTRAST_WINDOW, shape_of(self._whole(binning)))
+        return texture_of(self._read(z, binning, known))[relative_to(box, known)]
 
     def links(self, start: int) -> dict[int, Link]:
         """Link the slices from the one before `start` on, by their overviews."""
@@ -230,61 +208,23 @@ class _Stretch:
 
         A weak match beyond a slice that is better linked is chance, because that slice is intact and nearer.
         """
-        has_tissue = _has_structure(self._texture(z, self.binning, self._whole(self.binning)))
+        has_tissue = self.has_tissue(z)
         for number, earlier in enumerate(candidates if is_hopeful else candidates[:1]):
-            matches = self._match(earlier, z, any_angle=has_tissue and is_hopeful and number < 2)
+            matches = self.match(earlier, z, any_angle=has_tissue and is_hopeful and number < 2)
+            if z - earlier > 1 and not number:
+                matches = self._across_gap(earlier, z, matches)
             skipped = max((links[n].significance for n in candidates[:number] if n in links), default=0)
             if matches and matches.significance > min(skipped, SIGNIFICANCE):
                 return Link(z, earlier, matches)
         return Link(z, z - 1, has_tissue=has_tissue)
 
-    def _match(self, first: int, second: int, any_angle: bool = False) -> Matches | None:
-        """Match two slices as they lie, or else in the pose that their thumbnails suggest."""
-        best = self._descend(first, second, Pose())
-        if best.is_convincing:
-            return best
-        for find_pose in (nearby_pose, searched_pose)[: 1 + any_angle]:
-            pose = find_pose(self.overviews[first], self.overviews[second])
-            posed = self._descend(first, second, pose) if pose else best
-            # A large shift leaves fewer patches to agree, so clearly better correlations count too.
-            margin = 0 if posed.similarity > CONTROL_GAIN * best.similarity else 1
-            if posed.is_broad and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
-                best = posed
-            if best.significance > SIGNIFICANCE and self._beats_chance(first, second, best):
-                return best
-        return best if self._beats_chance(first, second, best) else None
-
-    def _beats_chance(self, first: int, second: int, matches: Matches) -> bool:
-        """Return whether patches match clearly better than in the same slice upside down.
-
-        Between thick sections the patches move in all directions, so their agreement alone says little.
-        """
-        if matches.is_convincing:
-            return True
-        if not SIGNIFICANCE / 4 < matches.significance < 2 * SIGNIFICANCE:
-            return matches.significance > SIGNIFICANCE
-        control = Search(matches.grid, Matches.assumed(matches.grid, -matches.linear, matches.shift))
-        self._run(control, first, second)
-        return matches.similarity > CONTROL_GAIN * control.result().similarity
-
-    def _descend(self, first: int, second: int, pose: Pose) -> Matches:
-        """Refine a pose on each level of the overviews."""
-        shift = self.binning * np.array(pose.shift[::-1])
-        matches = Matches.assumed(self.levels[0], pose.linear[::-1, ::-1], shift)
-        for grid in self.levels:
-            guess = matches
-            for _ in range(ROUNDS):
-                search = Search(grid, guess)
-                self._run(search, first, second)
-                found = search.result()
-                change = np.abs(found.affine(grid.centres) - guess.affine(grid.centres)).max()
-                # Widely scattered patches reach the border of the search, which must then be well centred.
-                slack = RADIUS * grid.binning * found.agreement / 2
-                if change < slack or found.significance < SIGNIFICANCE / 2:
-                    break
-                guess = found
-            if found.significance > SIGNIFICANCE or (grid.binning == FINEST and not matches.significance):
-                matches = found
+    def _across_gap(self, first: int, second: int, matches: Matches | None) -> Matches | None:
+        """Return the finest firm match of two slices with a gap between them, or else the best one."""
+        for binning in ACROSS_GAPS:
+            fits = self.binning <= binning <= min(self.size) / (SIDE + RADIUS)
+            if fits and significance_of(matches) < SIGNIFICANCE:
+                matcher = Matcher(self.overviews, self.binning, [PatchGrid(self.size, binning)])
+                matches = max(matches, matcher.match(first, second), key=significance_of)
         return matches
 
     def _is_swapped(self, z: int, links: dict[int, Link]) -> bool:
@@ -297,7 +237,7 @@ class _Stretch:
         before, between, after = similarities
         if between < SWAP_GAIN * max(before, after):
             return False
-        exchanged = zip(map(self._match, (z - 2, z - 1), (z, z + 1)), (before, after), strict=True)
+        exchanged = zip(map(self.match, (z - 2, z - 1), (z, z + 1)), (before, after), strict=True)
         return all(matches and matches.similarity > SWAP_GAIN * stored for matches, stored in exchanged)
 
     def _detail(self, z: int) -> Image:
@@ -315,7 +255,7 @@ class _Stretch:
         searches = {n: Search(grid, link.matches) for n, link in enumerate(links) if link.matches}
 
         def run(region: Box, n: int) -> None:
-            self._run(searches[n], links[n].earlier, links[n].z, region)
+            self.run(searches[n], links[n].earlier, links[n].z, region)
 
         for region in grid.regions(self.region):
             list(self.pool.map(partial(run, region), searches))
@@ -325,10 +265,3 @@ class _Stretch:
             if found.significance > SIGNIFICANCE:
                 refined[n] = replace(links[n], matches=found)
         return refined
-
-
-def _has_structure(texture: Image) -> bool:
-    """Return whether a texture is smoother than noise along both axes, which stripes are not."""
-    along_y = np.sum(texture[1:] * texture[:-1])
-    along_x = np.sum(texture[:, 1:] * texture[:, :-1])
-    return bool(min(along_y, along_x) > STRUCTURE * np.sum(texture**2))

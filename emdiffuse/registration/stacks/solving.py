@@ -23,10 +23,10 @@ import scipy.fft
 from numpy.typing import NDArray
 from scipy.ndimage import convolve1d, gaussian_filter, uniform_filter
 
+from emdiffuse.imaging.slice_matching.patches import CHANCE, MIN_ERROR, Matches, Values
 from emdiffuse.imaging.warping import about_centre, smoothed
 from emdiffuse.registration.stacks.fine_shift import steadied
 from emdiffuse.registration.stacks.measuring import SMALL_FIELD, STRETCH, Measurements
-from emdiffuse.registration.stacks.patches import CHANCE, MIN_ERROR, Matches, Values
 from emdiffuse.registration.stacks.trajectory import Chain, Path, Trajectory, fading_windows
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.transforms import BEND_STEP, Transforms

@@ -18,9 +18,9 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.imaging.slice_matching.patches import Values
 from emdiffuse.registration.stacks.causes import Cause, explain
 from emdiffuse.registration.stacks.measuring import STRETCH
-from emdiffuse.registration.stacks.patches import Values
 
 PRICES = {
     "jitter": 2.0,
@@ -32,6 +32,8 @@ PRICES = {
     "burst": 11.0,
 }
 """Log-likelihood that a cause must gain. Those that last cost most, because their errors never end."""
+JUMP_AT_GAP = 4.0
+"""Price of a jump where sections were lost, as the two usually come together."""
 WIDTHS = {"turn": 1, "displaced": 1, "jump": 1, "burst": 9}
 """Numbers of paths that make one event; a burst is the jitter of some slices in a row."""
 QUIET_WALK = 0.3
@@ -124,6 +126,10 @@ class Chain:
         for name, each in paths.items():
             self.causes[name] = Cause(name, each, self.steps_of(each), PRICES[name], WIDTHS.get(name, 0))
         self.causes["turn"] = replace(self.causes["turn"], limits=(0, 2 * self.spacing**2))
+        across = self.gaps[:, 0] > 1
+        if across.any():
+            after = onwards[:, self.ranks[self.earlier[across]]]
+            self.causes["gap"] = Cause("jump", after, self.steps_of(after), JUMP_AT_GAP, 1)
         distances = np.abs(zs[:, None] - zs) * self.spacing / PERSISTENCE
         directions = np.linalg.cholesky((1 + distances) * np.exp(-distances))  # a Matérn process
         self._courses = self.steps_of(onwards) @ directions
@@ -145,7 +151,7 @@ class Chain:
         none = np.zeros(0)
         limits = (STEADY[0], max(STEADY[1], COHERENT * coherence))
         # The patches of a link across a gap scatter more, but their tissue is as fast as elsewhere.
-        speeds = np.maximum(errors / np.abs(self.gaps[:, 0]), errors.min(initial=np.inf))
+        speeds = np.where(np.abs(self.gaps[:, 0]) > 1, errors.min(initial=np.inf), errors)
         steady = Cause("tissue", none, speeds[:, None] * self._courses, limits=limits)
         return [Cause("tissue", none, np.diag(errors), limits=(ERRATIC[0], erratic)), steady]
 

@@ -5,9 +5,11 @@ import pytest
 
 from emdiffuse.acquisition import changes
 from emdiffuse.acquisition.evidence import foremost
+from emdiffuse.acquisition.examination import _is_only_motion
 from emdiffuse.acquisition.findings import with_rest
 from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.measures import Measures
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.cells import Record
 from emdiffuse.stores.findings import Finding, findings_for
 
@@ -78,3 +80,12 @@ def test_proposed_crop_is_counted_in_the_source_and_keeps_the_other_axes():
 def test_frequent_kind_hides_no_other():
     findings = findings_for("blank", range(0, 900, 2)) + findings_for("blurred", [950])
     assert [finding.kind for finding in foremost(findings, 3)] == ["blank", "blank", "blurred"]
+
+
+@pytest.mark.parametrize("dimming", [0, 60])
+def test_field_that_moves_off_a_bright_cap_is_not_darker(specimen, dimming):
+    block = specimen[:2].astype(np.float32)
+    block[:, :40] += 100
+    stack = np.stack([block[0, :150], block[1, 30:180] - dimming])
+    finding = Finding(kind="darker", first=1, last=1)
+    assert _is_only_motion(ArraySource(stack), finding) == (not dimming)

@@ -7,6 +7,7 @@ import pytest
 import tifffile
 
 import emdiffuse
+from benchmarks.registration import damage as defects
 from benchmarks.registration.wide_stacks import Row, recorded
 from emdiffuse.acquisition import damage_mask, local_repair
 from emdiffuse.acquisition.acquire import acquire
@@ -14,7 +15,9 @@ from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.screening import classify, screened
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.evaluation.report.slices import damaged_shares
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.labels import as_setting
+from emdiffuse.registration.align_stack import aligned
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.volume import open_volume
@@ -67,6 +70,32 @@ def test_repair_fills_in_a_fold_and_keeps_the_rest(intact, folded, jitter):
     assert error(result[FOLD], intact[FOLD]) < 1.15 * error(intact[[1, 3], FOLD[1]].mean(0), intact[FOLD])
     result[2, 68:108] = folded[2, 68:108]
     np.testing.assert_array_equal(result, folded)
+
+
+@pytest.mark.parametrize("band", [0, 4])
+def test_tissue_that_a_fold_has_drawn_aside_is_filled_in(specimen, band):
+    intact = specimen[:10:2]
+    stack = intact.copy()
+    stack[2, :, 120:] = np.roll(intact[2], -40, 1)[:, 120:]
+    stack[2, :, 120 - band : 120 + band] //= 4
+    source = screened(open_combined(stack, Reading(), True))
+    assert [(each.kind, each.first) for each in source.findings] == [("damaged", 2)]
+    result = source.read(2, 3)[0]
+    assert error(result[:, 130:], intact[2, :, 130:]) < 0.6 * error(stack[2, :, 130:], intact[2, :, 130:])
+    np.testing.assert_array_equal(result[:, :80], intact[2, :, :80])
+
+
+def test_really_folded_section_is_found_and_not_called_aligned(real_data):
+    pages = tifffile.imread(real_data / "more/fly_sections_real_fold_3x1000.tif")
+    stack, alignment = aligned(ArraySource(pages[[0, 1, 0]]), 1)
+    assert [(each.kind, each.first) for each in stack.findings] == [("damaged", 1)]
+    assert not alignment.quality["conclusion"].startswith("The slices are aligned")
+
+
+def test_black_debris_is_found_among_black_membranes(real_data):
+    stack = tifffile.imread(real_data / "more/brain_sbfsem_20x640.tif", key=range(5)).astype(np.float32)
+    stack[2] = defects.debris(stack[2], np.random.default_rng(0))
+    assert defects.open_slices(stack) == {2}
 
 
 @pytest.fixture
@@ -131,6 +160,11 @@ def test_damage_mask_replaces_exactly_its_pixels(intact, tmp_path, slices):
     np.testing.assert_array_equal(*results)
     np.testing.assert_array_equal(results[0][~mask], intact[:, 10:150][~mask])
     assert error(results[0][mask], intact[:, 10:150][mask]) < intact.std()
+
+
+def test_masked_slices_get_a_finding_that_is_not_open(folded):
+    (finding,) = screened(open_combined(folded, Reading(damage_mask=as_setting(fold_mask(folded))))).findings
+    assert (finding.kind, finding.first, finding.is_open) == ("masked", 2, False)
 
 
 def test_changed_damage_mask_changes_the_store(intact, tmp_path):

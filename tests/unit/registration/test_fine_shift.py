@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
+from emdiffuse.imaging.slice_matching.patches import Matches, PatchGrid
 from emdiffuse.registration.stacks.fine_shift import steadied
-from emdiffuse.registration.stacks.patches import Matches, PatchGrid
 
 
 @pytest.mark.parametrize("linear", [np.eye(2), np.diag([1.0, -1.0]), np.array([[0.0, 1], [-1, 0]])])

@@ -6,10 +6,11 @@ import pytest
 import tifffile
 from scipy.ndimage import gaussian_filter, shift
 
+from emdiffuse.imaging.slice_matching import matcher
+from emdiffuse.imaging.slice_matching.patches import RADIUS, SIDE, correlate
+from emdiffuse.imaging.slice_matching.poses import nearby_pose, searched_pose
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import measuring
-from emdiffuse.registration.stacks.patches import RADIUS, SIDE, correlate
-from emdiffuse.registration.stacks.poses import nearby_pose, searched_pose
 from emdiffuse.runtime.journal import NO_JOURNAL
 
 
@@ -70,7 +71,8 @@ def test_blank_and_ruined_slices_are_bridged():
 
 
 def test_weak_match_bridges_only_a_ruined_slice(monkeypatch):
-    monkeypatch.setattr(measuring, "SIGNIFICANCE", 7.5)  # so that a reproducible match counts as weak
+    for module in (measuring, matcher):
+        monkeypatch.setattr(module, "SIGNIFICANCE", 7.5)  # so that a reproducible match counts as weak
     a, b, c = np.split(texture(384, 128), 3)
     noise = np.random.default_rng(1).standard_normal(a.shape, np.float32)
     assert links_of(a + b, noise, c + 0.8 * b)[2].earlier == 0

@@ -7,9 +7,11 @@ import pytest
 import tifffile
 
 import emdiffuse
+from benchmarks.registration.damage import across_gap
 from emdiffuse.project.creation.survey import survey
 from emdiffuse.readers import open_source
-from emdiffuse.registration.align_stack import StackOptions, align_stack
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
 from emdiffuse.runtime.errors import DataError
 
 CUTS = [
@@ -112,3 +114,19 @@ def test_tiles_must_be_stitched_or_selected(tmp_path, layout):
 @pytest.mark.slow
 def test_restoration_aligns_sections_of_different_sizes(sections):
     assert emdiffuse.restore(sections, "linear", factor=2, align=True).shape == (11, 150, 150)
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_jump_at_lost_sections_is_removed(real_data, lost):
+    sections = tifffile.imread(real_data / "more/vnc_sections_13x512.tif")
+    remaining, is_named = across_gap(sections, 10, lost, np.random.default_rng(0))
+    assert remaining < 20 and not is_named
+
+
+def test_gap_that_no_match_spans_is_named_and_not_called_aligned(specimen):
+    stack = specimen[:7].copy()
+    stack[3] = 0
+    stack[4:] = specimen[-3:].swapaxes(1, 2)[:, ::-1]
+    _, alignment = aligned(ArraySource(stack), 1)
+    assert alignment.unrelated == [2]
+    assert "are aligned" not in alignment.sentence + alignment.quality["conclusion"]

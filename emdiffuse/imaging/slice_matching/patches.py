@@ -209,6 +209,11 @@ class Matches:
         return self.grid.sample(sums[..., :2] / (sums[..., 2:] + 1e-4), positions)
 
 
+def significance_of(matches: Matches | None) -> float:
+    """Return the significance of some matches, or 0 without any."""
+    return matches.significance if matches else 0.0
+
+
 class Search:
     """The search for the patches of a grid near a `guess`, which can go on region by region."""
 

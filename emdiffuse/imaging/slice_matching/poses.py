@@ -17,8 +17,8 @@ import numpy as np
 import scipy.fft
 
 from emdiffuse.imaging.phase_correlation import Spectrum, integer_peak, phase_correlation, spectrum_of
+from emdiffuse.imaging.slice_matching.patches import Values, texture_of
 from emdiffuse.imaging.warping import Image, about_centre, smoothed
-from emdiffuse.registration.stacks.patches import Values, texture_of
 
 SIDE, SEARCH_SIDE = 256, 96
 BAND = (1.0, 12.0)

@@ -1,0 +1,124 @@
+"""Find how one slice lies on another, by their `patches` and, if these are out of reach, their `poses`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+import numpy as np
+
+from emdiffuse.core.boxes import Box, intersect, relative_to, shape_of
+from emdiffuse.imaging.slice_matching.patches import (
+    RADIUS,
+    SIGNIFICANCE,
+    Matches,
+    PatchGrid,
+    Search,
+    texture_of,
+)
+from emdiffuse.imaging.slice_matching.poses import Pose, nearby_pose, searched_pose
+from emdiffuse.imaging.warping import Image, binned
+from emdiffuse.runtime.threads import Memo
+
+CONTROL_GAIN = 1.35
+"""Factor by which a weak match must exceed its control. Neighbours at a factor of 10 reach about 1.9."""
+ROUNDS = 3
+"""Most searches at one level. Each extends the match from the part of the field that was within reach."""
+STRUCTURE = 0.65
+"""Correlation between adjacent pixels of a texture that noise stays below; tissue has about 0.8."""
+CACHED = 5
+"""Number of slices whose textures are kept."""
+
+
+class Matcher:
+    """Matches slices by their `overviews`, which have a `binning`, on some `levels` from coarse to fine.
+
+    A weak match counts only at the `finest` binning, which is that of the last level unless it is given.
+    """
+
+    def __init__(
+        self, overviews: Mapping[int, Image], binning: int, levels: Sequence[PatchGrid], finest: int = 0
+    ) -> None:
+        self.overviews = overviews
+        self.binning = binning
+        self.levels = levels
+        self.finest = finest or levels[-1].binning
+        self.size = levels[-1].size
+        self._textures: Memo[Image] = Memo(CACHED * len(levels))
+
+    def _whole(self, binning: int) -> Box:
+        return tuple(slice(0, n // binning) for n in self.size)
+
+    def _texture_within(self, z: int, binning: int, box: Box) -> Image:
+        ratio = binning // self.binning
+        return self._textures.get((z, binning), lambda: texture_of(binned(self.overviews[z], ratio)))[box]
+
+    def _texture(self, z: int, binning: int, box: Box) -> Image:
+        """Return a box of the texture of a binned slice, which is 0 beyond its edges."""
+        texture = np.zeros(shape_of(box), np.float32)
+        inside = intersect(box, self._whole(binning))
+        if min(shape_of(inside)) > 0:
+            texture[relative_to(inside, box)] = self._texture_within(z, binning, inside)
+        return texture
+
+    def has_tissue(self, z: int) -> bool:
+        """Return whether a slice is smoother than noise along both axes, which stripes are not."""
+        texture = self._texture_within(z, self.binning, self._whole(self.binning))
+        along_y = np.sum(texture[1:] * texture[:-1])
+        along_x = np.sum(texture[:, 1:] * texture[:, :-1])
+        return bool(min(along_y, along_x) > STRUCTURE * np.sum(texture**2))
+
+    def run(self, search: Search, first: int, second: int, *region: Box) -> None:
+        """Search for the patches of one slice in another."""
+        binning = search.grid.binning
+        search.run(partial(self._texture, first, binning), partial(self._texture, second, binning), *region)
+
+    def match(self, first: int, second: int, any_angle: bool = False) -> Matches | None:
+        """Match two slices as they lie, or else in the pose that their thumbnails suggest."""
+        best = self._descend(first, second, Pose())
+        if best.is_convincing:
+            return best
+        for find_pose in (nearby_pose, searched_pose)[: 1 + any_angle]:
+            pose = find_pose(self.overviews[first], self.overviews[second])
+            posed = self._descend(first, second, pose) if pose else best
+            # A large shift leaves fewer patches to agree, so clearly better correlations count too.
+            margin = 0 if posed.similarity > CONTROL_GAIN * best.similarity else 1
+            if posed.is_broad and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
+                best = posed
+            if best.significance > SIGNIFICANCE and self._beats_chance(first, second, best):
+                return best
+        return best if self._beats_chance(first, second, best) else None
+
+    def _beats_chance(self, first: int, second: int, matches: Matches) -> bool:
+        """Return whether patches match clearly better than in the same slice upside down.
+
+        Between thick sections the patches move in all directions, so their agreement alone says little.
+        """
+        if matches.is_convincing:
+            return True
+        if not SIGNIFICANCE / 4 < matches.significance < 2 * SIGNIFICANCE:
+            return matches.significance > SIGNIFICANCE
+        control = Search(matches.grid, Matches.assumed(matches.grid, -matches.linear, matches.shift))
+        self.run(control, first, second)
+        return matches.similarity > CONTROL_GAIN * control.result().similarity
+
+    def _descend(self, first: int, second: int, pose: Pose) -> Matches:
+        """Refine a pose on each level of the overviews."""
+        shift = self.binning * np.array(pose.shift[::-1])
+        matches = Matches.assumed(self.levels[0], pose.linear[::-1, ::-1], shift)
+        for grid in self.levels:
+            guess = matches
+            for _ in range(ROUNDS):
+                search = Search(grid, guess)
+                self.run(search, first, second)
+                found = search.result()
+                change = np.abs(found.affine(grid.centres) - guess.affine(grid.centres)).max()
+                # Widely scattered patches reach the border of the search, which must then be well centred.
+                slack = RADIUS * grid.binning * found.agreement / 2
+                if change < slack or found.significance < SIGNIFICANCE / 2:
+                    break
+                guess = found
+            is_last_resort = grid.binning == self.finest and not matches.significance
+            if found.significance > SIGNIFICANCE or is_last_resort:
+                matches = found
+        return matches

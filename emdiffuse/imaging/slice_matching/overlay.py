@@ -1,0 +1,43 @@
+"""Lay the thumbnail of a neighbouring slice on that of a slice, as the alignment of the stack would."""
+
+from __future__ import annotations
+
+import cv2
+import numpy as np
+
+from emdiffuse.imaging.slice_matching.matcher import Matcher
+from emdiffuse.imaging.slice_matching.patches import RADIUS, SIDE, Matches, PatchGrid
+from emdiffuse.imaging.warping import Image, Map, identity, inside, warp
+
+BINNING = 2
+"""Binning at which thumbnails are matched, unless they are too narrow for it."""
+NODES, WARP_SIGMA = 8, 1.5
+"""Distance in pixels at which a map is computed, and the width in patches over which warps are averaged."""
+
+
+def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> Matches | None:
+    """Return where the patches of a thumbnail lie in another one; None if the two do not match."""
+    height, width = image.shape
+    if min(height, width) < SIDE + RADIUS:
+        return None
+    binning = BINNING if min(height, width) >= 2 * BINNING * SIDE else 1
+    matcher = Matcher({0: image, 1: other}, 1, [PatchGrid((height, width), binning)])
+    return matcher.match(0, 1, any_angle and matcher.has_tissue(0))
+
+
+def positions_of(matches: Matches | None, shape: tuple[int, ...]) -> Map:
+    """Return where each pixel of a thumbnail lies in the other one; without matches, in the same place."""
+    pixels = identity(shape)
+    if matches is None:
+        return pixels
+    centred = pixels - np.float32(np.subtract(shape, 1) / 2)[:, None, None]
+    nodes = np.moveaxis(centred[:, NODES // 2 :: NODES, NODES // 2 :: NODES], 0, -1)
+    shifts = cv2.resize(matches.warps(nodes, WARP_SIGMA) + np.float32(matches.shift), shape[::-1])
+    strain = np.float32(matches.linear - np.eye(2))
+    return np.asarray(pixels + np.tensordot(strain, centred, 1) + np.moveaxis(shifts, -1, 0), np.float32)
+
+
+def common_change(image: Image, other: Image) -> float:
+    """Return how much brighter another thumbnail is, in what both show."""
+    positions = positions_of(match_thumbnails(image, other), image.shape)
+    return float(np.mean(warp(other, positions) - image, where=inside(positions, image.shape)))
