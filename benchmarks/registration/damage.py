@@ -35,7 +35,7 @@ from emdiffuse.stores.transforms import matrix_of
 Pixels = NDArray[Any]
 Random = np.random.Generator
 Defect = Callable[[Pixels, Random], Pixels]
-DEPTH, AROUND, MAX_REMAINING = 20, 2, 20
+DEPTH, AROUND, MAX_REMAINING = 12, 2, 20
 """Most slices of a stack, slices on each side of a defect, and pixels that may remain of a jump."""
 
 

@@ -40,11 +40,11 @@ RESIN_POWER = 0.02
 """Fraction of the mean power of a texture below which a window has no tissue, and counts as matched."""
 UNMATCHED, MATCHED = 0.25, 0.55
 """Fractions of the usual match in the core of an unmatched region, and at its outline."""
-MIN_AREA = 3000
+MIN_AREA = 6000
 """Smallest unmatched region. In smaller ones, intact tissue fails to match by chance."""
 MIN_LEAD, BESIDE_COVER = 15.0, 4.0
 """Lead of the neighbours' correlation over that of the slice, times the root of the area, that confirms an
-unmatched region; and that which does so beside a covered one. Intact stacks reach 13.5."""
+unmatched region; and that which does so beside a covered one."""
 EXTREME = 95
 """Percentile of the tissue's intensities beyond which a region may be covered."""
 MOTION = 1
@@ -171,7 +171,8 @@ class _Triple:
         region = region & self.compared
         first, second = (each.texture for each in self.neighbours)
         between = correlation(first, second, region)
-        best = max(correlation(self.own.texture, each, region) for each in (first, second))
+        # The region was chosen for its poor match, so a negative correlation is chance.
+        best = max(0.0, *(correlation(self.own.texture, each, region) for each in (first, second)))
         return float((between - best) * np.sqrt(region.sum())) if best < MATCHED * between else 0.0
 
     def covered(self, sign: int, sharp: Image, binning: int) -> Iterator[Mask]:

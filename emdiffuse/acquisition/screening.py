@@ -123,7 +123,10 @@ def _not_masked(source: Source, mask: Source, odd: OddSlices) -> OddSlices:
 
 
 def _with_damage(odd: OddSlices, damage: Sequence[Damage]) -> OddSlices:
-    return replace(odd, damaged=tuple(sorted({each.z for each in damage})), damage=tuple(damage))
+    damaged = tuple(sorted({each.z for each in damage}))
+    # Beside a fold, which differs so much from its neighbours, ordinary slices look alike.
+    thin = tuple(z for z in odd.thin if all(abs(z - other) > MAX_LAG for other in damaged))
+    return replace(odd, damaged=damaged, damage=tuple(damage), thin=thin)
 
 
 def _is_mended(source: Source, mask: Source, z: int) -> bool:

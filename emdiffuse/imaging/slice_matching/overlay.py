@@ -11,6 +11,8 @@ from emdiffuse.imaging.warping import Image, Map, identity, inside, warp
 
 BINNING = 2
 """Binning at which thumbnails are matched, unless they are too narrow for it."""
+SEARCHED_SIDE = 128
+"""Side from which all angles are searched. That is slow, and smaller thumbnails often fail to match."""
 NODES, WARP_SIGMA = 8, 1.5
 """Distance in pixels at which a map is computed, and the width in patches over which warps are averaged."""
 
@@ -22,7 +24,10 @@ def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> Mat
         return None
     binning = BINNING if min(height, width) >= 2 * BINNING * SIDE else 1
     matcher = Matcher({0: image, 1: other}, 1, [PatchGrid((height, width), binning)])
-    return matcher.match(0, 1, any_angle and matcher.has_tissue(0))
+    matches = matcher.match(0, 1)
+    if any_angle and not matches and min(height, width) >= SEARCHED_SIDE and matcher.has_tissue(0):
+        return matcher.match(0, 1, any_angle=True)
+    return matches
 
 
 def positions_of(matches: Matches | None, shape: tuple[int, ...]) -> Map:
