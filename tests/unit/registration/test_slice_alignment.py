@@ -217,8 +217,7 @@ def run(volume, folder, **alignment):
 def test_workflow_aligns_volumes(jumping, tmp_path):
     values, truth = jumping
     volume = write_volume(tmp_path / "v.ome.zarr", values[:6], (20, 10, 10))
-    with pytest.raises(DataError, match=r"`alignment: {method: elastic}`"):
-        run(volume, tmp_path, method="check")
+    assert not run(volume, tmp_path, method="check")[0]["aligned"]
     report, result = run(volume, tmp_path, method="rigid")
     assert report["aligned"] and "lice 3 was mirrored" in report["conclusion"]
     assert result.facts.slices_moved["largest"] > 3
