@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.state import files_in, state_of_files, status_of, unreadable
+from emdiffuse.readers.state import bytes_in, files_in, state_of_files, status_of, unreadable
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.pairs import holds_pairs, open_pairs
@@ -143,7 +143,7 @@ def require_state(paths: Sequence[Path], state: str, name: str) -> None:
 
 def _may_be_lost(source: SourceFile) -> bool:
     path = Path(source.path)
-    return not path.exists() or sum(file.stat().st_size for file in files_in(path)) < (source.bytes or 0)
+    return not path.exists() or bytes_in(path) < (source.bytes or 0)
 
 
 def require_unchanged(store: Path) -> None:

@@ -35,3 +35,8 @@ def status_of(file: Path) -> os.stat_result:
 def unreadable(file: Path, error: OSError) -> DataError:
     """Return the error for a file that cannot be read."""
     return DataError(f"{file}: cannot be read ({error.strerror}); check the file and its permissions")
+
+
+def bytes_in(path: Path) -> int:
+    """Return the size of a file, or that of all files in a folder."""
+    return sum(file.stat().st_size for file in files_in(path))

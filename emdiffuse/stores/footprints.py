@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from math import isclose
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -163,12 +164,12 @@ def _finest_arrays(node: Path) -> Iterator[Path]:
 def _begins_like(labels: Source, image: Placement) -> bool:
     """Return whether labels have the voxels of an image, perhaps without the slices that it gained later."""
     *earlier, grid = image.grids
-    spacings = (labels.voxel_size and labels.voxel_size[0], grid.voxel_size[0])
-    if all(spacings):
-        has_its_slices = np.isclose(*spacings, rtol=TOLERANCE)
+    spacing = labels.voxel_size[0] if labels.voxel_size else None
+    if spacing and grid.voxel_size[0]:
+        has_its_slices = isclose(spacing, grid.voxel_size[0], rel_tol=TOLERANCE)
     else:  # they may have been drawn on the measured slices alone
         has_its_slices = labels.shape[0] not in {each.shape[0] for each in earlier} - {grid.shape[0]}
-    return bool(has_its_slices) and labels.shape[1:] == grid.shape[1:]
+    return has_its_slices and labels.shape[1:] == grid.shape[1:]
 
 
 def _has_labels(labels: Source, z: int) -> bool:

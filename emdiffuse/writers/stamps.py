@@ -127,6 +127,7 @@ def require_replaceable(
         problem = (
             f"some of the {old.files} files that this was made from are gone, so it cannot be made again"
         )
+        remedy = "bring them back"  # the output may be their only copy
     else:
         return
     raise OutputError(f"{output}: {problem}; {remedy}, or choose another output")

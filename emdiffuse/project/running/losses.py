@@ -14,6 +14,7 @@ from emdiffuse.acquisition.provenance import selection
 from emdiffuse.config import Dataset
 from emdiffuse.config.sources import parse_source
 from emdiffuse.readers.arrivals import readable_slices
+from emdiffuse.readers.state import bytes_in, files_in
 from emdiffuse.stores.provenance import SourceFile
 
 MAX_HASHED_BYTES = 2**28
@@ -36,7 +37,7 @@ def lost_files(
         if not path.exists():
             absent.append(source)
             continue
-        size = _size(path)
+        size = bytes_in(path)
         if source.bytes in (None, size):
             continue
         has_shrunk = size < (source.bytes or 0)
@@ -58,14 +59,6 @@ def sha256_of(path: Path | str) -> str:
     return file_checksums([Path(path)], str(path))[0].sha256
 
 
-def _size(path: Path) -> int:
-    return sum(file.stat().st_size for file in _files(path))
-
-
-def _files(path: Path) -> list[Path]:
-    return list(filter(Path.is_file, path.rglob("*"))) if path.is_dir() else [path]
-
-
 def _is_whole(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bool:
     """Return whether a file or a store of another size was replaced, and did not merely lose a part."""
     name = dataset.source if dataset.source and selection(dataset.source) else path
@@ -73,7 +66,7 @@ def _is_whole(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bo
         return readable_slices(name, dataset.reading) >= (slices if has_shrunk else 1)
     if has_shrunk and dataset.reading.missing_chunks == "fill":  # otherwise its reader counts the chunks
         return False
-    if any(file.name[0].isdigit() and not _size(file) for file in _files(path)):
+    if any(file.name[0].isdigit() and not bytes_in(file) for file in files_in(path)):
         return False
     return readable_slices(name, dataset.reading) >= slices
 
@@ -92,7 +85,7 @@ def _not_among(absent: Sequence[SourceFile], others: set[Path], moved_together: 
 
     If that is too much to read, name and size must do, provided that the whole dataset has moved.
     """
-    sizes = {path: _size(path) for path in others}
+    sizes = {path: bytes_in(path) for path in others}
     wanted = {source.bytes for source in absent}
     candidates = {path: size for path, size in sizes.items() if size in wanted}
     if sum(candidates.values()) <= MAX_HASHED_BYTES:

@@ -23,6 +23,7 @@ from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
 from emdiffuse.project.running.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, waiting_files
+from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
 from emdiffuse.runtime.progress import silenced
@@ -315,8 +316,7 @@ class Entry(NamedTuple):
     @classmethod
     def of(cls, path: Path) -> Entry:
         """Return the entry of a file or folder."""
-        files = sorted(filter(Path.is_file, path.rglob("*"))) if path.is_dir() else [path]
-        states = [file.stat() for file in files]
+        states = [file.stat() for file in sorted(files_in(path))]
         return cls(
             sum(state.st_size for state in states),
             digest([state.st_mtime_ns for state in states]),

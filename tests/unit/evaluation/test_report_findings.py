@@ -8,6 +8,7 @@ import cv2
 import numpy as np
 import pytest
 import tifffile
+import zarr
 from reporting import report
 from typer.testing import CliRunner
 
@@ -127,6 +128,18 @@ def test_findings_and_raw_layer_outlast_the_stores(folder):
     assert report(folder, CONFIG) == before
     _, raw, *_ = napari_layers(RESULT, with_raw=True)
     np.testing.assert_array_equal(raw["data"][0][6], measured)
+
+
+def test_corrected_store_is_called_neither_raw_nor_acquired(folder):
+    assert "As acquired" in (folder / "report.html").read_text()
+    shutil.rmtree("raw")
+    _, raw, *_ = napari_layers(RESULT, with_raw=True)
+    assert not np.any(raw["data"][0][1]), "the store has a copy of its neighbour"
+    for store in STORES:
+        group = zarr.open_group(store)
+        group.attrs["emdiffuse"] = group.attrs["emdiffuse"] | {"corrected": {"repaired": 1}}
+    assert "raw" not in [layer["name"] for layer in napari_layers(RESULT, with_raw=True)]
+    assert "As acquired" not in report(folder, CONFIG)
 
 
 def test_file_of_enhance_is_viewed_with_its_cropped_input(folder):

@@ -36,7 +36,7 @@ def test_output_of_lost_files_is_replaced_only_with_overwrite(command, tmp_path,
     for remaining in (range(6), range(1, 9)):
         shutil.rmtree("stack")
         save(*remaining)
-        with pytest.raises(OutputError, match=r"some of the 7 files .* `--overwrite`"):
+        with pytest.raises(OutputError, match=r"some of the 7 files .* bring them back"):
             run()
     assert snapshot(Path("out")) == before
     run("--overwrite")
