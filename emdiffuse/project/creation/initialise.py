@@ -95,7 +95,7 @@ class InitOptions:
     @property
     def fills_gaps(self) -> bool | None:
         """Whether the task or the model is one of volumes; None if neither is named."""
-        task = self.task or (self.model and self.model.task)
+        task = self.task or (self.model.task if self.model else None)
         return TASKS[task].volumetric if task else None
 
 

@@ -370,7 +370,9 @@ def _for_gaps(
     """Propose to fill the gaps of anisotropic volumes, learned from isotropic ones or their own planes."""
     _require_supported_ratios(anisotropic)
     ratios = [data.ratio for data in anisotropic] or [THINNING]
-    factors = training_factors(map(round, ratios) if wish.recipe == "published" else ratios)
+    if wish.recipe == "published":  # its network knows only whole factors
+        ratios = [round(ratio) for ratio in ratios]
+    factors = training_factors(ratios)
     model = ModelToTrain("gaps", task, _names(training), factors)
     if task == "vemdiffuse-a":
         return Proposal(

@@ -76,7 +76,7 @@ def _published(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str,
 
 def _published_size(proposal: Proposal, model: ModelToTrain) -> int:
     """Halve the published size of a patch until the data have room for it, and for a validation patch."""
-    room = []
+    room: list[float] = []
     for data in proposal.training or proposal.restored:
         count, height, width = data.shape
         divides_rows = model.task == "vemdiffuse-a" or count < 3
