@@ -62,12 +62,12 @@ def in_whole_slices(image: OutputImage) -> OutputImage:
 
 def begin_file(path: Path, create: Callable[[Path], object], journal: Journal) -> None:
     """Create a file with its header and room for the voxels, unless the journal's work has begun one."""
-    if journal.folder is not None:
-        if path.exists():
-            return
+    if journal.folder is None:
+        create(path)
+    elif not path.exists():
         remove(journal.folder / "bands")  # they describe a file that is gone
-    with replaced_file(path) as temporary:
-        create(temporary)
+        with replaced_file(path) as temporary:
+            create(temporary)
 
 
 def write_bands(

@@ -69,6 +69,14 @@ def test_cleaned_project_runs_only_new_work(project):
     assert {"train gap v1.2", "restore -5deg gap v1.2"} <= project.pending()
 
 
+def test_purged_stores_are_made_again_and_only_a_lost_result_is_restored(project):
+    (project.folder / "results/registered/-5deg.ome.zarr/0/c/0/0/0").unlink()
+    pending = project.pending()
+    assert "register -5deg" in pending and not [job for job in pending if "gap v1.2" in job]
+    (project.output / "restored.ome.zarr/restored/0/c/0/0/0").unlink()
+    assert "restore -5deg gap v1.2" in project.pending()
+
+
 def test_clean_keeps_what_is_needed_or_cannot_be_made_again(project):
     (project.folder / "train.tif").unlink()
     zarr.create_array(project.folder / "results/patches/gap v1.2.zarr/labels", data=np.ones(3))
