@@ -308,7 +308,8 @@ def _tile(
     # Beyond the edge of the tissue, the flow fades into its median.
     weight = np.minimum(2 * smoothed(tissue.astype(np.float32), BROAD), 1)
     typical = np.median(forward[:, judged], axis=1)[:, None, None]
-    tile_map = mapped(matrix, positions + weight * forward + (1 - weight) * typical)
+    faded = (weight * forward + (1 - weight) * typical).astype(np.float32)
+    tile_map = mapped(matrix, positions + faded)
     if _correlation(fixed, moving, tile_map) < before - GAIN:
         raise NotRegistered("the flow does not make the images more similar")
     return tile_map, mismatch
