@@ -4,10 +4,12 @@
 2. These changes show the flicker of each slice (`slice_flicker`).
 3. The *steady* range of a slice is that without flicker. It follows jumps of brightness or contrast at once.
    Otherwise it covers the content of the nearby slices, and changes so slowly that a network does not notice.
+   A slice whose range is `locally_changed`, as by charging, has no say in it.
 4. The *matched* range is the steady range with the flicker of the slice.
 
-A network sees each slice scaled by its matched range. Mapping the result back by the steady range removes
-the flicker. Missing and uniform slices are skipped; both ranges depend on `REACH` of the others on each side.
+A network sees each slice scaled by its matched range, in training as in a restoration. Mapping the result
+back by the steady range removes the flicker. Missing and uniform slices are skipped; both ranges depend on
+`REACH` of the others on each side.
 """
 
 from __future__ import annotations
@@ -18,8 +20,9 @@ from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
-from emdiffuse.acquisition.ranges import SliceStatistics
+from emdiffuse.acquisition.ranges import COMPARED, SliceStatistics, locally_changed, ranges_of, rounded
 from emdiffuse.acquisition.slice_flicker import (
     CONTRAST,
     FLICKER_REACH,
@@ -37,7 +40,7 @@ from emdiffuse.stores.intensity import firm_threshold
 
 OUTLIER_REACH, BLEND_REACH = 2, 6
 """Slices on each side that outvote an unusual range, and that a range covers."""
-REACH = FLICKER_REACH + OUTLIER_REACH + 2 * BLEND_REACH + 2
+REACH = FLICKER_REACH + COMPARED + OUTLIER_REACH + 2 * BLEND_REACH + 2
 CERTAIN = 3.0
 """Standard errors up to which a jump is ignored; it counts in full from twice as many."""
 SMALLEST_JUMP = 0.08
@@ -57,11 +60,13 @@ def usable_slices(slices: Sequence[SliceStatistics], missing: Collection[int]) -
     return [z for z, plane in enumerate(slices) if plane.width > 0 and z not in left_out]
 
 
-def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] = ()) -> MatchedRanges | None:
-    """Return the ranges of consecutive slices, into which `missing` indexes; None if none has an image."""
+def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] = ()) -> MatchedRanges:
+    """Return the ranges of consecutive slices, into which `missing` indexes."""
     numbers = usable_slices(slices, missing)
     if not numbers:
-        return None
+        lows, highs = ranges_of(slices)
+        extremes = np.repeat([[lows.min()], [highs.max()]], len(slices), axis=1)
+        return MatchedRanges(extremes, extremes)
     usable = [slices[z] for z in numbers]
     own = np.array([(plane.low, plane.high) for plane in usable]).T
     contrast = CONTRAST * np.array([plane.width for plane in usable])
@@ -71,12 +76,12 @@ def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] =
     structure = np.array([Cells(*plane.cells).contrast for plane in usable])
     correction = flicker_correction(changes, contrast, structure)
     jumps = _jumps(changes, correction, contrast)
-    steady = _slowly_changing(correction(own), jumps)
+    is_changed = locally_changed(slices, numbers)[numbers]
+    steady = _slowly_changing(correction(own), is_changed, jumps)
     matched = correction.undo(steady)
 
     def for_all_slices(ranges: Values) -> Values:
-        sides = (np.interp(np.arange(len(slices)), numbers, side) for side in ranges)
-        return np.array([[float(f"{end:.9g}") for end in side] for side in sides])
+        return rounded(np.interp(np.arange(len(slices)), numbers, side) for side in ranges)
 
     return MatchedRanges(for_all_slices(matched), for_all_slices(steady))
 
@@ -118,8 +123,13 @@ def _mapped(ranges: Values, jumps: LinearMap, reach: int) -> Values:
     return from_neighbours(jumps, reach)(around_each(ranges, reach).swapaxes(0, 1))
 
 
-def _slowly_changing(ranges: Values, jumps: LinearMap) -> Values:
+def _slowly_changing(ranges: Values, is_changed: NDArray[np.bool_], jumps: LinearMap) -> Values:
     """Return ranges (2, N) that cover the usual ones nearby, and change slowly except at the jumps."""
+    # A locally changed slice takes the narrowest range nearby.
+    nearby = _mapped(ranges, jumps, COMPARED)
+    narrowest = np.diff(nearby, axis=0).argmin(1, keepdims=True)
+    ranges = np.where(is_changed, np.take_along_axis(nearby, narrowest, 1)[:, 0], ranges)
+
     usual = np.median(_mapped(ranges, jumps, OUTLIER_REACH), 1)
 
     lows, highs = _mapped(usual, jumps, BLEND_REACH)

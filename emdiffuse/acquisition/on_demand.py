@@ -23,13 +23,10 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition import matched_ranges as matching
 from emdiffuse.acquisition.ranges import (
-    COMPARED,
-    REACH,
     SliceStatistics,
     TypicalSlice,
     doubtful,
     ranges_of,
-    trusted,
     typical_slices,
     with_particles,
 )
@@ -55,12 +52,8 @@ CACHE_BYTES = 2**28
 """Memory for decoded slices, in bytes."""
 PART = 32
 """Number of slices of a large stack that are screened at once."""
-SUPPORT = REACH + 3
-"""Slices on each side that affect a slice: three for interpolated ranges, plus `REACH` for smoothing."""
-MATCHED_SUPPORT = matching.REACH + 3
-"""The same for the matched ranges, in usable slices."""
-MARGIN = max(SUPPORT + COMPARED, MATCHED_SUPPORT) + 1
-"""Slices measured on each side at first; doubled until enough usable ones are included."""
+SUPPORT = matching.REACH + 3
+"""Usable slices on each side that affect a slice's range; three of them by its interpolation."""
 
 
 class _Findings(NamedTuple):
@@ -149,13 +142,6 @@ class SourceVolume:
         chosen = [z - slices[0] for z in slices]
         return measure(lambda y, x: self.read(zs, y, x)[chosen], self.source.shape, self.source.valid)
 
-    @cached_property
-    def typical(self) -> TypicalSlice | None:
-        """The reference statistics of a volume; None for separate images."""
-        if self.images:
-            return None
-        return self._typical_of(range(self.source.shape[0]))
-
     def _typical_of(self, slices: range) -> TypicalSlice:
         numbers = typical_slices(slices)
         return TypicalSlice.of(dict(zip(numbers, self._sampled.measured(numbers), strict=True)))
@@ -180,35 +166,27 @@ class SourceVolume:
     def _examine(self, first: int, last: int) -> _Findings:
         """Measure slices `first` to `last`, and as many around them as their ranges depend on."""
         count = self.source.shape[0]
-        margin = MARGIN
-        typical = self.typical
-        if typical is None:
+        if self.images:
             judged = range(first, last + 1)
             images = with_particles(
                 self.measured(judged), self.source.particles == "restore", self.source.name
             )
             return self._findings_of([], self._intensity(ranges_of(images), judged), judged)
+        margin = SUPPORT + 1
         while True:
             judged = range(max(first - margin, 0), min(last + 1 + margin, count))
             slices = self.measured(judged)
             missing = self._missing(judged)
             indices = [z - judged.start for z in missing]
-            known = np.flatnonzero(trusted(slices, typical, indices)) + judged.start
             usable = np.array(matching.usable_slices(slices, indices)) + judged.start
-            enough_before = judged.start == 0 or (
-                np.any((known > judged.start + COMPARED) & (known <= first - SUPPORT))
-                and np.sum(usable < first) > MATCHED_SUPPORT
-            )
-            enough_after = judged.stop == count or (
-                np.any((known >= last + SUPPORT) & (known < judged.stop - COMPARED))
-                and np.sum(usable > last) > MATCHED_SUPPORT
-            )
+            enough_before = judged.start == 0 or np.sum(usable < first) > SUPPORT
+            enough_after = judged.stop == count or np.sum(usable > last) > SUPPORT
             if enough_before and enough_after:
                 break
             margin *= 2
-        intensity = self._intensity(ranges_of(slices, typical, indices), judged)
-        if matched := matching.matched_ranges(slices, indices):
-            intensity = intensity.with_matched(*(self._extended(ranges, judged) for ranges in matched))
+        ranges = matching.matched_ranges(slices, indices)
+        extended = (self._extended(each, judged) for each in ranges)
+        intensity = self._intensity(ranges.matched, judged).with_matched(*extended)
         return self._findings_of(missing, intensity, judged)
 
     def _extended(self, ranges: NDArray[np.float64], judged: range) -> NDArray[np.float64]:

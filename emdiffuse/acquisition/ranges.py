@@ -1,19 +1,17 @@
 """Derive each slice's intensity range from its statistics, and find slices that cannot be trusted.
 
-* A separate image has its own range, which ignores particles (gold, precipitates). In a volume, ranges are
-  averaged over neighbours except across jumps (`smoothed`), which removes the microscope's drift but not
-  changes in the tissue. A faint slice takes the range of its neighbours, and so does one whose range is
-  widened by a part of its field, as by charging (`locally_changed`).
+* A separate image has its own range, which ignores particles (gold, precipitates). The slices of a volume
+  get theirs from `matched_ranges`, which ignores one that is widened by a part of its field, as by charging
+  (`locally_changed`).
 * A *doubtful* slice is identical to the previous one, uniform between slices that are not, or faint or
   saturated between slices that show the specimen. Elsewhere, such a slice may be plain resin or padding.
-* Verdicts depend only on the slices nearby (`PART`). Ranges depend on a slice's neighbours and on a fixed
-  sample of the volume (`typical_slices`), so any part of a volume can be processed alone (`on_demand`).
-* These ranges follow the content of a volume. Restorations therefore use `matched_ranges` instead.
+* Verdicts depend only on the slices nearby (`PART`), so any part of a volume can be processed alone
+  (`on_demand`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any
@@ -34,15 +32,11 @@ PART = 64
 BLANK = 0.05
 """A slice whose range is at most this fraction of the median slice's is blank."""
 FAINT = 0.2
-"""A slice whose range is below this fraction of the median slice's takes that of its neighbours."""
+"""A slice whose range is below this fraction of the median slice's is faint."""
 SATURATED = 0.5
 """A slice is saturated if its clipped fraction exceeds the median slice's by this much."""
 LEVELS = 24
 """Number of grey levels between low and high below which a warning is given."""
-REACH, WIDTH = 8, 4.0
-"""Slices on each side over which a range is averaged, and the standard deviation of their weights."""
-JUMP = 0.05
-"""Ranges that differ by much more than this fraction of their width are not averaged."""
 LOPSIDED, COMPARED = 1.3, 3
 """Factor by which one side of a range must grow beyond the other, and the slices on each side that a slice is
 compared with."""
@@ -155,60 +149,39 @@ def doubtful(
     return by_reason
 
 
-def ranges_of(
-    slices: Sequence[SliceStatistics], typical: TypicalSlice | None = None, missing: Collection[int] = ()
-) -> NDArray[np.float64]:
-    """Return the scaling range (2, N) of consecutive slices, or of separate images if `typical` is None.
+def ranges_of(images: Sequence[SliceStatistics]) -> NDArray[np.float64]:
+    """Return the scaling range (2, N) of separate images."""
+    raw = raw_ranges(images, images=True)
+    ends = np.array([(s.lowest, s.highest) for s in images]).T
+    # a uniform image has nothing to scale, but needs a range that its digits can express
+    padding = np.where(ends[0] == ends[1], np.maximum(0.5, 1e-6 * np.abs(ends[0])), 0.0)
+    return rounded(np.where(np.isnan(raw), ends + padding * [[-1], [1]], raw))
 
-    `missing` indexes into `slices`. For part of a volume, the result equals that of the whole more than
-    `REACH` slices from its ends, provided that a `trusted` slice lies in between, and not among the outermost
-    `COMPARED` ones.
-    """
-    raw = raw_ranges(slices, images=typical is None)
-    ends = np.array([(s.lowest, s.highest) for s in slices]).T
-    if typical is None:
-        # a uniform image has nothing to scale, but needs a range that its digits can express
-        padding = np.where(ends[0] == ends[1], np.maximum(0.5, 1e-6 * np.abs(ends[0])), 0.0)
-        ranges = np.where(np.isnan(raw), ends + padding * [[-1], [1]], raw)
-    else:
-        known = np.flatnonzero(trusted(slices, typical, missing))
-        if not len(known):
-            return np.repeat([[ends[0].min()], [ends[1].max()]], len(slices), axis=1)
-        indices = np.arange(len(slices))
-        ranges = smoothed(np.stack([np.interp(indices, known, side[known]) for side in raw]))
+
+def rounded(ranges: Iterable[NDArray[np.float64]]) -> NDArray[np.float64]:
+    """Return ranges (2, N) with the nine digits that a store keeps."""
     return np.array([[float(f"{end:.9g}") for end in side] for side in ranges])
 
 
-def trusted(
-    slices: Sequence[SliceStatistics], typical: TypicalSlice, missing: Collection[int]
-) -> NDArray[np.bool_]:
-    """Return a mask (N,) of the slices whose ranges may be interpolated to their neighbours."""
-    return _has_contrast(slices, typical, missing) & ~locally_changed(slices, typical, missing)
-
-
-def _has_contrast(
-    slices: Sequence[SliceStatistics], typical: TypicalSlice, missing: Collection[int]
-) -> NDArray[np.bool_]:
-    raw = raw_ranges(slices)
-    raw[:, sorted(missing)] = np.nan
-    return np.asarray(raw[1] - raw[0] >= FAINT * typical.width)
-
-
-def locally_changed(
-    slices: Sequence[SliceStatistics], typical: TypicalSlice, missing: Collection[int]
-) -> NDArray[np.bool_]:
+def locally_changed(slices: Sequence[SliceStatistics], usable: Sequence[int]) -> NDArray[np.bool_]:
     """Return a mask (N,) of the slices whose range is much wider on one side than that of two nearby ones.
 
     Brightness and contrast change both sides of the median alike. One side alone is changed by a part of the
-    field, and scaling by it would give all other tissue of the slice another brightness.
+    field, and scaling by it would give all other tissue of the slice another brightness. Only the
+    `usable` slices are compared.
     """
-    levels = np.array([(s.low, s.median, s.high) for s in slices]).T
-    levels[:, ~_has_contrast(slices, typical, missing)] = np.nan
+    levels = np.full((3, len(slices)), np.nan)
+    for z in usable:
+        levels[:, z] = slices[z].low, slices[z].median, slices[z].high
+
+    # How much the dark and the bright half of each range exceed those of each nearby slice.
     padded = np.pad(levels, ((0, 0), (COMPARED, COMPARED)), constant_values=np.nan)
     own = levels[..., None]
     others = sliding_window_view(padded, 2 * COMPARED + 1, axis=1)
     with np.errstate(all="ignore"):
         growth = np.diff(own, axis=0) / np.diff(others, axis=0)
+
+    # One half must have grown more than the other, and by moving its own end.
     moved = np.abs(own - others)[::2]
     wider = (growth > LOPSIDED * np.maximum(growth[::-1], 1)) & (moved > 2 * moved[::-1])
     wider &= own[2] - own[0] < WIDEST * (others[2] - others[0])
@@ -220,26 +193,6 @@ def raw_ranges(slices: Sequence[SliceStatistics], images: bool = False) -> NDArr
     raw = np.array([s.tissue if images else (s.low, s.high) for s in slices]).T
     raw[:, ~(raw[0] < raw[1])] = np.nan
     return raw
-
-
-def smoothed(ranges: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Average the range of each slice with those of symmetric pairs of neighbours.
-
-    This exactly preserves a steady drift, up to the ends, and a jump: pairs whose mean differs from the slice
-    by more than about `JUMP` of its width are ignored (a bilateral filter: Tomasi and Manduchi 1998, doi
-    10.1109/ICCV.1998.710815).
-    """
-    total = ranges.copy()
-    weights = np.ones(ranges.shape[1])
-    for reach in range(1, min(REACH, (ranges.shape[1] - 1) // 2) + 1):
-        inner = slice(reach, -reach)
-        pairs = (ranges[:, : -2 * reach] + ranges[:, 2 * reach :]) / 2
-        centre = ranges[:, inner]
-        distance = np.abs(pairs - centre).max(0) / (JUMP * (centre[1] - centre[0]))
-        weight = 2 * np.exp(-((reach / WIDTH) ** 2 + distance**2) / 2)
-        total[:, inner] += weight * pairs
-        weights[inner] += weight
-    return np.asarray(total / weights)
 
 
 def with_particles(slices: Sequence[SliceStatistics], restored: bool, where: str) -> list[SliceStatistics]:
@@ -257,10 +210,10 @@ def with_particles(slices: Sequence[SliceStatistics], restored: bool, where: str
 
 
 def warn_low_contrast(
-    where: str, raw: NDArray[np.float64], ranges: NDArray[np.float64], dtype: np.dtype[Any]
+    where: str, raw: NDArray[np.float64], used: NDArray[np.float64], dtype: np.dtype[Any]
 ) -> None:
-    """Warn about slices that use little of their scaling range, or have few grey levels."""
-    widths, used = raw[1] - raw[0], ranges[1] - ranges[0]
+    """Warn about slices whose `raw` ranges are faint beside the widths `used`, or have few grey levels."""
+    widths = raw[1] - raw[0]
     few_levels = dtype.kind in "iu" and used < LEVELS
     faint = np.flatnonzero((widths < FAINT * used) | few_levels)
     if len(faint):

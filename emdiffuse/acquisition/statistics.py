@@ -24,8 +24,9 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.matched_ranges import matched_ranges
+from emdiffuse.acquisition.matched_ranges import matched_ranges, usable_slices
 from emdiffuse.acquisition.ranges import (
+    FAINT,
     SliceStatistics,
     TypicalSlice,
     doubtful,
@@ -250,7 +251,9 @@ class Statistics:
 
     def locally_changed(self, missing: Collection[int]) -> list[int]:
         """Return the numbers of the slices whose range is set by a part of their field; see the function."""
-        return [int(z) for z in np.flatnonzero(locally_changed(self.slices, self.typical, missing))]
+        least = FAINT * self.typical.width
+        usable = [z for z in usable_slices(self.slices, missing) if self.slices[z].width >= least]
+        return np.flatnonzero(locally_changed(self.slices, usable)).tolist()
 
     def extremes(self, where: str) -> tuple[float, float]:
         """Return the lowest and highest finite value; refuse data that are constant or have none."""
@@ -267,15 +270,16 @@ class Statistics:
         """Return the intensity facts of all slices."""
         lowest, highest = self.extremes(where)
         raw = raw_ranges(self.slices, images)
-        if not images:
-            raw[:, sorted(missing)] = np.nan
-        ranges = ranges_of(self.slices, None if images else self.typical, missing)
-        warn_low_contrast(where, raw, ranges, self.dtype)
-        uniform = bool((ranges == ranges[:, :1]).all())
-        low, high = (ranges[:, 0] if uniform else np.median(ranges, axis=1)).tolist()
-        lows, highs = ((), ()) if uniform else map(tuple, ranges.tolist())
-        intensity = Intensity(
-            minimum=lowest, maximum=highest, low=low, high=high, lows=lows, highs=highs, invert=invert
-        )
-        matched = None if images else matched_ranges(self.slices, missing)
-        return intensity if matched is None else intensity.with_matched(*matched)
+        if images:
+            ranges = ranges_of(self.slices)
+            warn_low_contrast(where, raw, ranges[1] - ranges[0], self.dtype)
+            low, high = np.median(ranges, axis=1).tolist()
+            intensity = Intensity(minimum=lowest, maximum=highest, low=low, high=high, invert=invert)
+            return intensity if (ranges == ranges[:, :1]).all() else intensity.with_ranges(ranges)
+
+        matched, steady = matched_ranges(self.slices, missing)
+        raw[:, sorted(missing)] = np.nan
+        warn_low_contrast(where, raw, np.maximum(matched[1] - matched[0], self.typical.width), self.dtype)
+        low, high = np.median(np.where(np.isnan(raw), matched, raw), axis=1).tolist()
+        intensity = Intensity(minimum=lowest, maximum=highest, low=low, high=high, invert=invert)
+        return intensity.with_matched(matched, steady)

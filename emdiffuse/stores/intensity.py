@@ -2,8 +2,8 @@
 
 * Every slice has its own range, `low` to `high`, which is mapped to -1 to 1 (or 1 to -1 for inverted
   contrast): separate images independently, slices of a volume with ranges that vary smoothly along z (see
-  `acquisition.statistics`). Ranges are measured once, at acquisition, and stored as facts, so that every tile
-  and worker scales alike.
+  `acquisition.matched_ranges`). Ranges are measured once, at acquisition, and stored as facts, so that every
+  tile and worker scales alike.
 * Between two slices the range is interpolated by cubics (`interpolated`), which follow wave-like changes of
   brightness; generated slices are mapped back to intensities by it. Beyond the ends it is that of the
   outermost slice.
@@ -44,8 +44,8 @@ class Intensity(BaseModel):
     * linear: whether ranges are interpolated linearly between the entries, and not by cubics.
     * invert: whether networks see inverted contrast.
     * matched, steady: the ranges in which the same tissue has the same value in neighbouring slices, and
-      these without flicker, if there is any; see `acquisition.matched_ranges`. Models use them instead of
-      `lows` and `highs`. Separate images and the stores of earlier versions have none.
+      these without flicker, if there is any; see `acquisition.matched_ranges`. Up to version 0.3.0, `lows`
+      and `highs` differed from the matched ranges. Separate images and still older stores have none.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)
@@ -114,9 +114,10 @@ class Intensity(BaseModel):
         return self._replace(lows=lows, highs=highs)
 
     def with_matched(self, matched: ArrayLike, steady: ArrayLike) -> Intensity:
-        """Return the facts with these ranges (2, entries) added."""
+        """Return the facts with these ranges (2, entries); the matched ones are also `lows` and `highs`."""
         flickers = not np.array_equal(matched, steady)
-        return self._replace(matched=_as_tuples(matched), steady=_as_tuples(steady) if flickers else None)
+        scaled = self.with_ranges(matched)
+        return scaled._replace(matched=_as_tuples(matched), steady=_as_tuples(steady) if flickers else None)
 
     def without_matched(self) -> Intensity:
         """Return the facts without `matched` and `steady`."""

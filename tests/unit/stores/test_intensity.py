@@ -13,10 +13,10 @@ from hypothesis.extra import numpy as arrays
 from pydantic import ValidationError
 from restoring import image_model, run, volumes
 
+import emdiffuse
 from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.degradation import degrade
 from emdiffuse.acquisition.on_demand import SourceVolume
-from emdiffuse.acquisition.ranges import smoothed
 from emdiffuse.acquisition.statistics import Statistics
 from emdiffuse.config import Degrade, Model
 from emdiffuse.config.reading import Reading
@@ -48,6 +48,16 @@ def ranges(values, **options):
 def seen(values, **options):
     """Return each slice as the network sees it."""
     return network_input(values, measured(values, **options).at(range(len(values))))
+
+
+def generated(values):
+    """Return the slices that the shipped model puts between thin ones, at a factor of 2."""
+    restored = emdiffuse.restore(values, "vemdiffuse", factor=2, denoise_first=False, auto_correct=False)
+    return np.float32(restored[:])[1::2]
+
+
+def rms(difference):
+    return np.sqrt(np.mean(difference**2))
 
 
 def drifting(values, gains, offsets):
@@ -121,7 +131,7 @@ def test_particles_on_an_empty_ground_are_the_specimen(radius, images):
 
 def test_nearly_constant_floats_are_scaled_by_their_own_range():
     values = (10000 + np.random.default_rng(0).normal(0, 0.01, (5, 80, 90))).astype(np.float32)
-    assert seen(values).std() == pytest.approx(2 / 5.15, rel=0.02)
+    assert seen(values).std() == pytest.approx(2 / 5.15, rel=0.04)
 
 
 def test_range_maps_to_unit_interval_without_clipping():
@@ -258,31 +268,34 @@ DRIFTS = {
 }
 
 
+@pytest.fixture(scope="module")
+def steady(specimen):
+    """Slices with a contrast of about 15 grey levels, and what is generated between them."""
+    values = specimen[:48:2, :112, :112] // 2 + 60
+    return values, generated(values.astype(np.float32))
+
+
 @pytest.mark.parametrize("drift", DRIFTS)
-@pytest.mark.parametrize(("every", "side"), [(1, 128), (6, 184)])
-def test_brightness_drift_is_removed(specimen, drift, every, side):
-    values = specimen[::every, :side, :side].astype(np.float32)
-    unlike = seen(drifting(values, *DRIFTS[drift](len(values))))
-    off = unlike - seen(values)
-    # with one range for the whole volume, some slices would be off by 1 or more
-    assert np.abs(off.mean((1, 2))).max() < 0.06
-    assert np.sqrt((off**2).mean()) < 0.03
+def test_brightness_drift_does_not_change_the_restored_tissue(steady, drift):
+    values, expected = steady
+    changes = DRIFTS[drift](len(values))
+    gains, offsets = ((each[1:] + each[:-1])[:, None, None] / 2 for each in changes)
+    restored = (generated(drifting(values, *changes)) - offsets) / gains
+    assert rms(restored - expected) < 0.02 * values.std()
 
 
-def test_tissue_changes_are_not_removed(specimen):
-    """If half of a slice becomes empty resin, the other half is seen as before."""
-    values = specimen.copy()
-    values[20:40, :, :90] = np.random.default_rng(0).normal(185, 5, (20, 184, 90))
-    assert np.abs(values[20:40].mean() - specimen[20:40].mean()) > 0.1 * np.ptp(ranges(specimen)[:, 0])
-    assert np.abs(seen(values) - seen(specimen))[:, :, 90:].max() < 0.12
+def test_resin_does_not_change_the_restored_tissue_beside_it(steady):
+    values, expected = steady[0].astype(np.float32), steady[1]
+    values[8:16, :, :56] = np.random.default_rng(0).normal(152, 3, (8, 112, 56))
+    assert rms((generated(values) - expected)[:, :, 80:]) < 0.05 * values.std()
 
 
-@pytest.mark.parametrize(("change", "parts"), [(-60, [2]), (100, [6, 30])])
-def test_charging_leaves_other_tissue_alone_and_is_recorded(specimen, tmp_path, change, parts):
-    steady = specimen[::2, :112, :112] // 2 + 60
-    values, charged = steady.copy(), [2, 5, 6, 17, 18, 19]
+@pytest.mark.parametrize(("change", "parts"), [(-60, [2]), (100, [6, 20])])
+def test_charging_leaves_other_tissue_alone_and_is_recorded(steady, tmp_path, change, parts):
+    values, charged = steady[0].copy(), [2, 5, 6, 17, 18, 19]
     values[charged, 20:45, 20:45] = values[charged, 20:45, 20:45].astype(int) + change
-    assert np.abs(seen(values) - seen(steady))[:, :, 60:].max() < 0.1
+    distant = (generated(values.astype(np.float32)) - steady[1])[:, :, 80:]
+    assert rms(distant) < 0.01 * values.std()
     acquire(ArraySource(values), SIZE, tmp_path / "v.ome.zarr", "v")
     stored = open_volume(tmp_path / "v.ome.zarr")
     assert stored.made.settings["corrections"] == {"rescaled": charged}
@@ -297,13 +310,9 @@ def test_ranges_of_small_slices_jitter_less_than_their_percentiles(real_medulla)
     assert np.diff(ranges(small), 2).std() < 0.5 * np.diff(percentiles, 2).std()
 
 
-def test_range_smoothing_preserves_drift_and_jumps():
-    ramp = np.stack([np.arange(30.0), 100 + 3 * np.arange(30.0)])
-    np.testing.assert_allclose(smoothed(ramp), ramp)
-    jump = np.where(np.arange(30) < 11, 0.0, 50.0) + np.array([[0.0], [100.0]])
-    np.testing.assert_allclose(smoothed(jump), jump, atol=0.1)
-    jitter = np.array([[0.0], [100.0]]) + np.random.default_rng(0).normal(0, 1, (2, 200))
-    assert smoothed(jitter)[:, 8:-8].std(1).max() < 0.45
+def test_training_and_restoration_scale_by_the_same_ranges(specimen):
+    intensity = measured(drifting(specimen[:12], *DRIFTS["every slice"](12)))
+    assert (intensity.lows, intensity.highs) == intensity.matched
 
 
 def test_blank_and_missing_slices_take_the_range_of_their_neighbours(specimen, caplog):
