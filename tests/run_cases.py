@@ -24,7 +24,7 @@ from forking import forked_commands
 
 HELPERS = ("run.py", "common.py", "closeness.py")
 NEEDS_PROCESSES = re.compile(
-    r"SIG[A-Z]{3}|killpg|\.kill\(|terminate\(|rusage|VmHWM|psutil|setrlimit|sitecustomize|PYTHONPATH"
+    r"SIG[A-Z]{3}|killpg|\.kill\(|terminate\(|rusage|maxrss|VmHWM|psutil|setrlimit|sitecustomize|PYTHONPATH"
 )
 """Signs that a script sends signals, measures memory or changes how Python starts, which forks would hide."""
 TIMEOUT = 1800
@@ -64,7 +64,10 @@ def run_script(script, data, forked):
             is_right, output = False, f"no answer in {TIMEOUT} s"
     shown = "\n    ".join(output.strip().splitlines()[-1 if is_right else -15 :])
     verdict = "right" if is_right else "WRONG"
-    print(f"{verdict}  {script.parent.name}/{script.stem} ({time.monotonic() - started:.0f} s): {shown}", flush=True)
+    print(
+        f"{verdict}  {script.parent.name}/{script.stem} ({time.monotonic() - started:.0f} s): {shown}",
+        flush=True,
+    )
     return is_right
 
 
