@@ -1,16 +1,23 @@
-"""Whether a volume model may be shipped: it is compared with its predecessors, row by row.
+"""Whether a model may be shipped: it is compared with its predecessors, row by row.
 
-    python -m benchmarks predecessors raw/held_out [--model experiments/vemdiffuse/best]
+    python -m benchmarks predecessors raw/held_out DATA [--model experiments/vemdiffuse/best]
+    python -m benchmarks predecessors raw/held_out DATA --model emdiffuse-r
 
-Every model restores the same slices as ``enhance --instrument`` does without an alignment, so a pinned
+DATA is the folder of public files. Models of images restore clean images, the same with noise, and real pairs
+(`diffusion`). Cells are gains in dB over the input or its cubic interpolation. Where a denoiser is given a
+clean image, they are the PSNR against that image.
+
+A volume model restores the same slices as ``enhance --instrument`` does without an alignment, so a pinned
 version runs the steps that it was shipped with. Cells are mean gains in dB over the best smoothed
 interpolation; `thick_slices` describes the slices and that baseline. Measured thin slices are not scored,
 because the truth shares their noise. Coarse grain and smooth tissue have passed a Gaussian of 1 pixel;
 together, they have the spectrum of a real block-face stack. `gap_structures` describes the invented detail.
 The last two columns give the model's gain in each volume, and the mean gain of plain cubic interpolation.
 
-The exit code is 1 if a row falls more than 0.05 dB below the best predecessor, or if the model takes a tenth
-more time or invents a tenth more detail than the last one.
+The last rows give the contrast that the structures of real sections keep (`ultrastructure`).
+
+The exit code is 1 if a row falls more than 0.05 dB or 3 points of contrast below the best predecessor, or if
+a volume model takes a tenth more time or invents a tenth more detail than the last one.
 """
 
 from __future__ import annotations
@@ -25,20 +32,41 @@ import tifffile
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
+from benchmarks.quality import diffusion, ultrastructure
 from benchmarks.quality.faithfulness import invented, scrambled, white
 from benchmarks.quality.thick_slices import CONDITIONS, LARGEST, VOLUMES
 from benchmarks.support.data import Images, best_interpolation, thick_slices, to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.metrics import psnr
+from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.warping import binned
+from emdiffuse.models.description import read_description
 
+PREDECESSORS = {
+    "emdiffuse-n": ("emdiffuse-n@8",),
+    "emdiffuse-r": ("emdiffuse-r@4", "emdiffuse-r@5"),
+    "vemdiffuse": ("vemdiffuse@4", "vemdiffuse@7"),
+}
+CLEAN = {
+    "axons": ("more/axon_sem_rat7_1024.tif", np.s_[300:524, 300:524]),
+    "HeLa": ("more/hela_sbfsem_a_5x2000.tif", np.s_[2, 800:1024, 800:1024]),
+    "islet": ("more/mouse_islet_sem_1024.tif", np.s_[750:974, 300:524]),
+    "brain": ("brain22_level07_gt.tif", np.s_[540:764, 300:524]),
+    "cortex": ("more/mouse_cortex_atum_se_63x480.tif", np.s_[30, 336:, :224]),
+    "medulla": ("more/medulla_validation_far_250.tif", np.s_[125, :224, :224]),
+    "a cell": ("more/cem_patches_10x224.tif", np.s_[3]),
+    "another cell": ("more/cem_patches_10x224.tif", np.s_[8]),
+}
+"""Files, and the clean images in them."""
 FACTOR = 6
 THIN = ((2, 0.0), (4, 0.0), (8, 0.0), (4, 0.3))
 """Anisotropy factors of thin slices, and their added noise relative to the contrast."""
-MAX_LOSS, MAX_RATIO = 0.05, 1.1
+MAX_LOSS, MAX_CONTRAST_LOSS, MAX_RATIO = 0.05, 0.03, 1.1
 
 
 class Stack(NamedTuple):
@@ -53,12 +81,66 @@ class Stack(NamedTuple):
 
 def main(
     held_out: Path,
+    data: Path,
     *,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
-    predecessors: Annotated[Sequence[str], "oldest first"] = ("vemdiffuse@4", "vemdiffuse@5"),
+    predecessors: Annotated[Sequence[str], "oldest first; by default, those that matter"] = (),
     volumes: Sequence[str] = VOLUMES,
 ) -> None:
-    models = (*predecessors, model)
+    description = read_description(model_folder(model))
+    models = (*(predecessors or PREDECESSORS[shipped_model_for(description.task)]), model)
+    if description.fills_gaps:
+        failed = compare_on_simulated_stacks(held_out, volumes, models) + compare_on_sections(data, models)
+    else:
+        failed = compare_on_images(data, description.scale, models)
+    if failed:
+        raise SystemExit(f"{model} is behind its predecessors in: {'; '.join(failed)}")
+
+
+def compare_on_images(data: Path, scale: int, models: Sequence[str]) -> list[str]:
+    """Print the table of an image model, and return the rows in which it is behind."""
+    table = Table("images", *models)
+    failed = []
+    noisy = diffusion.noisy_pairs(data) if scale == 1 else diffusion.coarse_pairs(data)
+    for name, pairs in (*clean_pairs(data, scale), *noisy):
+        gains = np.mean([[gain_in_image(*pair, model) for model in models] for pair in pairs], 0)
+        table.row(name, *(f"{gain:+.2f}" for gain in gains))
+        failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
+    return failed
+
+
+def clean_pairs(data: Path, scale: int) -> Iterator[tuple[str, list[tuple[Images, Images]]]]:
+    """Yield images without added noise, binned for super-resolution, and their truth."""
+    for name, (file, box) in CLEAN.items():
+        truth = tifffile.imread(data / file)[box].astype(float)
+        yield f"clean, {name}", [(np.rint(binned(truth, scale)), truth)]
+
+
+def gain_in_image(scan: Images, truth: Images, model: str) -> float:
+    plain = enlarge(scan, len(truth) // len(scan))
+    result = np.asarray(emdiffuse.restore(scan.astype(np.float32), model), float)
+    after, before = (psnr(image[diffusion.INNER], truth[diffusion.INNER], 255) for image in (result, plain))
+    return after if np.array_equal(plain, truth) else after - before
+
+
+def compare_on_sections(data: Path, models: Sequence[str]) -> list[str]:
+    """Print what real sections keep of their structures, and return those of which the model loses more."""
+    field = ultrastructure.FIELDS["SEM sections"]
+    sections = ultrastructure.aligned(data, field)
+    sites = ultrastructure.find_sites(sections, field.radius)
+    volumes = dict(ultrastructure.restorations(sections, field.factor, models))
+    averages = (ultrastructure.section_averages(volumes[model], len(sections)) for model in models)
+    shares = np.array([ultrastructure.kept(sites, sections, average) for average in averages])
+    table = Table("contrast kept in real sections", *models)
+    failed = []
+    for name, row in zip(sites, shares.T, strict=True):
+        table.row(name, *ultrastructure.percent(row))
+        failed += [name] * bool(row[-1] < row[:-1].max() - MAX_CONTRAST_LOSS)
+    return failed
+
+
+def compare_on_simulated_stacks(held_out: Path, volumes: Sequence[str], models: Sequence[str]) -> list[str]:
+    """Print the table of a volume model, and return the rows in which it is behind."""
     truths = [tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes]
     table = Table("slices", *models, ", ".join(volumes), "plain cubic")
     seconds = np.zeros(len(models))
@@ -78,8 +160,7 @@ def main(
     for name, values in (("relative CPU time", seconds / seconds[-2]), ("invented detail (%)", detail)):
         table.row(name, *values)
         failed += [name] * bool(values[-1] > MAX_RATIO * values[-2])
-    if failed:
-        raise SystemExit(f"{model} is behind its predecessors in: {'; '.join(failed)}")
+    return failed
 
 
 def stacks_of(truth: Images) -> Iterator[Stack]:

@@ -1,0 +1,277 @@
+"""How much of the ultrastructure that real sections show is still there in the isotropic volume.
+
+    python -m benchmarks ultrastructure DATA [--models vemdiffuse@7 vemdiffuse] [--picture removed.png]
+
+DATA is the folder of public files (`config/pretrained/README.md`). No model was trained on these fields.
+
+Hollow vesicles, double membranes and small dense particles are found in the aligned sections, by their
+correlation with templates. Each result is averaged over the depth of every section, and the first table gives
+the share of their mean contrast that is left. Noise adds to the contrast of what was found in it, so the
+target is not 100 %, but what a second scan of the same section shows. The grain is the RMS of what a Gaussian
+of 1.2 pixels removes, at the depth within a section where most is left. Bands are the part of the side views
+that repeats with the sections, as the ratio of the largest to the smallest mean step along z.
+
+The second table has the gain in dB over a spline when sections are averaged in pairs and separated again,
+at their true anisotropy factor and into just two slices.
+The third counts the rings in Gaussian noise with the spectrum of the sections, and in solid balls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from fractions import Fraction
+from math import ceil
+from pathlib import Path
+from typing import Annotated, NamedTuple
+
+import cv2
+import numpy as np
+import tifffile
+from matplotlib.figure import Figure
+from scipy.ndimage import gaussian_filter, maximum_filter
+
+import emdiffuse
+from benchmarks.quality.faithfulness import scrambled, white
+from benchmarks.support.data import Images, temporary_folder, to_uint8
+from benchmarks.support.tables import Table
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.baselines import interpolate
+from emdiffuse.evaluation.metrics import psnr
+from emdiffuse.imaging.warping import binned
+from emdiffuse.registration.align_stack import StackOptions, align_stack
+
+EDGE = 12
+"""Pixels at the sides of a stack that the alignment may leave blank."""
+HOLLOW = 0.4
+"""Least contrast of a lumen or a cleft, relative to the standard deviation of the sections."""
+
+
+class Field(NamedTuple):
+    """A part of a real stack, with its anisotropy factor and the radius of its vesicles in pixels."""
+
+    file: str
+    box: tuple[slice, ...]
+    factor: int
+    radius: float
+
+
+FIELDS = {
+    "SEM sections": Field("mouse_cortex_atum_se_63x480.tif", np.s_[20:32, 112:368, 112:368], 5, 3.2),
+    "TEM sections": Field("vnc_sections_13x512.tif", np.s_[:8, 240:496, 240:496], 10, 3.8),
+    "block face": Field("brain_sbfsem_20x640.tif", np.s_[8:18, 320:576, 320:576], 7, 2.4),
+}
+
+
+class Sites(NamedTuple):
+    """The centres (N, 3) of structures, and the weights (N, side, side) that measure their contrast."""
+
+    centres: Images
+    weights: Images
+
+    def contrasts(self, stack: Images) -> Images:
+        reach = self.weights.shape[-1] // 2
+        patches = [stack[z, y - reach : y + reach + 1, x - reach : x + reach + 1] for z, y, x in self.centres]
+        return np.asarray((np.reshape(patches, self.weights.shape) * self.weights).sum((1, 2)))
+
+    def only(self, chosen: Images) -> Sites:
+        return Sites(self.centres[chosen], self.weights[chosen])
+
+
+def main(
+    data: Path,
+    *,
+    models: Annotated[Sequence[str], "shipped models or folders"] = (
+        "vemdiffuse@4",
+        "vemdiffuse@7",
+        "vemdiffuse",
+    ),
+    picture: Annotated[Path | None, "where to draw what was removed"] = None,
+) -> None:
+    stacks = {name: aligned(data, field) for name, field in FIELDS.items()}
+    table = Table("stack", "method", "lumen", "wall", "double membranes", "particles", "grain", "bands")
+    first, _, second = tifffile.imread(data / "more/mouse_cortex_scanned_twice_1008x664.tif")[:, None]
+    sites = find_sites(np.float32(first), FIELDS["SEM sections"].radius)
+    second = second * first.std() / second.std()
+    table.row("a section scanned twice", "the other scan", *percent(kept(sites, first, second)))
+    averages = {}
+    for name, sections in stacks.items():
+        field = FIELDS[name]
+        sites = find_sites(sections, field.radius)
+        table.row(name, "number found", *(len(each.centres) for each in sites.values()))
+        for method, volume in restorations(sections, field.factor, models):
+            average = averages[name, method] = section_averages(volume, len(sections))
+            shares = [*kept(sites, sections, average), grain_left(volume, sections)]
+            table.row(name, method, *percent(shares), bands(volume, field.factor))
+
+    table = Table("pairs of sections, separated", "factor", *models)
+    for name, sections in stacks.items():
+        bins = ceil(FIELDS[name].factor / 6)  # keeps the doubled factor within the range of the training
+        sections = np.stack([binned(section, bins) for section in sections])
+        for factor in (2 * round(FIELDS[name].factor / bins), 2):
+            gains = separation_gains(sections, factor, models)
+            table.row(name, factor, *(f"{gain:+.2f}" for gain in gains))
+    table = Table("rings in a million pixels of", "linear", "spline", *models)
+    for name, slices in without_rings(stacks["SEM sections"]):
+        table.row(name, *(count_rings(volume, slices.std()) for _, volume in restorations(slices, 5, models)))
+    if picture:
+        draw(stacks, averages, models, picture)
+
+
+def aligned(data: Path, field: Field) -> Images:
+    with temporary_folder() as folder:
+        raw = tifffile.imread(data / "more" / field.file)[field.box]
+        tifffile.imwrite(folder / "raw.tif", raw, photometric="minisblack")
+        options = StackOptions(voxel_size=(10 * field.factor, 10, 10))
+        align_stack(str(folder / "raw.tif"), folder / "aligned.tif", options)
+        return np.float32(tifffile.imread(folder / "aligned.tif")[:, EDGE:-EDGE, EDGE:-EDGE])
+
+
+def restorations(sections: Images, factor: int, models: Sequence[str]) -> Iterator[tuple[str, Images]]:
+    grid = SliceGrid(len(sections), Fraction(factor), thickness=Fraction(1))
+    for kind in ("linear", "spline"):
+        yield kind, interpolate(sections, grid, range(grid.length), kind)
+    for model in models:
+        result = emdiffuse.restore(
+            to_uint8(sections), model, instrument="serial-sections", factor=factor, align=False
+        )
+        yield model, np.float32(result[:])
+
+
+def section_averages(volume: Images, count: int) -> Images:
+    return np.asarray(volume.reshape(count, -1, *volume.shape[1:]).mean(1))
+
+
+def matches(stack: Images, templates: Sequence[Images], least: float) -> tuple[Images, Images]:
+    """Return the centres where one of some templates correlates by more than `least`, and its number."""
+    reach = len(templates[0]) // 2
+    scores = np.array(
+        [
+            [
+                np.pad(cv2.matchTemplate(image, np.float32(each), cv2.TM_CCOEFF_NORMED), reach)
+                for image in stack
+            ]
+            for each in templates
+        ]
+    )
+    best = scores.max(0)
+    if len(stack) > 2:  # the outer sections have only one neighbour
+        best[[0, -1]] = 0
+    is_peak = (best > least) & (best == maximum_filter(best, (1, 7, 7)))
+    return np.argwhere(is_peak), scores.argmax(0)[is_peak]
+
+
+def difference(bright: Images, dark: Images) -> Images:
+    """Return the weights that subtract the mean under one mask from that under another."""
+    return np.asarray(bright / bright.sum() - dark / dark.sum())
+
+
+def find_vesicles(stack: Images, radius: float, contrast: float) -> tuple[Sites, Sites]:
+    """Return the lumen and the wall of the clearly hollow rings."""
+    reach = round(radius) + 3
+    distance = np.hypot(*np.mgrid[-reach : reach + 1, -reach : reach + 1])
+    centres, _ = matches(stack, [-np.exp(-0.5 * (distance - radius) ** 2)], 0.55)
+    is_wall = abs(distance - radius) < 0.7
+    lumen, wall = (
+        Sites(centres, np.tile(difference(bright, is_wall), (len(centres), 1, 1)))
+        for bright in (distance < 1.1, distance > radius + 2.3)
+    )
+    is_hollow = lumen.contrasts(stack) > HOLLOW * contrast
+    return lumen.only(is_hollow), wall.only(is_hollow)
+
+
+def find_double_membranes(stack: Images) -> Sites:
+    """Return the clefts between two dark lines that are four pixels apart."""
+    y, x = np.mgrid[-5:6, -5:6]
+    distances = [abs(y * np.cos(angle) + x * np.sin(angle)) for angle in np.arange(12) * np.pi / 12]
+    centres, numbers = matches(stack, [-np.exp(-0.5 * (each - 2) ** 2) for each in distances], 0.6)
+    weights = np.array([difference(each < 0.6, abs(each - 2) < 0.6) for each in distances])
+    clefts = Sites(centres, weights[numbers])
+    return clefts.only(clefts.contrasts(stack) > HOLLOW / 2 * stack.std())
+
+
+def find_particles(stack: Images) -> Sites:
+    """Return dark spots that are about four pixels wide."""
+    distance = np.hypot(*np.mgrid[-4:5, -4:5])
+    centres, _ = matches(stack, [-np.exp(-0.5 * (distance / 1.5) ** 2)], 0.75)
+    spots = Sites(centres, np.tile(difference(distance > 3.5, distance < 1.1), (len(centres), 1, 1)))
+    return spots.only(spots.contrasts(stack) > stack.std())
+
+
+def find_sites(sections: Images, radius: float) -> dict[str, Sites]:
+    lumen, wall = find_vesicles(sections, radius, sections.std())
+    membranes = find_double_membranes(sections)
+    return {
+        "lumen": lumen,
+        "wall": wall,
+        "double membranes": membranes,
+        "particles": find_particles(sections),
+    }
+
+
+def kept(sites: dict[str, Sites], sections: Images, averages: Images) -> list[float]:
+    """Return the share of its contrast that each kind of structure keeps; NaN if none was found."""
+    shares = []
+    for each in sites.values():
+        measured = each.contrasts(sections).sum()
+        shares.append(each.contrasts(averages).sum() / measured if measured else np.nan)
+    return shares
+
+
+def percent(shares: Sequence[float]) -> list[str]:
+    return ["" if np.isnan(share) else f"{100 * share:.0f} %" for share in shares]
+
+
+def grain_left(volume: Images, sections: Images) -> float:
+    def grain(stack: Images) -> float:
+        return float((stack - gaussian_filter(stack, (0, 1.2, 1.2)))[:, 16:-16, 16:-16].std())
+
+    factor = len(volume) // len(sections)
+    return max(grain(volume[depth::factor]) for depth in range(factor)) / grain(sections)
+
+
+def bands(volume: Images, factor: int) -> float:
+    steps = np.diff(volume[factor : 1 - factor], axis=0).reshape(-1, factor, *volume.shape[1:])
+    by_depth = steps.std((0, 2, 3))
+    return float(by_depth.max() / by_depth.min())
+
+
+def separation_gains(sections: Images, factor: int, models: Sequence[str]) -> list[float]:
+    """Return the gain of each model over the spline, in the sections between the outer pairs' centres."""
+    pairs = section_averages(sections, len(sections) // 2)
+    scores = {}
+    for method, volume in restorations(pairs, factor, models):
+        scores[method] = psnr(section_averages(volume, len(sections))[1:-1], sections[1:-1], 255)
+    return [scores[model] - scores["spline"] for model in models]
+
+
+def without_rings(sections: Images) -> Iterator[tuple[str, Images]]:
+    """Yield slices at a factor of 5 whose specimen has no hollow structure."""
+    yield "noise with the spectrum of tissue", np.float32(scrambled(sections[:6]))
+    centres = np.random.default_rng(0).random((30, 160, 160)) < 3e-4
+    balls = gaussian_filter(np.float32(centres), 2.5) > 0.0018  # their radius is that of a vesicle
+    specimen = 190 - 110 * gaussian_filter(np.float32(balls), 0.8)
+    yield "solid balls in resin", np.float32(section_averages(specimen, 6) + 8 * white((6, 160, 160)))
+
+
+def count_rings(volume: Images, contrast: float) -> int:
+    lumen, _ = find_vesicles(np.float32(volume), FIELDS["SEM sections"].radius, contrast)
+    return round(1e6 * len(lumen.centres) / volume.size)
+
+
+def draw(
+    stacks: dict[str, Images], averages: dict[tuple[str, str], Images], models: Sequence[str], file: Path
+) -> None:
+    figure = Figure(figsize=(3.2 * (1 + 2 * len(models)), 3.4 * len(stacks)), layout="constrained")
+    for row, (name, sections) in zip(
+        figure.subplots(len(stacks), 1 + 2 * len(models)), stacks.items(), strict=True
+    ):
+        shown = np.s_[len(sections) // 2, :160, :160]
+        low, high = np.percentile(sections, (0.5, 99.5))
+        panels = {name: sections[shown]}
+        for model in models:
+            panels[model] = averages[name, model][shown]
+            panels[f"removed by {model}, doubled"] = 2 * (sections[shown] - panels[model]) + (low + high) / 2
+        for axes, (title, image) in zip(row, panels.items(), strict=True):
+            axes.imshow(image, cmap="gray", vmin=low, vmax=high, interpolation="nearest")
+            axes.set(title=title, xticks=[], yticks=[])
+    figure.savefig(file)
