@@ -12,6 +12,11 @@ IsRecorded = Callable[[Path], bool]
 """Tells whether existing work was made with the model in a folder."""
 LAST_TO_RUN_ALONE = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
 """Commands that name one of these versions, or an earlier one, ask for it alone. The numbers are final."""
+FAULTS = {
+    **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
+    "emdiffuse-r@5": "oversharpens some clean images",
+}
+"""The versions whose results should be made again, and why."""
 
 
 def runs_alone(model: ModelRef) -> bool:

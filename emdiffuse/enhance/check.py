@@ -33,6 +33,7 @@ from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, side_view
 from emdiffuse.evaluation.checks.removed import Removal, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, displacement
+from emdiffuse.evaluation.checks.section import restore_section
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
@@ -58,8 +59,9 @@ ALIGNED = 0.75
 """Largest displacement of a second scan, in pixels."""
 SIDE = 256
 """Height and width of a region, in pixels: one tile."""
-REFERENCE = "emdiffuse-n@3"
-"""The denoiser that tells noise from tissue. Its version is fixed, so that figures stay comparable."""
+REFERENCE, SECTION_REFERENCE = "emdiffuse-n@3", "emdiffuse-n@9"
+"""The denoisers that tell noise from tissue, in images and in the slices around gaps. Their versions are
+fixed, so that figures stay comparable."""
 MAX_MEASURED = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
@@ -238,15 +240,20 @@ def _lost_texture(
 def _measure(texture: TextureTest, second: Volume | None, decision: Decided, window: Window) -> Removal:
     """Measure what is removed from a window of the volume that `texture` knows."""
     volume = texture.volume
-    reference = decide(Enhancement(model_ref(REFERENCE), device=decision.request.device), Survey())
     image = _read(window, volume)
     denoise = partial(_denoise, texture, decision, window)
-    removal = measure_removal(window, image, denoise, lambda scan: _restore([scan], 0, reference, volume))
+    removal = measure_removal(window, image, denoise, partial(_denoise_by, REFERENCE, decision, volume))
     if second is None:
         return removal
     again = _read(window, second)
     restored = removal.restored, _denoise(texture, decision, window, again, second)
     return replace(removal, second=compare_scans(image, again, restored))
+
+
+def _denoise_by(model: str, decision: Decided, volume: Volume, image: Image) -> Image:
+    """Denoise an image of a volume by a shipped model, on the device of a decision."""
+    reference = decide(Enhancement(model_ref(model), device=decision.request.device), Survey())
+    return _restore([image], 0, reference, volume)
 
 
 def _denoise(
@@ -334,7 +341,9 @@ def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
         exact = anisotropy_factor(volume.voxel_size)
         typical = result.compared[result.typical]
         side = side_view(volume, exact, partial(restore, decision), typical, result.baseline)
-        return replace(result, side=side)
+        denoise = partial(_denoise_by, SECTION_REFERENCE, decision, volume)
+        section = restore_section(volume, exact, partial(restore, decision), denoise, typical.window)
+        return replace(result, side=side, section=section)
 
 
 def _quiet() -> AbstractContextManager[None]:

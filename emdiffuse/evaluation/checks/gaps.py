@@ -23,9 +23,10 @@ from numpy.typing import NDArray
 from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
 from emdiffuse.evaluation.checks.drawing import draw
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
-from emdiffuse.evaluation.checks.pictures import left_out_row, side_row
+from emdiffuse.evaluation.checks.pictures import left_out_row, section_row, side_row
+from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.methods import phrase
-from emdiffuse.evaluation.verdict import Gain, conclusion, overall
+from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.wording import plural, significant
 
@@ -52,6 +53,7 @@ class GapCheck(Answer):
     * pixel_size: in nanometres, if it is known.
     * displaced: whether the slices need an alignment that they did not get.
     * shipped: the result of the shipped model, if the user trained this one.
+    * section: a measured slice beside the result at the real spacing, if there are gaps to fill.
     """
 
     source: str
@@ -62,6 +64,7 @@ class GapCheck(Answer):
     pixel_size: float | None = None
     displaced: bool = False
     shipped: GapCheck | None = None
+    section: RestoredSection | None = None
 
     @cached_property
     def errors(self) -> dict[str, NDArray[np.float64]]:
@@ -173,7 +176,16 @@ class GapCheck(Answer):
     @property
     def conclusion(self) -> str:
         """Return the first sentence of the answer: whether the model helps."""
-        return conclusion(self.model, f"the best interpolation of {self.source}", self.comparisons)
+        sentence = conclusion(self.model, f"the best interpolation of {self.source}", self.comparisons)
+        if self.section and self.smooths:
+            kept = percent(self.section.kept)
+            return f"{sentence} It erases measured detail: fine structure keeps only {kept} of its contrast."
+        return sentence
+
+    @property
+    def smooths(self) -> bool:
+        """Whether a network removes anatomy from the measured slices."""
+        return self.section is not None and self.section.is_smoothed and self.model != "linear"
 
     @property
     def sentence(self) -> str:
@@ -192,6 +204,8 @@ class GapCheck(Answer):
             return self._switch_to_shipped
         if self.model == "linear":
             return "This model only interpolates: try `--model vemdiffuse`."
+        if self.smooths:
+            return "Look at what was removed; the newest `vemdiffuse`, or `--consistent`, keeps more."
         if self.outcome == "better":
             return RESTORE_AS_CHECKED
         if self.outcome == "worse" and self.over_linear.outcome == "worse":
@@ -229,8 +243,10 @@ class GapCheck(Answer):
         return remarks
 
     def save(self, path: str | Path) -> None:
-        """Write the picture, a PNG: a side view, a typical left-out slice and that with the least gain."""
-        rows = [side_row(self.side, self.baseline, self.model)] if self.side else []
+        """Write the picture, a PNG: a slice, a side view, a typical left-out slice and the worst one."""
+        rows = []
+        if self.section and self.side:
+            rows = [section_row(self.section, self.model), side_row(self.side, self.baseline, self.model)]
         for index in dict.fromkeys((self.typical, int(self.gains.argmin()))):
             remark = "typical" if index == self.typical else "lowest gain"
             title = f"{self.model}: {self.gains[index]:+.1f} dB ({remark}); largest errors marked"
@@ -249,6 +265,7 @@ class GapCheck(Answer):
             **self._common_json(),
             "outcome": self.outcome,
             "verdict": self.verdict,
+            "smooths": self.smooths,
             "baseline": self.baseline,
             "gain": round(self.gain, 3),
             "interval": None if self.interval is None else [round(end, 3) for end in self.interval],

@@ -126,11 +126,9 @@ def side_view(
 ) -> dict[str, Image]:
     """Return the xz plane through a tested place: measured (``input``), by the `baseline`, and restored."""
     z, y, x = place.window
-    reach = ceil(DEPTH / 2 / factor)
-    first, last = (_present(range(z, z + sign * (reach + 1), sign), volume)[-1] for sign in (-1, 1))
     top = max((y.start + y.stop - ROWS) // 2, y.start)
-    slices = volume.array[(slice(first, last + 1), slice(top, min(top + ROWS, y.stop)), x)]
-    grid = SliceGrid(len(slices), factor, thickness=Fraction(volume.facts.thickness).limit_denominator(1000))
+    strip = Window(z, slice(top, min(top + ROWS, y.stop)), x)
+    slices, grid, _ = slices_around(volume, factor, strip, ceil(DEPTH / 2 / factor))
     zs = range(grid.length)
     (kind, sigma) = place.smoothing if baseline == "smoothed" else (baseline, 0)
     sigma /= 2  # it was tuned on gaps that are twice as wide
@@ -141,6 +139,17 @@ def side_view(
         "restored": restore(slices, grid, slice(0, grid.length)),
     }
     return {name: values[:, slices.shape[1] // 2].astype(np.float32) for name, values in volumes.items()}
+
+
+def slices_around(
+    volume: Volume, factor: Fraction, window: Window, reach: int
+) -> tuple[NDArray[Any], SliceGrid, int]:
+    """Return a window in up to `reach` slices on each side too, their grid, and the index of its own."""
+    z, y, x = window
+    first, last = (_present(range(z, z + sign * (reach + 1), sign), volume)[-1] for sign in (-1, 1))
+    slices = volume.array[(slice(first, last + 1), y, x)]
+    thickness = Fraction(volume.facts.thickness).limit_denominator(1000)
+    return slices, SliceGrid(len(slices), factor, thickness=thickness), z - first
 
 
 def _halves(count: int) -> list[slice]:

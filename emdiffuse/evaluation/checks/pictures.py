@@ -11,6 +11,7 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks.drawing import Panel
 from emdiffuse.evaluation.checks.left_out import BLOCK, LeftOutSlice
+from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.methods import label
 from emdiffuse.imaging.figures import display_range
 from emdiffuse.restoration.planning.probes import Window
@@ -47,13 +48,27 @@ def denoised_row(
 ) -> list[Panel]:
     """Return a scan beside a Gaussian filter of it, its restoration, and what that removed."""
     limits = display_range(scan)
-    spread = 3 * float(np.std(scan - restored))
     return [
         Panel(title, scan, limits),
         Panel(f"Gaussian filter (sigma = {significant(sigma)} pixels)", gaussian_filter(scan, sigma), limits),
         Panel(model, restored, limits),
-        Panel(f"Removed noise (±{significant(spread)} grey levels)", scan - restored, (-spread, spread)),
+        _difference("Removed noise", scan - restored),
     ]
+
+
+def section_row(section: RestoredSection, model: str) -> list[Panel]:
+    """Return a measured slice beside the result at its place, and what that lacks."""
+    limits = display_range(section.measured)
+    return [
+        Panel(f"Measured ({position(section.window)})", section.measured, limits),
+        Panel(f"{model}, averaged over the thickness of that slice", section.restored, limits),
+        _difference("Removed, which should show no anatomy", section.measured - section.restored),
+    ]
+
+
+def _difference(title: str, removed: NDArray[Any]) -> Panel:
+    spread = 3 * float(np.std(removed)) or 1.0
+    return Panel(f"{title} (±{significant(spread)} grey levels)", removed, (-spread, spread))
 
 
 def marked(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:

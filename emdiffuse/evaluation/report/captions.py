@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
+from emdiffuse.compat.model_versions import FAULTS
 from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.restorations import DEFAULT_LABEL
-from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.config.shipped import SHIPPED, versions
 from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, shows_islet, simulated_parts
+from emdiffuse.runtime.wording import first_few
 
 SIMULATED = "Gains on the simulated specimen are several times those on real tissue."
 ISLET = (
@@ -66,6 +69,22 @@ def raw_source(config: Config, name: str) -> str:
     """Return the file, folder, pattern or address that a dataset comes from."""
     raw = config.datasets[config.origin(name)]
     return str(raw.pairs.folder if raw.pairs else raw.source)
+
+
+def faulty_versions(restorations: Iterable[tuple[str, str]]) -> list[str]:
+    """Return which results to make again, and how, given the dataset and the model's version of each."""
+    datasets = defaultdict(list)
+    for dataset, version in restorations:
+        if version in FAULTS:
+            datasets[version].append(dataset)
+    sentences = []
+    for version, names in datasets.items():
+        latest = versions(unversioned(version))[0]
+        sentences.append(
+            f"{version}, which restored {first_few(names)}, {FAULTS[version]}. To correct that, name "
+            f"{latest} as the model of the restoration, and run the project again."
+        )
+    return sentences
 
 
 def caveats(config: Config) -> list[str]:

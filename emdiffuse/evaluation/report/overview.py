@@ -36,6 +36,7 @@ AGAINST_TRUTH = {
     ),
     "equal": Predicate("equals", "equal", "the ground truth"),
     "unknown": Predicate("has", "have", "too little data for a verdict"),
+    "warning": Predicate("erases", "erase", "detail that was measured"),
     "unmeasured": Predicate("has", "have", "not been compared with a ground truth"),
 }
 ON_LEFT_OUT_SLICES = {

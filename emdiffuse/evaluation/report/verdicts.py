@@ -44,7 +44,9 @@ def gains_of(result: dict[str, Any]) -> list[Gain]:
 
 
 def warning_of(result: dict[str, Any]) -> str | None:
-    """Return the fault that the check of a denoiser found, if any."""
+    """Return the fault that a check found, if any."""
+    if result.get("smooths"):
+        return "Erases measured detail"
     if result.get("kind") != "removed noise":
         return None
     return WARNINGS.get(result.get("verdict", ""))

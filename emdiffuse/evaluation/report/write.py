@@ -23,7 +23,7 @@ from emdiffuse.config import Config, Restoration
 from emdiffuse.evaluation.findings import as_json, tally
 from emdiffuse.evaluation.methods import label
 from emdiffuse.evaluation.provenance import has_stores, report_hash
-from emdiffuse.evaluation.report.captions import caveats
+from emdiffuse.evaluation.report.captions import caveats, faulty_versions
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_metadata
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import methods, origin_of, references
@@ -95,6 +95,7 @@ def write_report(
         "versions": versions(),
     }
     detailed = [item for item in urgent_first(restorations) if "card" in item]
+    used_models = [(item["name"], item["procedure"].model.name) for item in restorations]
     page = _template().render(
         title=config.title,
         failures=failures,
@@ -104,7 +105,7 @@ def write_report(
         findings=findings,
         soundness=soundness(findings),
         summary=summary(restorations),
-        caveats=caveats(config),
+        caveats=faulty_versions(used_models) + caveats(config),
         warnings=[row for row in restorations if row["warns"]],
         cards=_cards(detailed, findings),
         restorations=detailed,

@@ -32,8 +32,9 @@ from reporting import (
 from emdiffuse.compat.checks import current_check
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.settings import parse
+from emdiffuse.config.shipped import newest
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, nature
+from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, faulty_versions, nature
 from emdiffuse.evaluation.report.charts import chart
 from emdiffuse.evaluation.report.overview import overview_row, summary
 from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
@@ -571,6 +572,12 @@ def test_samples_come_with_their_caveats(tmp_path):
     assert of_sample("vemdiffuse", simulation_tag([SPECIMEN])) == [SIMULATED]
     assert of_sample("vemdiffuse", islet) == [ISLET]
     assert of_sample("vemdiffuse") == of_sample("my/model", islet) == []
+
+
+def test_results_of_faulty_versions_are_named_with_their_remedy():
+    (sentence,) = faulty_versions([("a", "vemdiffuse@7"), ("b", "vemdiffuse@4"), ("c", "vemdiffuse@7")])
+    assert "vemdiffuse@7, which restored a, c, erases" in sentence
+    assert f"name vemdiffuse@{newest('vemdiffuse')} as" in sentence
 
 
 def test_provenance_omits_the_history_of_a_model_and_its_key(tmp_path):
