@@ -26,10 +26,13 @@ import numpy as np
 import skimage.data
 import tifffile
 from numpy.typing import NDArray
+from organelles import stained_block
 from scipy.ndimage import gaussian_filter, map_coordinates, zoom
 from skimage.transform import downscale_local_mean
 from skimage.util import montage
 
+import emdiffuse
+from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
 from emdiffuse.registration.pairs.raft import Flow
 
@@ -69,6 +72,8 @@ def write_volumes(data: Path, raw: Path) -> None:
     split(more / "gala_flyem_50x100x200.tif", raw, "gala", 2, 150)
     split(more / "celegans_21x256x188.tif", raw, "celegans", 1, 192)
     write_more_volumes(data, raw)
+    write_stained_volume(raw)
+    write_serial_sections(data, raw)
 
 
 def write_images(data: Path, raw: Path) -> None:
@@ -119,6 +124,26 @@ def write_more_volumes(data: Path, raw: Path) -> None:
     islet = binned(tifffile.imread(more / "mouse_islet_sem_1024.tif")[None, :704], 2)
     for name, images in (("hela", hela), ("islet", islet)):
         write(raw / f"{name}_swept.tif", np.concatenate([swept(images, random) for _ in range(4)]))
+
+
+def write_stained_volume(raw: Path) -> None:
+    """Write blocks of tissue with simulated organelles, one below the other."""
+    random = np.random.default_rng(0)
+    names = ("medulla_training1_250", "hemibrain", "medulla_training1_250", "gala", "fibroblast", "celegans")
+    blocks = [stained_block(tifffile.imread(raw / f"{name}.tif"), random) for name in names]
+    write(raw / "stained.tif", np.concatenate(blocks))
+
+
+def write_serial_sections(data: Path, raw: Path) -> None:
+    """Write real sections of cortex, aligned, as they were measured and denoised."""
+    for corner in ("nw", "ne"):
+        file = raw / "serial" / f"{corner}.tif"
+        write(file, tifffile.imread(data / "more" / f"mouse_cortex_atum_{corner}_63x480.tif")[:, :320])
+        aligned = file.with_stem(f"{corner}_aligned")
+        align_stack(str(file), aligned, StackOptions(voxel_size=(30, 6, 6)), overwrite=True)
+        sections = tifffile.imread(aligned)[:, 2 * MARGIN : -2 * MARGIN, 2 * MARGIN : -2 * MARGIN]
+        write(file, sections)
+        write(file.with_stem(f"{corner}_denoised"), emdiffuse.restore(sections, neighbours=False)[:])
 
 
 def swept(images: NDArray[np.uint8], random: np.random.Generator, side: int = 192) -> NDArray[np.uint8]:

@@ -33,17 +33,17 @@ models:
       recorded: {medulla_pairs: 3, hemibrain_pairs: 2, cortex_pairs: 3}
       heavy: {brain_pairs: 32, cortex_pairs: 9, liver_pairs: 5, islet_pairs: 5, medulla_pairs: 4, hela_pairs: 5}
       teacher: emdiffuse-r@4
-    patches: {size: 128, overlap: 0.73, limit: 1600, validation_datasets: [cortex_pairs]}
+    patches: {size: 128, overlap: 0.73, limit: 800, validation_datasets: [cortex_pairs]}
     augmentation: {gain: 0.3, inversion: 0.1}
     network: {reverse_process: true}
     training: &training
-      init_from: emdiffuse-r@4
-      steps: 2000
+      init_from: emdiffuse-r@5
+      steps: 320
       batch: 5
       mean_share: 1
       loss: even
       optimizer: muon
-      learning_rate: 2.0e-4
+      learning_rate: 1.2e-4
       warmup: 30
       ema: 0.99
       validate_every: 100000  # it sees only the first step, so it must not choose an early state
@@ -55,10 +55,10 @@ models:
     training:
       <<: *training
       init_from: r-mean
-      steps: 3000
+      steps: 450
       batch: 3
       mean_share: 0.01  # no example, so the mean keeps its weights
-      learning_rate: 1.2e-3
+      learning_rate: 8.0e-4
       seed: 2
 
   emdiffuse-r:
@@ -66,4 +66,4 @@ models:
     examples:
       simulated: {medulla_pairs: 25, cortex_pairs: 16, hela_pairs: 16, liver_pairs: 12, islet_pairs: 8, brain_pairs: 8}
       heavy: {brain_pairs: 10, cortex_pairs: 5}
-    training: {init_from: r-steps, steps: 400, batch: 3, mean_share: 1, uncertainty_share: 1}
+    training: {init_from: r-steps, steps: 100, batch: 3, mean_share: 1, uncertainty_share: 1}

@@ -1,4 +1,4 @@
-# One stage of the long training run that made `vemdiffuse@5`; README.md lists the keys of each stage.
+# One stage of the long training run of the volume model; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/vemdiffuse-long.yaml
 datasets:
   medulla_1: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
@@ -9,6 +9,7 @@ datasets:
   fibroblast: {source: raw/fibroblast.tif, voxel_size: {z: 5, y: 5, x: 5}}
   hela: {source: raw/hela_swept.tif, voxel_size: {z: 30, y: 30, x: 30}}
   islet: {source: raw/islet_swept.tif, voxel_size: *ten}
+  stained: {source: raw/stained.tif, voxel_size: {z: 5, y: 5, x: 5}, auto_correct: false}
   # isotropic as measured; their voxel sizes are not documented
   gala: {source: raw/gala.tif, voxel_size: *ten}
   celegans: {source: raw/celegans.tif, voxel_size: *ten}
@@ -16,26 +17,26 @@ datasets:
 models:
   vemdiffuse:
     task: vemdiffuse-i
-    datasets: [medulla_1, medulla_2, coarse_1, coarse_2, hemibrain, gala, celegans, fibroblast, hela, islet]
+    datasets: [medulla_1, medulla_2, coarse_1, coarse_2, hemibrain, gala, celegans, fibroblast, hela, islet, stained]
     factor: [2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
     thickness: [0, 1]
     examples:
-      simulated: {medulla_1: 28, medulla_2: 24, coarse_1: 6, coarse_2: 5, hemibrain: 13, gala: 12, celegans: 8, fibroblast: 4, hela: 7, islet: 7}
+      simulated:
+        {medulla_1: 28, medulla_2: 24, coarse_1: 6, coarse_2: 5, hemibrain: 13, gala: 12, celegans: 8, fibroblast: 4, hela: 7, islet: 7, stained: 56}
     # the patches only validate
-    patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
-    augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@7}
+    patches: {size: 64, overlap: 0, limit: 600, validation: 0.16, validation_datasets: [medulla_2, stained]}
+    augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@9}
     training:
-      init_from: vemdiffuse@4  # or the stage before
-      seed: 2  # another one for each stage, or it would see the same examples again
+      init_from: vemdiffuse@7  # or the stage before
+      seed: 5  # another one for each stage, or it would see the same examples again
       steps: 40000
-      minutes: 107
-      uncertainty_share: 0.04
+      minutes: 28
       batch: 8
       mean_share: 0.875  # one example trains the sampler
       optimizer: muon
-      learning_rate: 5e-4
-      warmup: 100
-      weight_decay: 0.04
-      ema: 0.999
+      learning_rate: 3e-4
+      warmup: 50
+      weight_decay: 0.02
+      ema: 0.995
       validate_every: 5000
       patience: null

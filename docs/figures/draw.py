@@ -37,10 +37,8 @@ HERE = Path(__file__).resolve().parent
 DATA = Path(os.environ.get("EMDIFFUSE_DATA", "")).resolve()
 CORTEX_VOXEL, BRAIN_PIXEL, SAMPLE_PIXEL = (30.0, 6.0, 6.0), 3.3, 10.0
 """Nanometres."""
-CORTEX_ROWS = (384, 432)
-"""Rows of the side views. No shipped network was trained on the rows from 336 on."""
 CORTEX_CREDIT = (
-    "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm; z points down. "
+    "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm. "
     "Computed from data of Kasthuri et al., Cell 162:648, 2015 (ODC-By 1.0)."
 )
 MEDULLA_CREDIT = (
@@ -76,18 +74,15 @@ def closest_gaussian(image: Image, truth: Image) -> Image:
 
 
 def draw_sections() -> None:
-    """Draw side views of real serial sections, interpolated and restored after the same alignment."""
-    sections = tifffile.imread(DATA / "more/mouse_cortex_atum_nw_63x480.tif")[12:52]
+    """Draw real serial sections from above and from the side, interpolated and restored."""
+    sections = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")[12:38, 96:384, 64:416]
     options = {"instrument": "serial-sections", "voxel_size": CORTEX_VOXEL}
     restored, linear = (emdiffuse.restore(sections, model, **options) for model in ("vemdiffuse", "linear"))
-    rows = []
-    for y in CORTEX_ROWS:
-        smoothed = gaussian_filter(linear[:, y - 8 : y + 9].astype(float), (0, 1, 1))[:, 8]
-        row = {"Smoothed interpolation": smoothed, "emdiffuse --instrument serial-sections": restored[:, y]}
-        rows.append({title: image[:, 40:440] for title, image in row.items()})
-    figure = panels(rows, CORTEX_VOXEL[2])
-    for axis in figure.axes[2:]:
-        axis.set_title("")
+    volumes = {"Smoothed interpolation": gaussian_filter(np.float32(linear[:]), (0, 1, 1))}
+    volumes["emdiffuse"] = np.float32(restored[:])
+    above = {f"{name}, one section": each[60:65, 80:210, 16:-16].mean(0) for name, each in volumes.items()}
+    side = {f"{name}, from the side": each[:, 144, 16:-16] for name, each in volumes.items()}
+    figure = panels([above, side], CORTEX_VOXEL[2])
     figure.supxlabel(CORTEX_CREDIT, fontsize=8)
     figure.savefig(HERE / "sections.png")
 

@@ -79,8 +79,8 @@ class Augmentation(Section):
         None,
         pattern=r"^emdiffuse-n@\d+$",
         description="Train a native model for gaps behind this version of the shipped denoiser, such as "
-        "emdiffuse-n@7. Some gaps get coarse grain, and some are denoised first. The network also sees what "
-        "was removed, and learns how much of it is tissue.",
+        "emdiffuse-n@9. Some gaps are denoised first. The network also sees what was removed, and learns "
+        "how much of it is tissue.",
     )
     scan_noise: ScanNoise | None = added_field(
         None,

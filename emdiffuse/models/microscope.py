@@ -32,8 +32,6 @@ FLICKER_WIDTH, WARP_WIDTH = 20, 32
 """Widths of the fields in simulated datasets, in pixels."""
 TISSUE_CONTRAST = 0.5
 """Typical standard deviation of tissue in network units."""
-GRAINY = 0.06
-"""Share of the gaps that get `coarse_grain`."""
 
 
 class Strengths(NamedTuple):
@@ -86,15 +84,6 @@ def disturbed_gaps(
     """
     strengths = _strengths_around(stated, draws) if stated else _random_strengths(draws, thickness > 0)
     return _with_repeats(_disturb(condition, strengths, draws), condition)
-
-
-def coarse_grain(condition: Tensor, draws: Draws) -> Tensor:
-    """Return the slices (N, 4, H, W) around gaps, some with grain that is one to four pixels wide."""
-    chosen, level, width = draws.uniform(3, 1, 1, 1).unbind(1)
-    sigma = (1 + 3 * width) / 2.355
-    level = TISSUE_CONTRAST * 0.1 * 7**level
-    grain = _smooth_field(condition, sigma, draws, spacing=1, margin=5)
-    return _with_repeats(condition + (chosen < GRAINY) * level * grain, condition)
 
 
 def _with_repeats(slices: Tensor, condition: Tensor) -> Tensor:
@@ -171,13 +160,11 @@ def _disturb(slices: Tensor, strengths: Strengths, draws: Draws) -> Tensor:
     return slices + noise * _correlated(_correlated(white, along_x).mT, along_y).mT
 
 
-def _smooth_field(
-    like: Tensor, sigma: Tensor, draws: Draws, spacing: int = NODE_SPACING, margin: int = MARGIN
-) -> Tensor:
+def _smooth_field(like: Tensor, sigma: Tensor, draws: Draws) -> Tensor:
     """Return a smooth random field of unit variance for each slice; `sigma` (N, 1, 1, 1) is in pixels."""
 
     def gaussians(side: int) -> Tensor:
-        nodes = torch.arange(-margin, side + margin, spacing, device=like.device)
+        nodes = torch.arange(-MARGIN, side + MARGIN, NODE_SPACING, device=like.device)
         distances = torch.arange(side, device=like.device)[:, None] - nodes
         weights = torch.exp(-0.5 * (distances / sigma).square().clamp(max=60))
         return F.normalize(weights, dim=-1)

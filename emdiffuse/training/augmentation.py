@@ -32,7 +32,6 @@ from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.inference import shared_model
-from emdiffuse.models.microscope import coarse_grain
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 
 MAX_WEIGHT_X, MAX_WEIGHT_Y = 0.6, 0.4
@@ -223,7 +222,6 @@ def behind_denoiser(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws) 
     tissue for noise and misses some noise, and users force or forbid it. So any gap may be denoised or not,
     which leaves the network indifferent to where the step draws the line.
     """
-    slices = coarse_grain(slices, draws)
     chosen, together, in_part = draws.uniform(3).T
     chosen = chosen < torch.where((slices == clean).flatten(1).all(1), CLEAN, NOISY)
     spared = (in_part < IN_PART)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)

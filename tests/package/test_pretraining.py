@@ -11,12 +11,14 @@ import pytest
 import tifffile
 import torch
 import yaml
-from helpers import ROOT
+from helpers import ROOT, write_volume
 from safetensors.torch import load_file
 
+from emdiffuse.config import Model
 from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest, read_table
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.shipped import verify_shipped
+from emdiffuse.patches.cut import cut_patches
 
 
 @pytest.fixture
@@ -66,16 +68,24 @@ def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_p
     assert verify_shipped(shipped) == len([*shipped.glob("*/*"), "README.md"])
 
 
-def test_coarse_grain_changes_the_volume_model(load, specimen, monkeypatch):
-    coarse_grain = load("coarse_grain")
-    monkeypatch.setattr(coarse_grain, "STEPS", 1)
-    recipe = yaml.safe_load((ROOT / "config/pretrained/vemdiffuse-long.yaml").read_text())
-    Path("raw").mkdir()
-    for dataset in recipe["datasets"].values():
-        tifffile.imwrite(Path("raw", Path(dataset["source"]).name), specimen[:, :80, :80])
+def test_real_sections_change_the_volume_model(load, specimen, tmp_path, monkeypatch):
+    sections = load("sections")
+    recipe = yaml.safe_load(sections.RECIPE.read_text())
+    settings = {"datasets": ["a"], "factor": [2, 4], "examples": {"simulated": {"a": 1}}}
+    settings["patches"] = {"size": 32, "overlap": 0, "validation": 0.4, "limit": 4}
+    recipe["models"]["vemdiffuse"] |= settings
+    monkeypatch.setattr(sections, "RECIPE", tmp_path / "recipe.yaml")
+    monkeypatch.setattr(sections, "SIDE", 32)
+    monkeypatch.setattr(sections, "PAIRED", 0.5)
+    sections.RECIPE.write_text(yaml.safe_dump(recipe))
+    volume = write_volume(tmp_path / "a", specimen[:, :32, :64], (10, 10, 10))
+    cut_patches([volume], Model.model_validate(recipe["models"]["vemdiffuse"]), tmp_path / "patches.zarr")
+    Path("raw/serial").mkdir(parents=True)
+    for name in ("a", "a_denoised"):
+        tifffile.imwrite(f"raw/serial/{name}.tif", specimen[::5])
 
-    run(coarse_grain, "vemdiffuse@4", "--out", "model")
-    assert_trained(weights_of("model"), weights_of(model_folder("vemdiffuse@4")))
+    run(sections, "vemdiffuse@7", "--patches", "patches.zarr", "--steps", 2, "--out", "model")
+    assert_trained(weights_of("model"), weights_of(model_folder("vemdiffuse@7")))
 
 
 @pytest.mark.exhaustive
@@ -85,6 +95,7 @@ def test_prepared_data_serve_the_recipes(real_data, load, monkeypatch):
     monkeypatch.setattr(prepare, "Flow", lambda: None)
     monkeypatch.setattr(prepare, "registered", lambda noisy, clean, flow: (noisy, clean))
     monkeypatch.setattr(prepare, "swept", partial(prepare.swept, side=16))
+    monkeypatch.setattr(load("organelles"), "CUBE", 16)
     run(prepare, real_data)
     for recipe in (ROOT / "config/pretrained").glob("*.yaml"):
         for dataset in yaml.safe_load(recipe.read_text())["datasets"].values():

@@ -44,6 +44,8 @@ that learns to remove all noise erases it.
 HEAVY_FIELDS = 0.15
 """Share of random fields among the heavy examples of the mean. Without them, `emdiffuse-r` invented up to
 three times as much detail in noise."""
+IN_RESIN = 0.4
+"""Share of the examples of the later steps that are partly resin, whose noise must not become texture."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
 
 
@@ -82,6 +84,10 @@ class Scans:
         level = self.random.uniform(low, high) * max(clean.std(), LEAST_CONTRAST)
         if for_mean and self.chance(HEAVY_FIELDS):
             return self.in_network_units(self.fast_scan_of_field(level))
+        if not for_mean and self.chance(IN_RESIN):
+            resin = clean.mean() + self.random.uniform(0, 60)
+            clean = resin + self.region() * (clean - resin)
+            level *= self.between(0.3, 1)
         return self.in_network_units(self.fast_scan(clean, level))
 
     def fast_scan_of_field(self, level: float) -> Pair:
@@ -287,7 +293,13 @@ class CoarseScans(Scans):
 
     def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
         """See `Scans`."""
-        return {self.specimen: 80, self.particles: 2, self.lattice: 3}, {self.field: 15, self.mottle: 12}
+        truths = {self.specimen: 70.0, self.slow_scan: 30, self.particles: 2, self.lattice: 3}
+        return truths, {self.field: 15, self.mottle: 12}
+
+    def slow_scan(self) -> Pair:
+        """Return smooth tissue with hardly any noise, which must not be sharpened like a `fast_scan`."""
+        clean = gaussian_filter(self.magnified(), self.random.uniform(0, 1.5))
+        return self.scan(clean, self.between(0.2, 4) * self.noise_filter())
 
     def specimen(self) -> Pair:
         """Return the patch with noise, which is mostly moderate and nearly white."""

@@ -18,7 +18,6 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.microscope import coarse_grain
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError
@@ -67,20 +66,12 @@ def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen
     noisy = clean + 0.3 * Draws(0, 12).normal(4, 32, 32)
     noisy[:, 0] = noisy[:, 1]  # as at the end of a volume
     denoised, removed = behind_denoiser(noisy, clean, DENOISER, Draws(1, 12)).split(4, 1)
-    torch.testing.assert_close(denoised + removed, coarse_grain(noisy, Draws(1, 12)))
+    torch.testing.assert_close(denoised + removed, noisy)
     assert torch.equal(denoised[:, 0], denoised[:, 1])
     changed = removed.flatten(2).any(2)[:, 1:]
     assert 0 < changed.sum() < changed.numel()
     before, after = ((each - clean)[:, 1:][changed].std() for each in (noisy, denoised))
     assert after < 0.7 * before
-
-
-def test_coarse_grain_is_one_to_four_pixels_wide():
-    grain = coarse_grain(torch.arange(4.0).view(1, 4, 1, 1).expand(500, 4, 32, 32), Draws(0, 500))[:, 0]
-    grain = grain[grain.flatten(1).any(1)]
-    correlations = (grain[:, 1:] * grain[:, :-1]).mean((1, 2)) / grain.square().mean((1, 2))
-    assert 15 < len(grain) < 50
-    assert correlations.min() < 0.6 and correlations.max() > 0.85
 
 
 def test_simulated_gaps_have_the_factor_that_they_state(monkeypatch):
