@@ -1,27 +1,21 @@
-"""The training loop of the programs here, and fine-tuning that stays close to its starting model.
+"""The training loop of the programs here.
 
-`emdiffuse train` cannot do their work: they train parts of a model, on losses that involve a teacher.
+`emdiffuse train` cannot do their work: they train parts of a model, or on losses of their own.
 """
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Callable, Iterable
-from copy import deepcopy
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import torch
 from torch import Tensor, nn
 
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.runtime.progress import progress
-from emdiffuse.training.optimizers import LARGEST_GRADIENT, Muon
-
-TUNING_RATE = 1.2e-4
-TUNING_WARMUP = 30
-Network = TypeVar("Network", bound=nn.Module)
+from emdiffuse.stores.provenance import SourceFile, file_sha256
+from emdiffuse.training.optimizers import LARGEST_GRADIENT
 
 
 class Schedule(NamedTuple):
@@ -59,27 +53,11 @@ def take_steps(
     return sum(losses) / len(losses)
 
 
-def tune(network: Network, next_loss: Callable[[Network], Tensor], steps: int, kept: float) -> None:
-    """Train a network in place, and then keep only the share `kept` of the change of its weights.
-
-    `next_loss` is given the teacher, a copy of the network's starting state.
-    """
-    teacher = deepcopy(network).requires_grad_(False)
-    optimizer = Muon(network.requires_grad_().parameters(), TUNING_RATE)
-    schedule = Schedule(TUNING_RATE, TUNING_WARMUP, steps)
-    shown_steps = progress(range(steps), steps, "training", "step")
-    take_steps(network, optimizer, lambda: next_loss(teacher), schedule, shown_steps, clip=False)
-    for weights, start in zip(network.requires_grad_(False).parameters(), teacher.parameters(), strict=True):
-        weights.lerp_(start, 1 - kept)
-
-
-def add_folders(parser: argparse.ArgumentParser, out: Path) -> None:
-    """Add the arguments that every tuning has: the prepared data, and the folder of the new model."""
-    parser.add_argument("raw", type=Path, nargs="?", default=Path("raw"), help="The folder of prepare.py.")
-    parser.add_argument("--out", type=Path, default=out, help="Where to write.")
-
-
-def save_like(teacher: Path, network: nn.Module, out: Path) -> None:
-    """Write a network with the description and the sources of its teacher."""
-    description = read_description(teacher).but(sources=training_sources(teacher))
+def save_like(start: Path, network: nn.Module, files: Iterable[Path], out: Path) -> None:
+    """Write a network with the description of its starting model, and with some further `files` as sources."""
+    added = (
+        SourceFile(path=file.as_posix(), bytes=file.stat().st_size, sha256=file_sha256(file))
+        for file in files
+    )
+    description = read_description(start).but(sources=(*training_sources(start), *added))
     save_model(out, network.half(), description)

@@ -87,10 +87,12 @@ class Examples:
         )
         self.patches = PatchStore(store)
         self.stacks = []
-        for file in sorted((raw / "serial").glob("*_denoised.tif")):
-            measured = tifffile.imread(file.with_name(file.name.replace("_denoised", "")))
+        denoised = sorted((raw / "serial").glob("*_denoised.tif"))
+        self.files = [file.with_name(file.name.replace("_denoised", "")) for file in denoised]
+        for file, denoised_file in zip(self.files, denoised, strict=True):
+            measured = tifffile.imread(file)
             low, high = np.percentile(measured, (0.5, 99.5))
-            both = np.stack([measured, tifffile.imread(file)])
+            both = np.stack([measured, tifffile.imread(denoised_file)])
             self.stacks.append((2 * (both - low) / (high - low) - 1).astype(np.float32))
         self.random = np.random.default_rng(seed)
 
@@ -224,7 +226,7 @@ def main() -> None:
     steps = progress(range(options.steps), options.steps, "training", "step")
     optimizer = Muon(network.parameters(), RATE)
     take_steps(network, optimizer, next_loss, Schedule(RATE, WARMUP, options.steps), steps, clip=True)
-    save_like(options.model, network.requires_grad_(False), options.out)
+    save_like(options.model, network.requires_grad_(False), examples.files, options.out)
 
 
 if __name__ == "__main__":

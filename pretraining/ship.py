@@ -85,6 +85,7 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
         **current.model_dump(include=SWITCHES - {"denoiser"} if description.sees_removed else SWITCHES),
         "name": name,
         "network": spec,
+        "shortfall": None,  # `predecessors` judges that, and the card states it
         "sources": tuple(dict.fromkeys(sources)),  # several datasets may share one file
         "training": training | {"init_from": initial},
     }

@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from fractions import Fraction
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import numpy as np
 import tifffile
@@ -52,7 +52,7 @@ PREDECESSORS = {
     "emdiffuse-r": ("emdiffuse-r@4", "emdiffuse-r@5"),
     "vemdiffuse": ("vemdiffuse@4", "vemdiffuse@7"),
 }
-CLEAN = {
+CLEAN: dict[str, tuple[str, Any]] = {
     "axons": ("more/axon_sem_rat7_1024.tif", np.s_[300:524, 300:524]),
     "HeLa": ("more/hela_sbfsem_a_5x2000.tif", np.s_[2, 800:1024, 800:1024]),
     "islet": ("more/mouse_islet_sem_1024.tif", np.s_[750:974, 300:524]),

@@ -90,7 +90,7 @@ def main(
     stacks = {name: aligned(data, field) for name, field in FIELDS.items()}
     table = Table("stack", "method", "lumen", "wall", "double membranes", "particles", "grain", "bands")
     first, _, second = tifffile.imread(data / "more/mouse_cortex_scanned_twice_1008x664.tif")[:, None]
-    sites = find_sites(np.float32(first), FIELDS["SEM sections"].radius)
+    sites = find_sites(first.astype(np.float32), FIELDS["SEM sections"].radius)
     second = second * first.std() / second.std()
     table.row("a section scanned twice", "the other scan", *percent(kept(sites, first, second)))
     averages = {}
@@ -123,7 +123,7 @@ def aligned(data: Path, field: Field) -> Images:
         tifffile.imwrite(folder / "raw.tif", raw, photometric="minisblack")
         options = StackOptions(voxel_size=(10 * field.factor, 10, 10))
         align_stack(str(folder / "raw.tif"), folder / "aligned.tif", options)
-        return np.float32(tifffile.imread(folder / "aligned.tif")[:, EDGE:-EDGE, EDGE:-EDGE])
+        return np.asarray(tifffile.imread(folder / "aligned.tif")[:, EDGE:-EDGE, EDGE:-EDGE], np.float32)
 
 
 def restorations(sections: Images, factor: int, models: Sequence[str]) -> Iterator[tuple[str, Images]]:
@@ -134,7 +134,7 @@ def restorations(sections: Images, factor: int, models: Sequence[str]) -> Iterat
         result = emdiffuse.restore(
             to_uint8(sections), model, instrument="serial-sections", factor=factor, align=False
         )
-        yield model, np.float32(result[:])
+        yield model, np.asarray(result, np.float32)
 
 
 def section_averages(volume: Images, count: int) -> Images:
@@ -147,7 +147,7 @@ def matches(stack: Images, templates: Sequence[Images], least: float) -> tuple[I
     scores = np.array(
         [
             [
-                np.pad(cv2.matchTemplate(image, np.float32(each), cv2.TM_CCOEFF_NORMED), reach)
+                np.pad(cv2.matchTemplate(image, each.astype(np.float32), cv2.TM_CCOEFF_NORMED), reach)
                 for image in stack
             ]
             for each in templates
@@ -246,15 +246,18 @@ def separation_gains(sections: Images, factor: int, models: Sequence[str]) -> li
 
 def without_rings(sections: Images) -> Iterator[tuple[str, Images]]:
     """Yield slices at a factor of 5 whose specimen has no hollow structure."""
-    yield "noise with the spectrum of tissue", np.float32(scrambled(sections[:6]))
+    yield "noise with the spectrum of tissue", scrambled(sections[:6]).astype(np.float32)
     centres = np.random.default_rng(0).random((30, 160, 160)) < 3e-4
-    balls = gaussian_filter(np.float32(centres), 2.5) > 0.0018  # their radius is that of a vesicle
-    specimen = 190 - 110 * gaussian_filter(np.float32(balls), 0.8)
-    yield "solid balls in resin", np.float32(section_averages(specimen, 6) + 8 * white((6, 160, 160)))
+    balls = gaussian_filter(centres.astype(np.float32), 2.5) > 0.0018  # their radius is that of a vesicle
+    specimen = 190 - 110 * gaussian_filter(balls.astype(np.float32), 0.8)
+    yield (
+        "solid balls in resin",
+        np.asarray(section_averages(specimen, 6) + 8 * white((6, 160, 160)), np.float32),
+    )
 
 
 def count_rings(volume: Images, contrast: float) -> int:
-    lumen, _ = find_vesicles(np.float32(volume), FIELDS["SEM sections"].radius, contrast)
+    lumen, _ = find_vesicles(volume.astype(np.float32), FIELDS["SEM sections"].radius, contrast)
     return round(1e6 * len(lumen.centres) / volume.size)
 
 

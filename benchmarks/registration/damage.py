@@ -49,7 +49,7 @@ def beside_line(image: Pixels, random: Random) -> tuple[Pixels, Pixels]:
 
 def drawn_aside(image: Pixels, distance: Pixels, move: Pixels) -> Pixels:
     """Return an image in which the two sides of a line have each moved by half of `move` towards it."""
-    y, x = np.float32(identity(image.shape) + np.sign(distance) * move / 2)
+    y, x = (identity(image.shape) + np.sign(distance) * move / 2).astype(np.float32)
     return np.asarray(cv2.remap(image, x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REFLECT))
 
 
@@ -132,7 +132,7 @@ def across_gap(stack: Pixels, spacing: float, lost: int, random: Random) -> tupl
 def load(text: str) -> tuple[Pixels, float]:
     """Return the slices and the spacing that FILE:SPACING[:STEP] stands for."""
     file, spacing, *step = text.split(":")
-    return tifffile.imread(file)[:: int(*step or [1])][:DEPTH].astype(np.float32), float(spacing)
+    return tifffile.imread(file)[:: int(step[0]) if step else 1][:DEPTH].astype(np.float32), float(spacing)
 
 
 def defects_with(pages: Pixels) -> dict[str, Defect]:

@@ -78,8 +78,8 @@ def draw_sections() -> None:
     sections = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")[12:38, 96:384, 64:416]
     options = {"instrument": "serial-sections", "voxel_size": CORTEX_VOXEL}
     restored, linear = (emdiffuse.restore(sections, model, **options) for model in ("vemdiffuse", "linear"))
-    volumes = {"Smoothed interpolation": gaussian_filter(np.float32(linear[:]), (0, 1, 1))}
-    volumes["emdiffuse"] = np.float32(restored[:])
+    volumes = {"Smoothed interpolation": gaussian_filter(np.asarray(linear, np.float32), (0, 1, 1))}
+    volumes["emdiffuse"] = np.asarray(restored, np.float32)
     above = {f"{name}, one section": each[60:65, 80:210, 16:-16].mean(0) for name, each in volumes.items()}
     side = {f"{name}, from the side": each[:, 144, 16:-16] for name, each in volumes.items()}
     figure = panels([above, side], CORTEX_VOXEL[2])

@@ -88,7 +88,8 @@ class Layer(NamedTuple):
     def moved(self, matches: Matches | None) -> Layer:
         """Lay it on the slice whose `matches` in it are given."""
         positions = positions_of(matches, self.image.shape)
-        image, texture, hidden = (warp(each, positions, cubic=False) for each in (*self[:2], ~self.shown))
+        maps = (self.image, self.texture, (~self.shown).astype(np.float32))
+        image, texture, hidden = (warp(each, positions, cubic=False) for each in maps)
         shown = inside(positions, image.shape) & (hidden == 0)
         return self._replace(image=image, texture=texture, shown=shown)
 

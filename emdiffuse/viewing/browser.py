@@ -111,11 +111,11 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     size, origin = (function(volume.plan, scan) for function in (restored_voxel_size, restored_origin))
     units = ["nm" if restored.voxel_size else ""] * 3
     corner = np.divide(origin, size)
+    assert isinstance(volume.source, SourceVolume)
     uncorrected = Uncorrected(volume.source.source, restored.measured.source)
+    cached = SourceVolume(uncorrected, scan.voxel_size, scan.made, images=True).header.array
     raw = Levels(
-        [
-            SourceVolume(uncorrected, scan.voxel_size, scan.made, images=True).header.array
-        ],  # which caches slices
+        [cached],
         scan.voxel_size,
         units,
         position=scan.translation,

@@ -35,7 +35,7 @@ def positions_of(matches: Matches | None, shape: tuple[int, ...]) -> Map:
     pixels = identity(shape)
     if matches is None:
         return pixels
-    centred = pixels - np.float32(np.subtract(shape, 1) / 2)[:, None, None]
+    centred = pixels - (np.array(shape, np.float32)[:, None, None] - 1) / 2
     nodes = np.moveaxis(centred[:, NODES // 2 :: NODES, NODES // 2 :: NODES], 0, -1)
     shifts = cv2.resize(matches.warps(nodes, WARP_SIGMA) + np.float32(matches.shift), shape[::-1])
     strain = np.float32(matches.linear - np.eye(2))
