@@ -54,7 +54,7 @@ def take_steps(
 
 
 def save_like(start: Path, network: nn.Module, files: Iterable[Path], out: Path) -> None:
-    """Write a network with the description of its starting model, and with some further `files` as sources."""
+    """Write a network with the description of its starting model, and further `files` as sources."""
     added = (
         SourceFile(path=file.as_posix(), bytes=file.stat().st_size, sha256=file_sha256(file))
         for file in files

@@ -59,13 +59,13 @@ from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.findings import findings_for
-from emdiffuse.stores.footprints import require_same_tissue
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json, to_build_on
 from emdiffuse.stores.record import StoredRecord
 from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume, write_image
+from emdiffuse.writers.footprints import require_same_tissue
 from emdiffuse.writers.from_source import display_of
 from emdiffuse.writers.mrc_metadata import read_mrc_metadata
 

@@ -122,7 +122,7 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
 
             source = aligned_images(dataset, work, share)
         else:
-            source = raw.open()
+            source = raw.open_source()
         convert(source, Conversion.of(dataset), out, name, share, findings.survey)
         if dataset.aligned_by and share is None:
             shutil.rmtree(work, ignore_errors=True)

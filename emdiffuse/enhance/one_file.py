@@ -41,9 +41,9 @@ from emdiffuse.runtime.mentions import filtered, with_user_paths
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import duration, logger
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.footprints import require_same_tissue
 from emdiffuse.stores.volume import ORIGIN, open_volume
 from emdiffuse.writers import VolumeFormat, format_of, outcome, require_fitting, warn_of_lost_metadata, write
+from emdiffuse.writers.footprints import require_same_tissue
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import Stamp, methods_entry

@@ -193,7 +193,7 @@ def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) 
 def _publish(result: Path, path: Path, format: VolumeFormat, overwrite: bool | None) -> None:
     """Seal a finished output and move it to its path, with what users added to the earlier one."""
     if format.folder:
-        from emdiffuse.stores.footprints import require_same_tissue
+        from emdiffuse.writers.footprints import require_same_tissue
 
         require_same_tissue(path, result, overwrite)
         swap_in(result, path, overwrite, sealed=True)

@@ -21,8 +21,8 @@ from emdiffuse.runtime.files.additions import refusal
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import CHUNK
-from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.placement import RECORD
+from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.levels import boxes_of
 from emdiffuse.writers.output_image import OutputImage
 

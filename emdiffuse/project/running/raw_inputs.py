@@ -238,7 +238,7 @@ class RawInput:
         path = Path(parse_source(self.location).path)
         return next(part for part in (path, *path.parents) if part.exists() or not is_pattern(str(part)))
 
-    def open(self) -> Source:
+    def open_source(self) -> Source:
         """Open the `source` for its conversion."""
         from emdiffuse.acquisition.archived import open_continued
         from emdiffuse.acquisition.frames.sources import open_dataset
@@ -256,7 +256,7 @@ class RawInput:
             return True
         asked = Conversion.of(dataset)
         with suppress(Exception), silenced(), ending_at(self.last_file):  # its job reports what is wrong
-            source = self.open()
+            source = self.open_source()
             canonical_source(source, asked.voxel_size, asked.images, asked.reading, asked.override)
             if prod(source.shape) > MAX_TRIED_VOXELS:
                 return True

@@ -33,10 +33,10 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array, link
-from emdiffuse.stores.footprints import require_same_tissue
 from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_image
+from emdiffuse.writers.footprints import require_same_tissue
 
 CHECKED_VOXELS, HINT_VOXELS = 2**30, 2**27
 """Most voxels that one job checks, and that are read for a mere hint. Of more, some fields are taken."""

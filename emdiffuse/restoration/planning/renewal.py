@@ -41,11 +41,11 @@ from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.digests import UNKNOWN, Digests, read_digests, write_digests
 from emdiffuse.stores.facts import EMPTY_LAYER
-from emdiffuse.stores.footprints import Footprint, require_labels_in_place
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.provenance import discard_record, file_or_copy, kept_copy, read_link
 from emdiffuse.stores.pyramid import level_scales
 from emdiffuse.stores.volume import Volume
+from emdiffuse.writers.footprints import Footprint, require_labels_in_place
 
 
 def renew_store(plan: Plan, volume: Volume) -> None:

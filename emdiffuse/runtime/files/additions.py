@@ -6,7 +6,7 @@ array, file or attribute is an addition.
 
 Additions refer to voxels, so they are kept only if the new images have the same shape, voxel size and
 position, or if a restored volume only gains slices at its end, and if these voxels show the same tissue
-(`stores.footprints`). Otherwise the result is not replaced, unless the user passes `overwrite`.
+(`writers.footprints`). Otherwise the result is not replaced, unless the user passes `overwrite`.
 """
 
 from __future__ import annotations

@@ -45,10 +45,10 @@ from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.transforms import Transforms
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.writers.footprints import Footprint
 
 SLICES = range(3, 9)
 SHARD = "0/c/0/0/0"

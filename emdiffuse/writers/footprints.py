@@ -14,11 +14,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from math import isclose
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.readers.base import Source
+from emdiffuse.readers.labels import open_labels
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.additions import additions, refusal
 from emdiffuse.runtime.files.manifest import Manifest
@@ -26,9 +28,6 @@ from emdiffuse.stores.digests import read_digests
 from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, nearest
 from emdiffuse.stores.placement import Mapping as Moves
 from emdiffuse.stores.provenance import digest, file_or_copy, read_record
-
-if TYPE_CHECKING:
-    from emdiffuse.readers.base import Source
 
 MAX_SHIFT = 1.0
 """Pixels by which tissue may move under its labels; the default tolerance of an alignment."""
@@ -140,8 +139,6 @@ def require_labels_in_place(folder: Path, new: Footprint, overwrite: bool | None
 
 def _label_arrays(added: Sequence[Path], image: Placement) -> list[Source]:
     """Return the finest arrays in some additions; none, unless they alone tell which slices are labelled."""
-    from emdiffuse.readers.labels import open_labels  # the readers import this package
-
     try:
         arrays = [open_labels(path) for addition in added for path in _finest_arrays(addition)]
     except (DataError, OSError):  # such as a table of points

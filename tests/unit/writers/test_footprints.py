@@ -6,10 +6,10 @@ import pytest
 import zarr
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.stores.footprints import Footprint
 from emdiffuse.stores.placement import Placement, Step, VoxelGrid
 from emdiffuse.stores.transforms import Transforms
 from emdiffuse.writers import VolumeFormat, write
+from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.output_image import OutputImage
 
 SHAPE = (4, 16, 16)
