@@ -115,7 +115,7 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
     elif dataset.source is not None:
         require_apart(out, [parse_source(dataset.source).path])
         work = work_folder(out, "aligning")
-        findings = inspect_dataset(dataset, survey and share is None, raw.open)
+        findings = inspect_dataset(dataset, survey and share is None, raw.open_source)
         dataset = dataset.but(float32=findings.float32)
         if dataset.aligned_by:
             from emdiffuse.enhance.inputs import aligned_images
