@@ -38,14 +38,13 @@ models:
     network: {reverse_process: true}
     training: &training
       init_from: emdiffuse-r@5
-      steps: 220
+      steps: 320
       batch: 5
       mean_share: 1
       loss: even
       optimizer: muon
       learning_rate: 1.2e-4
       warmup: 30
-      seed: 3
       ema: 0.99
       validate_every: 100000  # it sees only the first step, so it must not choose an early state
 
@@ -56,11 +55,11 @@ models:
     training:
       <<: *training
       init_from: r-mean
-      steps: 300
+      steps: 450
       batch: 3
       mean_share: 0.01  # no example, so the mean keeps its weights
       learning_rate: 8.0e-4
-      seed: 4
+      seed: 2
 
   emdiffuse-r:
     <<: *stage

@@ -45,7 +45,7 @@ HEAVY_FIELDS = 0.15
 """Share of random fields among the heavy examples of the mean. Without them, `emdiffuse-r` invented up to
 three times as much detail in noise."""
 IN_RESIN = 0.4
-"""Share of the heavy examples that are partly resin, whose noise must not become texture."""
+"""Share of the examples of the later steps that are partly resin, whose noise must not become texture."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
 
 
@@ -84,10 +84,10 @@ class Scans:
         level = self.random.uniform(low, high) * max(clean.std(), LEAST_CONTRAST)
         if for_mean and self.chance(HEAVY_FIELDS):
             return self.in_network_units(self.fast_scan_of_field(level))
-        if self.chance(IN_RESIN):
+        if not for_mean and self.chance(IN_RESIN):
             resin = clean.mean() + self.random.uniform(0, 60)
             clean = resin + self.region() * (clean - resin)
-            level *= self.between(0.15, 1)
+            level *= self.between(0.3, 1)
         return self.in_network_units(self.fast_scan(clean, level))
 
     def fast_scan_of_field(self, level: float) -> Pair:
