@@ -210,9 +210,10 @@ def test_damage_that_verify_finds_is_repaired_by_the_next_run(project):
     assert verify(project, plan).returncode == 0
     shard = restored / "restored/0/c/0/0/0"
     flip(shard)
+    assert project.pending() == set()  # a run reads no voxels
     shutil.rmtree(restored / "uncertainty/1")
     verdict = verify(project, plan)
-    assert verdict.returncode == 1 and project.pending() == set()
+    assert verdict.returncode == 1
     for lost in ("restored/0/c/0/0/0: damaged", "uncertainty/1/zarr.json: missing"):
         assert lost in verdict.stderr
     assert verify(project, plan, "--repair").returncode == 0

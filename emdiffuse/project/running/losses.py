@@ -63,7 +63,7 @@ def _is_whole(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bo
     """Return whether a file or a store of another size was replaced, and did not merely lose a part."""
     name = dataset.source if dataset.source and selection(dataset.source) else path
     if not path.is_dir():
-        return readable_slices(name, dataset.reading) >= (slices if has_shrunk else 1)
+        return not has_shrunk or readable_slices(name, dataset.reading) >= slices
     if has_shrunk and dataset.reading.missing_chunks == "fill":  # otherwise its reader counts the chunks
         return False
     if any(file.name[0].isdigit() and not bytes_in(file) for file in files_in(path)):
