@@ -1,6 +1,6 @@
 """Teach the volume model to keep the anatomy of real sections, for which there is no isotropic truth.
 
-    python pretraining/sections.py MODEL [raw] [--steps 2000] [--out stages/sections]
+    python pretraining/sections.py MODEL [raw] [--steps 2300] [--out stages/sections]
 
 Averaged over the depth of a section, the result must return that section, denoised. The network also sees the
 averages of pairs of sections, and so learns how real tissue continues along z. The simulated examples of the
@@ -203,7 +203,7 @@ def main() -> None:
     parser.add_argument("model", type=model_folder, help="The stage before.")
     parser.add_argument("raw", type=Path, nargs="?", default=Path("raw"), help="The folder of prepare.py.")
     parser.add_argument("--patches", type=Path, default=Path("results/patches/vemdiffuse.zarr"))
-    parser.add_argument("--steps", type=int, default=1900)
+    parser.add_argument("--steps", type=int, default=2300)
     parser.add_argument("--seed", type=int, default=6, help="Another one for each stage.")
     parser.add_argument("--out", type=Path, default=Path("stages/sections"), help="Where to write.")
     options = parser.parse_args()
