@@ -16,7 +16,6 @@ from emdiffuse.models.devices import exclusive
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.training import slurm, validation
 from emdiffuse.training.parallel import Ranks
-from emdiffuse.training.run import Run
 from emdiffuse.training.train import train
 
 
@@ -56,7 +55,11 @@ def test_other_threads_can_use_the_gpu_when_the_model_is_judged(patches, tmp_pat
 
     outcomes = []
     with ThreadPoolExecutor(1) as pool, simulated(M2):
-        monkeypatch.setattr(Run, "finish", lambda *_: outcomes.append(pool.submit(use_gpu).result(60)))
+
+        def finish(*_):
+            outcomes.append(pool.submit(use_gpu).result(60))
+
+        monkeypatch.setattr("emdiffuse.training.train.finish", finish)
         train(patches, model_settings(steps=1), "m", tmp_path / "m", "mps")
     assert outcomes == ["used"]
 
