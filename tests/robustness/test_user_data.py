@@ -27,6 +27,7 @@ from emdiffuse.registration.register import register
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files import atomic
+from emdiffuse.runtime.files.additions import KEPT
 from emdiffuse.runtime.files.atomic import replaced, swap_in
 from emdiffuse.stores.volume import write_group
 from emdiffuse.training.raft_training import Recipe, read_sources, train_raft
@@ -65,7 +66,7 @@ def foreign(workspace, source):
 
 def foreign_store(workspace, source):
     folder = workspace / "mine.zarr"
-    shutil.copytree(workspace / "volume.ome.zarr", folder)
+    shutil.copytree(workspace / "volume.ome.zarr", folder, ignore=shutil.ignore_patterns(KEPT))
     return folder
 
 
