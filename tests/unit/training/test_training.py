@@ -207,7 +207,7 @@ def test_training_starts_from_another_model(noisy_store, tmp_path):
     wider = image_model(init_from=begun).model_copy(
         update={"network": image_model().network.model_copy(update={"channels": 16})}
     )
-    with pytest.raises(EmdiffuseError, match=r"best.*weights"):
+    with pytest.raises(EmdiffuseError, match=r"network.channels.*best"):
         train(noisy_store, wider, "m", tmp_path / "c", "cpu")
 
 
