@@ -72,7 +72,7 @@ def test_real_sections_change_the_volume_model(load, specimen, tmp_path, monkeyp
     sections = load("sections")
     recipe = yaml.safe_load(sections.RECIPE.read_text())
     settings = {"datasets": ["a"], "factor": [2, 4], "examples": {"simulated": {"a": 1}}}
-    settings["patches"] = {"size": 32, "overlap": 0, "validation": 0.4, "limit": 4}
+    settings["patches"] = {"size": 32, "overlap": 0, "validation": 0.4, "limit": 12}
     recipe["models"]["vemdiffuse"] |= settings
     monkeypatch.setattr(sections, "RECIPE", tmp_path / "recipe.yaml")
     monkeypatch.setattr(sections, "SIDE", 32)

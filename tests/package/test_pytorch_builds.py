@@ -37,6 +37,7 @@ def test_chosen_build_is_installed_with_its_own_libraries_and_kept(tmp_path):
         write_wheel(tmp_path / "pypi/cuda-toolkit", "cuda-toolkit", cuda)
         for name, needs in (("torch", f"cuda-toolkit=={cuda}"), ("torchvision", "torch")):
             write_wheel(tmp_path / index / name, name, LOCKED[name] + build, needs)
+    write_wheel(tmp_path / "pypi/python-bioformats", "python-bioformats", "4.1.0")
     write_wheel(tmp_path, "project", "1", "torch", "torchvision")
     for name in ("Makefile", "requirements.lock"):
         shutil.copy(ROOT / name, tmp_path)
