@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +22,7 @@ from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.provenance import Link, file_or_copy, read_link
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.version import __version__
 from emdiffuse.writers.stamps import methods_entry, split_methods
 
 SHORT = 40
@@ -35,18 +37,22 @@ def cited_origin(plan: Plan) -> str:
 
 def description_of(plan: Plan) -> str:
     """Return the description of a project's result, which goes wherever it is copied or exported."""
-    if _was_finished_without_paragraph(plan):  # a repeated job leaves a stored result as it was
+    paragraph = _earlier_paragraph(plan)  # a repeated job leaves a stored result as it was
+    if paragraph == "":
         return describe_origin(plan.facts)
-    return cited_origin(plan) + methods_entry(methods_paragraph(plan, decided_instrument(plan.restored)))
+    paragraph = paragraph or methods_paragraph(plan, decided_instrument(plan.restored))
+    return cited_origin(plan) + methods_entry(paragraph)
 
 
-def _was_finished_without_paragraph(plan: Plan) -> bool:
-    """Return whether an earlier version has finished this very result."""
+def _earlier_paragraph(plan: Plan) -> str | None:
+    """Return the paragraph, perhaps empty, with which an earlier version finished this very result."""
     metadata = file_or_copy(plan.restored / "zarr.json")
-    with suppress(EmdiffuseError, OSError):
+    with suppress(EmdiffuseError, OSError, ValueError):
         is_same = plan.facts.made is not None and read_link(metadata).hash == plan.facts.made.hash
-        return is_same and not split_methods(metadata.read_text(encoding="utf-8"))[1]
-    return False
+        _, paragraph = split_methods(metadata.read_text(encoding="utf-8"))
+        if is_same and f"emdiffuse {__version__}," not in paragraph:
+            return str(json.loads(f'"{paragraph}"'))  # it was cut from the text of a JSON file
+    return None
 
 
 def completed_description(store: Path) -> str:
