@@ -19,7 +19,7 @@ from tqdm import tqdm
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.stages import STAGES
 from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
-from emdiffuse.project.running.jobs import Job, JobRecord
+from emdiffuse.project.running.status.jobs import Job, JobRecord
 from emdiffuse.runtime.progress import clock
 from emdiffuse.runtime.wording import plural
 

@@ -24,11 +24,11 @@ from scipy.ndimage import gaussian_filter
 
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.changes import find_changes
+from emdiffuse.acquisition.defects.changes import find_changes
+from emdiffuse.acquisition.defects.screening import classify
 from emdiffuse.acquisition.frames.averaging import average_frames
-from emdiffuse.acquisition.ranges import ENDS
-from emdiffuse.acquisition.screening import classify
-from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.acquisition.intensities.ranges import ENDS
+from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.annotations import find_annotations
 from emdiffuse.readers.arrays import ArraySource

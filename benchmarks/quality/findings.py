@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from benchmarks.support.tables import Table
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.changes import find_changes
+from emdiffuse.acquisition.defects.changes import find_changes
 from emdiffuse.stores.record import LazyRecord, MeasuredCells
 from emdiffuse.stores.volume import open_volume
 

@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.screening import screened
+from emdiffuse.acquisition.defects.screening import screened
 from emdiffuse.imaging.warping import identity, mapped, warp
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned

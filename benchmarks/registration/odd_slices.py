@@ -21,7 +21,7 @@ import tifffile
 from numpy.typing import NDArray
 
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.screening import classify
+from emdiffuse.acquisition.defects.screening import classify
 from emdiffuse.readers.arrays import ArraySource
 
 DEFECTS = (

@@ -23,7 +23,7 @@ from benchmarks.support.data import (
     to_uint8,
 )
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.stripes import artefacts, destripe
+from emdiffuse.acquisition.defects.stripes import artefacts, destripe
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.stores.facts import Artefact
 

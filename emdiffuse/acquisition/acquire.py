@@ -20,14 +20,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.brightness import Evened
-from emdiffuse.acquisition.checksums import checksums, require_state, state_of
-from emdiffuse.acquisition.evidence import FILE as PICTURES
-from emdiffuse.acquisition.evidence import load_arrays, save_arrays
-from emdiffuse.acquisition.examination import examined
-from emdiffuse.acquisition.provenance import Conversion, selection, thinning_link
-from emdiffuse.acquisition.ranges import ENDS, with_particles
-from emdiffuse.acquisition.repair import (
+from emdiffuse.acquisition.conversion.checksums import checksums, require_state, state_of
+from emdiffuse.acquisition.conversion.provenance import Conversion, selection, thinning_link
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, square_size
+from emdiffuse.acquisition.conversion.streaming import default_workers, shared_array, stream
+from emdiffuse.acquisition.defects.evidence import FILE as PICTURES
+from emdiffuse.acquisition.defects.evidence import load_arrays, save_arrays
+from emdiffuse.acquisition.defects.examination import examined
+from emdiffuse.acquisition.defects.repair import (
     correct_odd_slices,
     corrections_to_record,
     doubtful_findings,
@@ -35,9 +35,9 @@ from emdiffuse.acquisition.repair import (
     recorded_corrections,
     untrusted_slices,
 )
-from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size
-from emdiffuse.acquisition.streaming import default_workers, shared_array, stream
-from emdiffuse.acquisition.stripes import Destriped, find_artefacts
+from emdiffuse.acquisition.defects.stripes import Destriped, find_artefacts
+from emdiffuse.acquisition.intensities.brightness import Evened
+from emdiffuse.acquisition.intensities.ranges import ENDS, with_particles
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_numbers import in_words

@@ -20,11 +20,11 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 from scipy.signal import lfilter
 
+from emdiffuse.acquisition.conversion.provenance import degradation_link
+from emdiffuse.acquisition.conversion.streaming import default_workers, shared_array, stream
 from emdiffuse.acquisition.image_pairs import write_fields
-from emdiffuse.acquisition.provenance import degradation_link
-from emdiffuse.acquisition.ranges import SliceStatistics
-from emdiffuse.acquisition.statistics import Statistics, extremes_of, measure_image
-from emdiffuse.acquisition.streaming import default_workers, shared_array, stream
+from emdiffuse.acquisition.intensities.ranges import SliceStatistics
+from emdiffuse.acquisition.intensities.statistics import Statistics, extremes_of, measure_image
 from emdiffuse.config import Degrade
 from emdiffuse.config.datasets import Noise, Range, ends
 from emdiffuse.imaging.resampling import block_means

@@ -1,7 +1,7 @@
 """Convert image pairs to a canonical store.
 
-* See `emdiffuse.stores.pairs` for the store, and `acquisition.layouts` for how files are found.
-* The voxel size is that of the fixed images; see `pair_pixels` for how they are fitted to the moving ones.
+* See `emdiffuse.stores.pairs` for the store, and `acquisition.pairs.layouts` for how files are found.
+* The voxel size is that of the fixed images; see `pairs.pixels` for how they are fitted to the moving ones.
 * Scale and type are those of the majority of pairs; others cannot be used, unless the user states a scale.
 * Every image has its own intensity range.
 """
@@ -18,13 +18,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.checksums import file_checksums, require_state
-from emdiffuse.acquisition.layouts import Pair, PairListing, find_pairs
-from emdiffuse.acquisition.pair_pixels import COARSER, PairImages
-from emdiffuse.acquisition.pair_purpose import check_sides
-from emdiffuse.acquisition.provenance import pairs_settings
-from emdiffuse.acquisition.sizes import agreed_voxel_size
-from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.acquisition.conversion.checksums import file_checksums, require_state
+from emdiffuse.acquisition.conversion.provenance import pairs_settings
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
+from emdiffuse.acquisition.intensities.statistics import Statistics
+from emdiffuse.acquisition.pairs.layouts import Pair, PairListing, find_pairs
+from emdiffuse.acquisition.pairs.pixels import COARSER, PairImages
+from emdiffuse.acquisition.pairs.purpose import check_sides
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import source_text
 from emdiffuse.readers.state import state_of_files

@@ -203,7 +203,7 @@ def progress(
     """Show the state of every dataset and stage of a run, its disk use, and its findings."""
     from emdiffuse.evaluation import findings
     from emdiffuse.project.running.folder import is_running
-    from emdiffuse.project.running.progress import as_text, disk_use, run_folder, stages_of
+    from emdiffuse.project.running.status.progress import as_text, disk_use, run_folder, stages_of
 
     folder, results = run_folder(results)
     for update in itertools.count():
@@ -236,9 +236,9 @@ def clean(
     Raw data, models and results are never touched, and finished results stay finished. A store is made again
     if later work needs it.
     """
-    from emdiffuse.project.running.cleaning import Cleaning, listing
+    from emdiffuse.project.running.data.cleaning import Cleaning, listing
     from emdiffuse.project.running.folder import entered, hold_lock
-    from emdiffuse.project.running.progress import run_folder
+    from emdiffuse.project.running.status.progress import run_folder
 
     folder, results = run_folder(folder if folder.name else folder.absolute())
     if not results.is_dir():

@@ -82,10 +82,10 @@ def acquire(
 
 def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | None, survey: bool) -> None:
     from emdiffuse.acquisition.acquire import convert, warn_of_lost_tilt_angles
+    from emdiffuse.acquisition.conversion.provenance import Conversion
+    from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
-    from emdiffuse.acquisition.provenance import Conversion
-    from emdiffuse.acquisition.surveying import inspect_dataset
-    from emdiffuse.project.running.raw_inputs import RawInput
+    from emdiffuse.project.running.data.raw_inputs import RawInput
     from emdiffuse.runtime.files.outputs import require_apart
 
     if dataset.derived is not None:
@@ -179,7 +179,7 @@ def degrade(
 @app.command(rich_help_panel=STAGES)
 def register(volume: Store, out: Store, quality: Path, figure: Path, settings: Settings) -> None:
     """Register image pairs, or check that the slices of a volume are aligned."""
-    from emdiffuse.acquisition.checksums import require_unchanged
+    from emdiffuse.acquisition.conversion.checksums import require_unchanged
     from emdiffuse.registration.register import register as run
 
     require_unchanged(volume)
@@ -189,7 +189,7 @@ def register(volume: Store, out: Store, quality: Path, figure: Path, settings: S
 @app.command(rich_help_panel=STAGES)
 def split_pairs(pairs: Store, inputs: Store, truth: Store, settings: Settings) -> None:
     """Split held-out pairs into the images to restore and their registered ground truth."""
-    from emdiffuse.acquisition.checksums import require_unchanged
+    from emdiffuse.acquisition.conversion.checksums import require_unchanged
     from emdiffuse.registration.pairs.split import split_pairs as run
 
     require_unchanged(pairs)
@@ -419,7 +419,7 @@ def verify(
     Without --repair, nothing is changed, and the exit code is 1 if something is lost. With --worker, only
     that share of the chunks is read.
     """
-    from emdiffuse.project.running.remaking import obstacle_to_repair
+    from emdiffuse.project.running.data.remaking import obstacle_to_repair
     from emdiffuse.restoration.output.verify import plan_of, verify_restoration
     from emdiffuse.runtime.progress import logger
     from emdiffuse.stores.verification import verify_store

@@ -31,9 +31,9 @@ from typing import Any
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.degradation import degrade
 from emdiffuse.acquisition.image_pairs import acquire_pairs, typical_pair
-from emdiffuse.acquisition.layouts import PairListing
-from emdiffuse.acquisition.pair_purpose import pairs_in
-from emdiffuse.acquisition.pair_words import kept_for_testing
+from emdiffuse.acquisition.pairs.layouts import PairListing
+from emdiffuse.acquisition.pairs.purpose import pairs_in
+from emdiffuse.acquisition.pairs.words import kept_for_testing
 from emdiffuse.compat.adaptations import as_begun, began_with_interpolated_planes
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Model, anisotropy_factor

@@ -12,8 +12,8 @@ import numpy as np
 from tqdm import tqdm
 
 from emdiffuse.acquisition.acquire import canonical_source
-from emdiffuse.acquisition.on_demand import SourceVolume
-from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
+from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.config import anisotropy_factor
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.restoration.planning.plan import Plan, restored_voxel_size
@@ -67,7 +67,7 @@ class Forecast:
             for z in (0, depth - 1):  # a truncated file lacks its end
                 raw.read(z, z + 1, slice(raw.shape[1] - 1, raw.shape[1]))
         if raw.damage is not None:
-            from emdiffuse.acquisition.damage_mask import check_damage_mask  # loads OpenCV
+            from emdiffuse.acquisition.defects.damage_mask import check_damage_mask  # loads OpenCV
 
             check_damage_mask(raw, raw.damage)
         if self.data.decision.fills_gaps and not self.volume.positions:

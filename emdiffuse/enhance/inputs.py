@@ -14,12 +14,12 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.acquisition.acquire import acquire, canonical_source, sized_placement
-from emdiffuse.acquisition.checksums import checksums, state_of
-from emdiffuse.acquisition.counts import avoid_rounding
+from emdiffuse.acquisition.conversion.checksums import checksums, state_of
+from emdiffuse.acquisition.conversion.provenance import Conversion
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, square_size, unknown_size
+from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.provenance import Conversion
-from emdiffuse.acquisition.repair import is_screened_in_parts
-from emdiffuse.acquisition.sizes import agreed_voxel_size, square_size, unknown_size
+from emdiffuse.acquisition.intensities.counts import avoid_rounding
 from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.reading import Reading
@@ -123,7 +123,7 @@ class OpenedInput:
         method = self.decision.alignment
         if method is None:
             return source
-        from emdiffuse.acquisition.screening import screened  # both load OpenCV
+        from emdiffuse.acquisition.defects.screening import screened  # both load OpenCV
         from emdiffuse.registration.align_stack import aligned
 
         journal, saved = alignment_records(self.work, source, self.size, reading)

@@ -25,7 +25,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.acquire import canonical_source
-from emdiffuse.acquisition.on_demand import SourceVolume
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.sources import source_text

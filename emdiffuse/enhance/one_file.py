@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from emdiffuse.acquisition.repair import is_screened_in_parts
+from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable

@@ -27,7 +27,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.acquisition.checksums import file_checksums
+from emdiffuse.acquisition.conversion.checksums import file_checksums
 from emdiffuse.config.migrations import KEY, latest, migrate
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import ResolvedSettings, resumed_watch

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.acquisition.evidence import foremost
+from emdiffuse.acquisition.defects.evidence import foremost
 from emdiffuse.config import layout
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.runtime.errors import EmdiffuseError

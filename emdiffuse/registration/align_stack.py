@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from emdiffuse.acquisition.screening import screened
+from emdiffuse.acquisition.defects.screening import screened
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source

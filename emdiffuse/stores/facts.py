@@ -37,7 +37,7 @@ class Facts(Record):
 
 
 class Artefact(Record):
-    """A structured artefact found by `acquisition.stripes`; `amount` is its standard deviation."""
+    """A structured artefact found by `acquisition.defects.stripes`; `amount` is its standard deviation."""
 
     kind: Literal["vertical stripes", "horizontal stripes", "brightness bands", "line jitter"]
     amount: float

@@ -2,7 +2,7 @@
 
 * Every slice has its own range, `low` to `high`, which is mapped to -1 to 1 (or 1 to -1 for inverted
   contrast): separate images independently, slices of a volume with ranges that vary smoothly along z (see
-  `acquisition.matched_ranges`). Ranges are measured once, at acquisition, and stored as facts, so that every
+  `intensities.matched_ranges`). Ranges are measured once, at acquisition, and stored as facts, so that every
   tile and worker scales alike.
 * Between two slices the range is interpolated by cubics (`interpolated`), which follow wave-like changes of
   brightness; generated slices are mapped back to intensities by it. Beyond the ends it is that of the
@@ -44,7 +44,7 @@ class Intensity(BaseModel):
     * linear: whether ranges are interpolated linearly between the entries, and not by cubics.
     * invert: whether networks see inverted contrast.
     * matched, steady: the ranges in which the same tissue has the same value in neighbouring slices, and
-      these without flicker, if there is any; see `acquisition.matched_ranges`. Up to version 0.3.0, `lows`
+      these without flicker, if there is any; see `intensities.matched_ranges`. Up to version 0.3.0, `lows`
       and `highs` differed from the matched ranges. Separate images and still older stores have none.
     """
 

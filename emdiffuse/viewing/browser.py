@@ -19,7 +19,7 @@ import neuroglancer
 import neuroglancer.server as web
 import numpy as np
 
-from emdiffuse.acquisition.on_demand import SourceVolume
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.enhance.lazy import Restored, Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.voxels import LazyVoxels

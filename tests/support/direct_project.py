@@ -13,8 +13,8 @@ from emdiffuse.config import Config, layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.completion import complete
-from emdiffuse.project.running.cleaning import Cleaning
-from emdiffuse.project.running.raw_inputs import RawInput
+from emdiffuse.project.running.data.cleaning import Cleaning
+from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore

@@ -12,7 +12,7 @@ from helpers import ROOT
 from small_project import Project
 
 from emdiffuse.config import Config
-from emdiffuse.project.running.containers import (
+from emdiffuse.project.running.cluster.containers import (
     ContainerDidNotStart,
     Image,
     bind_folders,

@@ -19,8 +19,8 @@ from helpers import ROOT
 from restoring import flip
 from small_project import snakemake
 
-from emdiffuse.project.running.jobs import JobRecord
-from emdiffuse.project.running.progress import stages_of
+from emdiffuse.project.running.status.jobs import JobRecord
+from emdiffuse.project.running.status.progress import stages_of
 
 MODULE = """
 from emdiffuse.project.workflow import configuration, snakefile

@@ -17,7 +17,7 @@ import yaml
 from emdiffuse.cli.app import text_or_file
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
-from emdiffuse.project.running.progress import stages_of
+from emdiffuse.project.running.status.progress import stages_of
 
 SBATCH = """
 if [ "$1" = --test-only ]; then ! cat refusal 2>/dev/null; exit; fi

@@ -17,10 +17,10 @@ if (SOURCE / "pyproject.toml").is_file():
 import emdiffuse
 from emdiffuse.config.registry import announce_plugins
 from emdiffuse.config.shipped import model_file, model_folder
-from emdiffuse.project.running.containers import configure_apptainer
+from emdiffuse.project.running.cluster.containers import configure_apptainer
 from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.run import add_command_to_path
-from emdiffuse.project.running.snapshot import as_argument
+from emdiffuse.project.running.data.snapshot import as_argument
 
 # With `--sdm conda`, jobs import this very package; see envs/emdiffuse.post-deploy.sh.
 os.environ.update(EMDIFFUSE_PACKAGE=str(Path(emdiffuse.__file__).parent))

@@ -10,9 +10,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.counts import announce_float32
 from emdiffuse.acquisition.frames.averaging import Average, average_frames
 from emdiffuse.acquisition.frames.detectors import HALO, Match, fuse, match_detector, shows_structure
+from emdiffuse.acquisition.intensities.counts import announce_float32
 from emdiffuse.config.reading import Reading
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.sampling import tissue_region

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition import evidence
-from emdiffuse.acquisition.changes import find_changes
-from emdiffuse.acquisition.damage_search import findings_of_damage
-from emdiffuse.acquisition.screening import classify
+from emdiffuse.acquisition.defects import evidence
+from emdiffuse.acquisition.defects.changes import find_changes
+from emdiffuse.acquisition.defects.damage_search import findings_of_damage
+from emdiffuse.acquisition.defects.screening import classify
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import Section
 from emdiffuse.evaluation.findings import findings_of, stored_facts

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.evidence import foremost, key_of
-from emdiffuse.acquisition.findings import with_rest
+from emdiffuse.acquisition.defects.evidence import foremost, key_of
+from emdiffuse.acquisition.defects.findings import with_rest
 from emdiffuse.config import Config, layout
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid

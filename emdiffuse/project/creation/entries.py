@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 
-from emdiffuse.acquisition.counts import has_few_counts
-from emdiffuse.acquisition.surveying import inspect_dataset
+from emdiffuse.acquisition.conversion.surveying import inspect_dataset
+from emdiffuse.acquisition.intensities.counts import has_few_counts
 from emdiffuse.config import LARGEST_FACTOR, Restoration
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.shipped import shipped_model_for

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from emdiffuse.acquisition.sizes import SQUARE, unknown_size
+from emdiffuse.acquisition.conversion.sizes import SQUARE, unknown_size
 from emdiffuse.config import Config, validate
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import shipped_model_for

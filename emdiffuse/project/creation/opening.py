@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any
 
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.voxel_sizes import Size, with_sides_of_file

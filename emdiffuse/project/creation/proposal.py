@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.pair_words import names_test
+from emdiffuse.acquisition.pairs.words import names_test
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
 from emdiffuse.config.shipped import SHIPPED, model_folder
 from emdiffuse.config.tasks import TASKS

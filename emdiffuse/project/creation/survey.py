@@ -20,10 +20,10 @@ from typing import Any, Literal
 
 from emdiffuse.acquisition.frames.sources import open_side
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
-from emdiffuse.acquisition.layouts import NoPairsError, Pair, PairListing
-from emdiffuse.acquisition.pair_names import Roles
-from emdiffuse.acquisition.pair_purpose import check_sides, kinds_of_pairs_in
-from emdiffuse.acquisition.pair_words import kept_for_testing, names_scans
+from emdiffuse.acquisition.pairs.layouts import NoPairsError, Pair, PairListing
+from emdiffuse.acquisition.pairs.names import Roles
+from emdiffuse.acquisition.pairs.purpose import check_sides, kinds_of_pairs_in
+from emdiffuse.acquisition.pairs.words import kept_for_testing, names_scans
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.reading import AS_STORED

@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.frames.sources import open_dataset, open_side
-from emdiffuse.acquisition.layouts import pairs_of
+from emdiffuse.acquisition.pairs.layouts import pairs_of
 from emdiffuse.config import Config, Dataset, Model, Restoration, Tiling, anisotropy_factor
 from emdiffuse.config.paths import converted
 from emdiffuse.config.registry import import_plugins

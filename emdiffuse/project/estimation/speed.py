@@ -21,7 +21,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.on_demand import SourceVolume
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch

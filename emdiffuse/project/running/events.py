@@ -23,21 +23,21 @@ from typing import Any
 from snakemake.logging import logger
 from snakemake_interface_logger_plugins.common import LogEvent
 
-from emdiffuse.acquisition.held_out import require_held_out
+from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.project.notices import notices
 from emdiffuse.project.rules import RULES
+from emdiffuse.project.running.cluster.scheduling import Scheduling
+from emdiffuse.project.running.cluster.waiting import queue_watch
 from emdiffuse.project.running.configuration import stop
-from emdiffuse.project.running.ending import print_findings, print_results
+from emdiffuse.project.running.data.keeping import CONVERSIONS, jobs_behind, refused_conversions
+from emdiffuse.project.running.data.raw_inputs import RawFiles, RawInput
+from emdiffuse.project.running.data.snapshot import as_argument
 from emdiffuse.project.running.folder import back_up_records, hold_lock
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
-from emdiffuse.project.running.jobs import Job, is_newer
-from emdiffuse.project.running.keeping import CONVERSIONS, jobs_behind, refused_conversions
-from emdiffuse.project.running.raw_inputs import RawFiles, RawInput
 from emdiffuse.project.running.run import Run
-from emdiffuse.project.running.scheduling import Scheduling
-from emdiffuse.project.running.snapshot import as_argument
-from emdiffuse.project.running.waiting import queue_watch
+from emdiffuse.project.running.status.ending import print_findings, print_results
+from emdiffuse.project.running.status.jobs import Job, is_newer
 from emdiffuse.readers.arrivals import describe_waiting, ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.slurm.commands import require_slurm

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO
 
 from emdiffuse.config import Config
-from emdiffuse.project.running.jobs import JobRecord
+from emdiffuse.project.running.status.jobs import JobRecord
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.locks import lock

@@ -17,7 +17,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import discard_training, kept_model
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.project.rules import PARTS
-from emdiffuse.project.running.jobs import Job
+from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError

@@ -21,9 +21,9 @@ import yaml
 from snakemake.resources import Resource
 from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
 
+from emdiffuse.project.running.cluster.containers import Image
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, merged
-from emdiffuse.project.running.containers import Image
-from emdiffuse.project.running.snapshot import Snapshot
+from emdiffuse.project.running.data.snapshot import Snapshot
 from emdiffuse.runtime.paths import absolute
 
 Made = TypeVar("Made")

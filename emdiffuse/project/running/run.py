@@ -21,12 +21,12 @@ from snakemake.logging import logger
 from emdiffuse.config import layout
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.completion import Project
+from emdiffuse.project.running.cluster.containers import ContainerDidNotStart, Image, require_same_build
 from emdiffuse.project.running.configuration import LoadedConfig, Origin, stop
-from emdiffuse.project.running.containers import ContainerDidNotStart, Image, require_same_build
+from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.invocation import PlannedJob, invocation_of
-from emdiffuse.project.running.jobs import Job, JobRecord, is_newer, subject
-from emdiffuse.project.running.raw_inputs import RawInput
 from emdiffuse.project.running.reruns import Reruns
+from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, subject
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS

@@ -17,7 +17,7 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.provenance import conversion_link, degradation_link, thinning_link
+from emdiffuse.acquisition.conversion.provenance import conversion_link, degradation_link, thinning_link
 from emdiffuse.compat.model_versions import offer
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.shipped import model_folder
@@ -38,8 +38,8 @@ from emdiffuse.patches.provenance import patches_link
 from emdiffuse.project.completion import complete
 from emdiffuse.project.exports import reason_to_export
 from emdiffuse.project.rules import PARTS, Incomplete
-from emdiffuse.project.running.raw_inputs import RawInput
-from emdiffuse.project.running.remaking import Remaking
+from emdiffuse.project.running.data.raw_inputs import RawInput
+from emdiffuse.project.running.data.remaking import Remaking
 from emdiffuse.readers.tissue import is_placed, tissue_links
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
 from emdiffuse.restoration.planning.begun import settings_as_begun

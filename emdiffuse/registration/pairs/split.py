@@ -18,7 +18,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.config import Alignment
 from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.warping import identity, inside, resample

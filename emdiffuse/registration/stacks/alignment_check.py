@@ -9,7 +9,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.repair import is_screened_in_parts
+from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.config import Alignment
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.sampling import tissue_field, tissue_region
@@ -106,7 +106,7 @@ def is_displaced(source: Source, spacing: float) -> bool:
         return False
     quality = check_stack(source, spacing, voxels=HINT_VOXELS)
     if (quality["unrelated"] or not quality["aligned"]) and not is_screened_in_parts(source):
-        from emdiffuse.acquisition.screening import screened
+        from emdiffuse.acquisition.defects.screening import screened
 
         corrected = screened(source)  # odd slices also look displaced
         if corrected.altered != source.altered:

@@ -16,10 +16,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.ranges import SliceStatistics
-from emdiffuse.acquisition.repair import fill_untrusted
-from emdiffuse.acquisition.statistics import Statistics
-from emdiffuse.acquisition.streaming import measure_slices
+from emdiffuse.acquisition.conversion.streaming import measure_slices
+from emdiffuse.acquisition.defects.repair import fill_untrusted
+from emdiffuse.acquisition.intensities.ranges import SliceStatistics
+from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.config import Alignment
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.provenance import link_of_transforms, registration_link

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from emdiffuse.acquisition.slice_comparison import features_of, overlap_correlation
+from emdiffuse.acquisition.defects.slice_comparison import features_of, overlap_correlation
 from emdiffuse.config.datasets import MAXIMUM_FACTOR
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
 from emdiffuse.imaging.sampling import central_windows

@@ -2,7 +2,7 @@
 
 A network sees only four slices and a small field, in which it cannot tell a brighter section from brighter
 tissue. The flicker of a whole slice is therefore removed by its intensity range: the network sees the slice
-scaled by its matched range, and the result is mapped back by its steady one (`acquisition.matched_ranges`).
+scaled by its matched range, and the result is mapped back by its steady one (`intensities.matched_ranges`).
 Without matched ranges (`Plan.matched_ranges`), a slice is scaled by the median of the ranges around it.
 
 The cells of a wide slice then lose their own flicker (`local_flicker`).

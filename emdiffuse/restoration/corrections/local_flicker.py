@@ -1,6 +1,6 @@
 """Remove the flicker of a part of a slice, such as that of one stitched tile.
 
-The matched ranges remove what a whole slice has in common (`acquisition.matched_ranges`). The same method
+The matched ranges remove what a whole slice has in common (`intensities.matched_ranges`). The same method
 then finds what is left in each cell, from the record. Gain and offset are interpolated between the centres
 of the cells, and are in network units. As with whole slices, the network never sees this flicker, and it
 returns to the result as far as slices must stay as they were measured.
@@ -13,7 +13,12 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.slice_flicker import CONTRAST, FLICKER_REACH, Changes, flicker_correction
+from emdiffuse.acquisition.intensities.slice_flicker import (
+    CONTRAST,
+    FLICKER_REACH,
+    Changes,
+    flicker_correction,
+)
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import Measures

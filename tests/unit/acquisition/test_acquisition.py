@@ -10,8 +10,8 @@ import pytest
 import tifffile
 
 from emdiffuse.acquisition import acquire as acquisition
-from emdiffuse.acquisition import streaming
 from emdiffuse.acquisition.acquire import acquire, keep_every
+from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.config.reading import Reading
 from emdiffuse.runtime.errors import AccessError, DataError, StoreError
 from emdiffuse.stores.volume import open_volume

@@ -15,7 +15,7 @@ ACQUIRE = """
 import json, sys
 from pathlib import Path
 from emdiffuse.stores import array
-from emdiffuse.acquisition import streaming
+from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.acquisition.acquire import acquire
 streaming.SLAB_MEMORY = 2**20
 array.shard_shape.__defaults__ = (array.CHUNK, (32, 128, 128))  # small shards, and small volumes of many

@@ -6,13 +6,13 @@ from awkward import KINDS, awkward, sections
 from exhaustive import marked
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.brightness import Evened
-from emdiffuse.acquisition.changes import find_changes
+from emdiffuse.acquisition.defects.changes import find_changes
+from emdiffuse.acquisition.defects.odd_slices import OddSlices
+from emdiffuse.acquisition.defects.screening import classify, screened
+from emdiffuse.acquisition.defects.stripes import find_artefacts
 from emdiffuse.acquisition.frames.combined import FusedDetectors
-from emdiffuse.acquisition.odd_slices import OddSlices
-from emdiffuse.acquisition.screening import classify, screened
-from emdiffuse.acquisition.statistics import Statistics
-from emdiffuse.acquisition.stripes import find_artefacts
+from emdiffuse.acquisition.intensities.brightness import Evened
+from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.record import LazyRecord, MeasuredCells

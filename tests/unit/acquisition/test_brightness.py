@@ -5,7 +5,7 @@ import pytest
 import tifffile
 
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.brightness import Evened
+from emdiffuse.acquisition.intensities.brightness import Evened
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.volume import open_volume
@@ -57,7 +57,7 @@ def test_brightness_repair_in_parts_equals_that_of_whole_slices(tissue, monkeypa
     stack[:, 90:110, :70] = 0
     whole = evened(stack, bar=20).read(0, 4)
     assert (whole[2] != stack[2]).any() and np.array_equal(whole[:, -20:], stack[:, -20:])
-    monkeypatch.setattr("emdiffuse.acquisition.brightness.BAND_PIXELS", 50 * stack.shape[2])
+    monkeypatch.setattr("emdiffuse.acquisition.intensities.brightness.BAND_PIXELS", 50 * stack.shape[2])
     rows, columns = slice(100, stack.shape[1] - 5), slice(60, 300)
     np.testing.assert_array_equal(evened(stack, bar=20).read(1, 3, rows, columns), whole[1:3, rows, columns])
 

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
-from emdiffuse.acquisition import changes
-from emdiffuse.acquisition.evidence import foremost
-from emdiffuse.acquisition.examination import _is_only_motion
-from emdiffuse.acquisition.findings import with_rest
+from emdiffuse.acquisition.defects import changes
+from emdiffuse.acquisition.defects.evidence import foremost
+from emdiffuse.acquisition.defects.examination import _is_only_motion
+from emdiffuse.acquisition.defects.findings import with_rest
 from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.measures import Measures
 from emdiffuse.readers.arrays import ArraySource

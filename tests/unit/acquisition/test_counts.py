@@ -6,7 +6,7 @@ import tifffile
 from PIL import Image
 
 import emdiffuse
-from emdiffuse.acquisition.counts import has_few_counts
+from emdiffuse.acquisition.intensities.counts import has_few_counts
 from emdiffuse.readers.arrays import ArraySource
 
 COUNTS = np.random.default_rng(0).poisson(0.3, (64, 64)).astype(np.uint8)

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import tifffile
 
-from emdiffuse.acquisition.held_out import require_held_out
+from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import validate
 from emdiffuse.runtime.errors import ConfigError
 

@@ -9,10 +9,10 @@ import tifffile
 import emdiffuse
 from benchmarks.registration import damage as defects
 from benchmarks.registration.wide_stacks import Row, recorded
-from emdiffuse.acquisition import damage_mask, local_repair
 from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.defects import damage_mask, local_repair
+from emdiffuse.acquisition.defects.screening import classify, screened
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.screening import classify, screened
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.evaluation.report.slices import damaged_shares
 from emdiffuse.readers.arrays import ArraySource

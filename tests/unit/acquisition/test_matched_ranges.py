@@ -5,11 +5,11 @@ import pytest
 import tifffile
 from scipy import ndimage
 
-from emdiffuse.acquisition import matched_ranges as matching
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.on_demand import SourceVolume
-from emdiffuse.acquisition.screening import classify, screened
-from emdiffuse.acquisition.statistics import Statistics, measure_image
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
+from emdiffuse.acquisition.defects.screening import classify, screened
+from emdiffuse.acquisition.intensities import matched_ranges as matching
+from emdiffuse.acquisition.intensities.statistics import Statistics, measure_image
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.volume import open_volume
 

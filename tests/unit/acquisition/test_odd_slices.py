@@ -9,10 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import emdiffuse
-from emdiffuse.acquisition import on_demand, repair, screening
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.odd_slices import OddSlices, find_odd_slices
-from emdiffuse.acquisition.slice_comparison import Comparer, features_of
+from emdiffuse.acquisition.conversion import on_demand
+from emdiffuse.acquisition.defects import repair, screening
+from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices
+from emdiffuse.acquisition.defects.slice_comparison import Comparer, features_of
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_numbers import in_words, slice_numbers
 from emdiffuse.enhance.one_file import enhance

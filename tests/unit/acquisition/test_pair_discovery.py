@@ -8,8 +8,8 @@ import tifffile
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.pair_names import files_by_field, possible_roles
-from emdiffuse.acquisition.pair_purpose import pairs_in
+from emdiffuse.acquisition.pairs.names import files_by_field, possible_roles
+from emdiffuse.acquisition.pairs.purpose import pairs_in
 from emdiffuse.config import Model
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.imaging.matching import resized

@@ -10,7 +10,7 @@ import zarr
 
 from emdiffuse.acquisition import image_pairs
 from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.facts import PairField
 from emdiffuse.stores.pairs import holds_pairs, open_pairs

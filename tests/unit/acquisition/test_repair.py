@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from restoring import run, volumes
 
 import emdiffuse
-from emdiffuse.acquisition import streaming
 from emdiffuse.acquisition.acquire import acquire, keep_every
-from emdiffuse.acquisition.checksums import require_unchanged
+from emdiffuse.acquisition.conversion import streaming
+from emdiffuse.acquisition.conversion.checksums import require_unchanged
 from emdiffuse.config import Dataset, Model
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.settings import parse

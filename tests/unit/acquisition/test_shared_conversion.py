@@ -7,8 +7,9 @@ import numpy as np
 import pytest
 import tifffile
 
-from emdiffuse.acquisition import checksums, screening, streaming
 from emdiffuse.acquisition.acquire import acquire, keep_every
+from emdiffuse.acquisition.conversion import checksums, streaming
+from emdiffuse.acquisition.defects import screening
 from emdiffuse.acquisition.degradation import degrade
 from emdiffuse.config import Degrade
 from emdiffuse.config.reading import Reading

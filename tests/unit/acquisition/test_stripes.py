@@ -6,7 +6,7 @@ import simulated
 import tifffile
 
 from emdiffuse.acquisition.acquire import acquire, keep_every
-from emdiffuse.acquisition.stripes import SMALLEST, artefacts, destripe
+from emdiffuse.acquisition.defects.stripes import SMALLEST, artefacts, destripe
 from emdiffuse.config import Dataset
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.metrics import psnr

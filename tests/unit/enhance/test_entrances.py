@@ -10,7 +10,7 @@ import yaml
 from typer.testing import CliRunner
 
 import emdiffuse
-from emdiffuse.acquisition.provenance import conversion_link
+from emdiffuse.acquisition.conversion.provenance import conversion_link
 from emdiffuse.cli import app
 from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
@@ -86,8 +86,8 @@ def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, mo
     )
     options = ["--instrument", instrument]
     run("export", tmp_path / "raw.tif", path := tmp_path / name)
-    monkeypatch.setattr("emdiffuse.acquisition.repair.MAX_SLICES", 4)  # as for a large volume
-    monkeypatch.setattr("emdiffuse.acquisition.on_demand.PART", 4)
+    monkeypatch.setattr("emdiffuse.acquisition.defects.repair.MAX_SLICES", 4)  # as for a large volume
+    monkeypatch.setattr("emdiffuse.acquisition.conversion.on_demand.PART", 4)
     requests = []
     monkeypatch.setattr("emdiffuse.viewing.view", lambda *arguments: requests.append(arguments[-1]))
 

@@ -10,7 +10,7 @@ from helpers import snapshot
 from typer.testing import CliRunner
 
 import emdiffuse
-from emdiffuse.acquisition.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.cli import app
 from emdiffuse.enhance.results import is_result
 from emdiffuse.readers import source_files

@@ -12,15 +12,15 @@ import zarr
 from reporting import report
 from typer.testing import CliRunner
 
-from emdiffuse.acquisition import evidence
 from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.defects import evidence
 from emdiffuse.cli import app
 from emdiffuse.config import layout
 from emdiffuse.evaluation.findings import findings_of
 from emdiffuse.evaluation.report.charts import BINS, depth_profile
 from emdiffuse.evaluation.report.pictures import encode_within, picture_bytes
 from emdiffuse.evaluation.report.portraits import portrait_of
-from emdiffuse.project.running.ending import print_findings
+from emdiffuse.project.running.status.ending import print_findings
 from emdiffuse.stores.volume import open_volume, write_group
 from emdiffuse.viewing.layers import napari_layers
 

@@ -8,7 +8,7 @@ from slurm_answers import answer
 from snakemake_executor_plugin_slurm.submit_string import get_submit_command
 from snakemake_executor_plugin_slurm.utils import set_gres_string
 
-from emdiffuse.project.running.destinations import Destinations
+from emdiffuse.project.running.cluster.destinations import Destinations
 from emdiffuse.runtime.errors import ConfigError
 
 PARTITIONS = "cpu*|1:00:00|(null)|8|8000\ngpu|4:00:00|gpu:2|8|8000\nspare|2:00:00|gpu:2|8|8000"

@@ -13,7 +13,7 @@ from emdiffuse.config import Config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.workload import Workload
-from emdiffuse.project.running.progress import stages_of
+from emdiffuse.project.running.status.progress import stages_of
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 

@@ -6,7 +6,7 @@ from graphlib import TopologicalSorter
 import pytest
 
 from emdiffuse.project.estimation.workload import Workload
-from emdiffuse.project.running.groups import MAX_JOBS, ShortJob, form_groups
+from emdiffuse.project.running.cluster.groups import MAX_JOBS, ShortJob, form_groups
 
 
 @pytest.mark.parametrize("seed", range(20))

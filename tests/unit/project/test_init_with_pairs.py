@@ -7,9 +7,9 @@ import pytest
 import tifffile
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.layouts import find_pairs, pairs_of
-from emdiffuse.acquisition.pair_purpose import pairs_in
-from emdiffuse.acquisition.pair_words import kept_for_testing
+from emdiffuse.acquisition.pairs.layouts import find_pairs, pairs_of
+from emdiffuse.acquisition.pairs.purpose import pairs_in
+from emdiffuse.acquisition.pairs.words import kept_for_testing
 from emdiffuse.config import read_config
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.imaging.matching import resized

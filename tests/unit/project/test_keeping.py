@@ -36,12 +36,12 @@ from emdiffuse.cli import stages
 from emdiffuse.config import Config, layout
 from emdiffuse.evaluation.report.excerpts import keep_metadata
 from emdiffuse.project.completion import complete
-from emdiffuse.project.running import losses, raw_inputs
-from emdiffuse.project.running.cleaning import TRASH, Cleaning
+from emdiffuse.project.running.data import losses, raw_inputs
+from emdiffuse.project.running.data.cleaning import TRASH, Cleaning
+from emdiffuse.project.running.data.remaking import Remaking, obstacle_to_repair
 from emdiffuse.project.running.forcing import discard_forced
-from emdiffuse.project.running.jobs import Job
-from emdiffuse.project.running.remaking import Remaking, obstacle_to_repair
 from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.stores.array import Array

@@ -9,9 +9,9 @@ import tifffile
 import typer
 from typer.testing import CliRunner
 
+from emdiffuse.acquisition.conversion.provenance import conversion_link
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.frames.sources import open_dataset
-from emdiffuse.acquisition.provenance import conversion_link
-from emdiffuse.acquisition.sizes import agreed_voxel_size
 from emdiffuse.cli import app
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import enhancement_options

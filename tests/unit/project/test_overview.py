@@ -16,8 +16,8 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.project.running.configuration import Origin
 from emdiffuse.project.running.folder import hold_lock
-from emdiffuse.project.running.jobs import Job, JobRecord
-from emdiffuse.project.running.progress import stages_of
+from emdiffuse.project.running.status.jobs import Job, JobRecord
+from emdiffuse.project.running.status.progress import stages_of
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file

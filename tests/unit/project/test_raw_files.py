@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from emdiffuse.acquisition.checksums import file_checksums
+from emdiffuse.acquisition.conversion.checksums import file_checksums
 from emdiffuse.config import Dataset
 from emdiffuse.config.sources import source_files
-from emdiffuse.project.running import raw_inputs
-from emdiffuse.project.running.raw_inputs import RawFiles
+from emdiffuse.project.running.data import raw_inputs
+from emdiffuse.project.running.data.raw_inputs import RawFiles
 from emdiffuse.stores.provenance import sources_as_json
 
 

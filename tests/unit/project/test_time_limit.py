@@ -6,7 +6,7 @@ import time
 import pytest
 
 from emdiffuse.project.running import events
-from emdiffuse.project.running.jobs import Job
+from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.slurm import commands
 
 

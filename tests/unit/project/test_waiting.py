@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 from slurm_answers import answer
 
-from emdiffuse.project.running import waiting
-from emdiffuse.project.running.jobs import Job, JobRecord
+from emdiffuse.project.running.cluster import waiting
+from emdiffuse.project.running.status.jobs import Job, JobRecord
 
 SNAKEMAKE = "1|RUNNING|main|None|/run|(null)"
 

@@ -6,7 +6,7 @@ import tifffile
 from scipy import ndimage
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.config import Alignment, Config
 from emdiffuse.config.settings import parse
 from emdiffuse.registration.pairs.split import split_pairs

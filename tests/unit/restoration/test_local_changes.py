@@ -21,8 +21,9 @@ import zarr
 from exhaustive import subset
 from restoring import content, flip
 
-from emdiffuse.acquisition import screening, streaming
 from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.conversion import streaming
+from emdiffuse.acquisition.defects import screening
 from emdiffuse.config import Alignment, Restoration
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder

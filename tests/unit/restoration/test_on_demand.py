@@ -15,7 +15,7 @@ from scipy.ndimage import gaussian_filter
 
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.on_demand import SourceVolume
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.config.shipped import model_in
 from emdiffuse.decision.decision import stated_chain
 from emdiffuse.readers import open_source

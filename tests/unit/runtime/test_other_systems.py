@@ -9,7 +9,7 @@ import tifffile
 
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import M2
-from emdiffuse.acquisition import streaming
+from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.cli import app
 from emdiffuse.runtime import machine
 

@@ -15,9 +15,9 @@ from restoring import image_model, run, volumes
 
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire, keep_every
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.degradation import degrade
-from emdiffuse.acquisition.on_demand import SourceVolume
-from emdiffuse.acquisition.statistics import Statistics
+from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.config import Degrade, Model
 from emdiffuse.config.reading import Reading
 from emdiffuse.imaging.fill import RUN, fill

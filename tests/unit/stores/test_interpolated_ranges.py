@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from scipy.interpolate import Akima1DInterpolator
 
-from emdiffuse.acquisition.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.enhance.watch import output_name
 from emdiffuse.stores.intensity import interpolated
 

@@ -9,7 +9,7 @@ import torch
 from helpers import raw_file, write_pairs, write_volume
 from scipy.signal import lfilter
 
-from emdiffuse.acquisition.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.config import Model, Sampler
 from emdiffuse.core.batch import cross, surroundings
 from emdiffuse.core.process import Draws

@@ -10,7 +10,7 @@ from learning import model_settings, weights
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from emdiffuse.models.description import read_description, weights_hash
-from emdiffuse.project.running.progress import stages_of
+from emdiffuse.project.running.status.progress import stages_of
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import TRAINING_STATUS, Status
 from emdiffuse.stores.provenance import read_link

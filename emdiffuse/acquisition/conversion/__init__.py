@@ -1,0 +1,1 @@
+"""Copying raw files into a store: their sizes, checksums and provenance."""

@@ -1,0 +1,97 @@
+"""Continue a stack whose earlier raw files were archived: their slices come from its converted store.
+
+The stack keeps its numbering, and the new store records the checksums of the archived files as before. So
+the result is that of the whole stack, and the files can be brought back at any time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.acquisition.defects.findings import file_of
+from emdiffuse.config import Dataset
+from emdiffuse.readers import apply_reading
+from emdiffuse.readers.base import Source
+from emdiffuse.readers.contents import Location
+from emdiffuse.readers.corrected import SourceView
+from emdiffuse.readers.series import open_series
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.facts import VolumeFacts, parse_facts
+from emdiffuse.stores.provenance import file_or_copy, read_record
+
+CACHE_BYTES = 2**29
+"""Memory for decoded chunks, each of which holds a part of many slices."""
+
+
+def open_continued(
+    dataset: Dataset, files: Sequence[Path], archived: Collection[Path], store: Path
+) -> Source:
+    """Open the present `files` of a dataset together with the `archived` ones, which its `store` holds."""
+    facts = parse_facts(VolumeFacts, read_record(file_or_copy(store / "zarr.json")), store)
+    names = facts.slice_files or [Path(source.path).name for source in facts.sources]
+    counts = Counter(names)
+    depths = {file: counts[file.name] for file in archived}
+
+    name = str(dataset.source)
+    location = Location(name, name, "image", "", dataset.raw, canvas=dataset.on_canvas)
+    present = [file for file in files if file not in archived]  # an archive may leave empty stubs
+    stack = open_series(location, present, dataset.reading, dataset.repairs_slices, dataset.images, depths)
+    stack = apply_reading(stack, dataset.reading)
+
+    # The archived slices must keep their numbers and their field.
+    array = Array(store / "0", CACHE_BYTES)
+    lost = {file.name for file in archived}
+    before = {z for z, name in enumerate(names) if name in lost}
+    now = {z for z in range(stack.shape[0]) if file_of(stack, z) in lost and names[z : z + 1] != ("",)}
+    if before != now or array.shape[1:] != stack.shape[1:]:
+        raise DataError(
+            f"{name}: the new files do not continue the slices in {store}; bring back {min(archived)} and "
+            "any other archived files"
+        )
+    return Continued(stack, array, facts, before, archived)
+
+
+class Continued(SourceView):
+    """A stack whose `stored` slices are read from the `array` of its earlier conversion."""
+
+    def __init__(
+        self, stack: Source, array: Array, facts: VolumeFacts, stored: set[int], archived: Collection[Path]
+    ) -> None:
+        self.wrap(stack)
+        self._array = array
+        self._stored = stored
+        recorded = {Path(source.path): source for source in facts.sources}
+        self.archived = {
+            number: recorded[file] for number, file in enumerate(stack.files) if file in archived
+        }
+        self.files = [file for file in stack.files if file not in archived]
+
+        # What was corrected in these slices cannot be found in them again.
+        self.missing = tuple(sorted({*stack.missing, *stored.intersection(facts.missing)}))
+        self.corrected = dict(facts.corrected)
+        corrections = (
+            each for each in facts.findings or () if each.action != "kept" and each.first in stored
+        )
+        self.findings += tuple(finding for finding in corrections if finding not in stack.findings)
+
+    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        slabs = []
+        for is_stored, run in groupby(range(z0, z1), self._stored.__contains__):
+            zs = list(run)
+            read = self._read_store if is_stored else self._source.read
+            slabs.append(read(zs[0], zs[-1] + 1, y, x))
+        return np.concatenate(slabs)
+
+    def _read_store(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        if self.upright:
+            return self._array[slice(z0, z1), y, x]
+        height = self.shape[1]
+        return self._array[slice(z0, z1), slice(height - y.stop, height - y.start), x][:, ::-1]

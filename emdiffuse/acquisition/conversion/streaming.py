@@ -1,0 +1,156 @@
+"""Copy pixels into an image array and measure them, in tasks that jobs can share (`runtime.journal`).
+
+* The array is cut into *slabs*: the fewest whole shards that cover a block of the source, which it decodes at
+  once. A slab is written by one process, and each of its shards by one thread.
+* A slab of one shard is read directly. A larger one (the slices of a row of shards, for most TIFF files) is
+  collected in memory up to `SLAB_MEMORY`, and beyond that in a scratch file beside the store.
+* Slices are measured in the array, so that no number depends on the format, or on jobs and threads.
+"""
+
+from __future__ import annotations
+
+import io
+import tempfile
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import astuple
+from functools import partial
+from math import ceil, prod
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import DTypeLike, NDArray
+
+from emdiffuse.acquisition.intensities.ranges import SliceStatistics
+from emdiffuse.acquisition.intensities.statistics import Statistics, extremes_of, measure
+from emdiffuse.core.boxes import cells_in, relative_to, shape_of
+from emdiffuse.runtime.journal import Journal
+from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.stores.array import Array, Box, create_image_array
+from emdiffuse.stores.digests import record_pixel_digests
+
+SLAB_MEMORY = 2**28
+"""Largest slab that is kept in memory, in bytes."""
+DECODING_MEMORY = 2**28
+"""Bytes of the blocks that are decoded at a time; a decoder needs about three times as much."""
+Valid = tuple[slice, slice]
+Reader = Callable[[Box], NDArray[Any]]
+
+
+def default_workers() -> int:
+    """Return the default number of threads for converting a volume."""
+    return thread_count(8)
+
+
+def shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Journal) -> Array:
+    """Open the image array that all processes write; creating it again changes nothing."""
+    array = create_image_array(path, shape, dtype, keep_chunks=True, check=journal.require_current)
+    if journal.memory and journal.memory.earlier:
+        array.earlier = journal.memory.earlier / path.name
+    return array
+
+
+def stream(
+    array: Array,
+    read: Reader,
+    valid: Valid,
+    label: str,
+    journal: Journal,
+    threads: int,
+    block: Sequence[int] = (1, 1, 1),
+) -> Statistics:
+    """Fill an array with the boxes that `read` returns, and return the statistics of its `valid` part.
+
+    `block` is the shape (z, y, x) that `read` decodes at once.
+    """
+    block = [min(side, length) for side, length in zip(block, array.shape, strict=True)]
+    depth, height, width = array.chunk
+    slab_shape = (depth, ceil(block[1] / height) * height, ceil(block[2] / width) * width)
+    whole = tuple(slice(0, length) for length in array.shape)
+    slabs = [slab for _, slab in cells_in(whole, slab_shape, array.shape)]
+    direct = slab_shape == array.chunk
+
+    def write(shard: Box, values: NDArray[Any]) -> tuple[float, float]:
+        array[shard] = values
+        return extremes_of(values[:, : max(valid[0].stop - shard[1].start, 0)])  # above the data bar
+
+    def copy(numbers: range) -> Iterator[NDArray[np.float64]]:
+        for slab in (slabs[number] for number in numbers):
+            if direct:
+                yield np.array(write(slab, read(slab)))
+            else:
+                ends = np.array(_copy_slab(array, slab, read, write, block, threads))
+                yield np.array([ends[:, 0].min(), ends[:, 1].max()])
+
+    def is_intact(number: int, _: object) -> bool:
+        return all(array.is_complete(shard) for _, shard in cells_in(slabs[number], array.chunk, array.shape))
+
+    ends = journal.map(
+        "copy", copy, len(slabs), label, "block", threads=threads if direct else 1, is_intact=is_intact
+    )
+    lowest, highest = np.transpose(ends)
+    slices, digests = measure_slices(array, valid, f"{label}: intensities", journal, threads)
+    return Statistics(array.dtype, slices, (float(lowest.min()), float(highest.max())), digests)
+
+
+def _copy_slab(
+    array: Array,
+    slab: Box,
+    read: Reader,
+    write: Callable[[Box, NDArray[Any]], tuple[float, float]],
+    block: Sequence[int],
+    threads: int,
+) -> list[tuple[float, float]]:
+    """Read a slab layer by layer into a buffer, and return the results of writing it shard by shard."""
+    shards = [box for _, box in cells_in(slab, array.chunk, array.shape)]
+    itemsize = array.dtype.itemsize
+    shapes = list(map(shape_of, shards))
+    offsets = np.cumsum([0, *(prod(shape) * itemsize for shape in shapes)]).tolist()
+    starts = range(slab[0].start, slab[0].stop, block[0])
+    layers = [(slice(z, min(z + block[0], slab[0].stop)), *slab[1:]) for z in starts]
+    decoders = min(max(DECODING_MEMORY // (block[0] * prod(shape_of(slab[1:])) * itemsize), 1), threads)
+    turn = threading.Lock()
+
+    def collect(layer: Box) -> None:
+        values = read(layer)
+        for shard, shape, offset in zip(shards, shapes, offsets, strict=False):
+            part = np.ascontiguousarray(values[:, *relative_to(shard[1:], slab[1:])], array.dtype)
+            with turn:
+                buffer.seek(offset + (layer[0].start - slab[0].start) * prod(shape[1:]) * itemsize)
+                buffer.write(part.data)
+
+    def emit(number: int) -> tuple[float, float]:
+        values = np.empty(shapes[number], array.dtype)
+        with turn:
+            buffer.seek(offsets[number])
+            buffer.readinto(values.data)
+        return write(shards[number], values)
+
+    small = offsets[-1] <= SLAB_MEMORY
+    with io.BytesIO(bytes(offsets[-1])) if small else tempfile.TemporaryFile(dir=array.path) as buffer:
+        with ThreadPoolExecutor(decoders) as pool:
+            list(in_order(pool, collect, layers, decoders))
+        with ThreadPoolExecutor(threads) as pool:
+            return list(in_order(pool, emit, range(len(shards)), threads))
+
+
+def measure_slices(
+    array: Array, valid: Valid, label: str, journal: Journal, threads: int
+) -> tuple[list[SliceStatistics], list[str]]:
+    """Return the intensities and the digest of every slice of an array, and record the digests in it."""
+    digests = record_pixel_digests(array, f"{label} (digests)", journal, threads)
+
+    def measure_row(zs: range) -> list[tuple[Any, ...]]:
+        measured = measure(lambda y, x: array[slice(zs.start, zs.stop), y, x], array.shape, valid)
+        return list(map(astuple, measured))
+
+    def recall_row(zs: range) -> list[tuple[Any, ...]]:
+        inputs = ("intensities", array.dtype.name, array.shape[1:], valid, digests[zs.start : zs.stop])
+        return journal.recalled(inputs, partial(measure_row, zs))
+
+    rows = journal.map(
+        "intensities", recall_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads
+    )
+    return [SliceStatistics(*row) for row in rows], digests

@@ -1,0 +1,1 @@
+"""Finding and repairing odd slices, damage and stripes."""

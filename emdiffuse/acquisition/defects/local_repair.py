@@ -1,0 +1,178 @@
+"""Fill in the damaged regions of slices from the slices on both sides, and keep the rest as measured.
+
+Slices are repaired in the tiles of a fixed grid, so that any region equals the same region of the whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.acquisition.defects.damage_search import Damage, DetectedDamage
+from emdiffuse.acquisition.defects.thumbnails import Area
+from emdiffuse.core.boxes import Box, cells_in, expand, intersect, relative_to, shape_of
+from emdiffuse.imaging.morphology import Mask, coverage
+from emdiffuse.imaging.slice_flow import FlowInterpolator
+from emdiffuse.imaging.slice_matching.overlay import match_thumbnails
+from emdiffuse.imaging.warping import Image, smoothed, warp
+from emdiffuse.readers.base import Source
+from emdiffuse.readers.corrected import Corrected, Corrections
+from emdiffuse.runtime.threads import Memo
+from emdiffuse.stores.intensity import cast_to
+
+TILE, HALO = 512, 64
+"""Side of a tile and width of its surroundings, in pixels."""
+MIN_INTACT = 0.5
+"""Fraction of these surroundings that must be intact to match a neighbour by; otherwise they are widened."""
+REACH = 4
+"""Number of slices on each side among which an intact pixel is looked for."""
+SMOOTHING = (0.3, 0.7, 1.4, 2.0)
+"""Gaussians that are tried on the interpolated slice, in pixels."""
+SIGMAS = (32.0, 4.0, 1.5)
+"""Distances in pixels over which the difference between the slice and its estimate is continued inwards."""
+
+
+class _Blanked(Corrected):
+    """A corrected stack in which the regions of the user's mask and the detected ones are 0."""
+
+    def __init__(self, source: Source, corrections: Corrections, detected: Iterable[Damage]) -> None:
+        super().__init__(source, corrections)
+        self._mask = source.damage
+        self._detected = DetectedDamage(source, detected)
+
+    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        values = super()._read(z0, z1, y, x)
+        for z, plane in enumerate(values, z0):
+            plane[self.damaged(z, (y, x))] = 0
+        return values
+
+    def damaged(self, z: int, box: Box) -> Mask:
+        """Return the mask of the damaged pixels in a box (y, x) of a slice; a data bar has none."""
+        damaged = self._detected.pixels(z, box)
+        if self._mask is not None:
+            damaged |= self._mask.read(z, z + 1, *box)[0]
+        damaged[max(self.valid[0].stop - box[0].start, 0) :] = False
+        return damaged
+
+    def intact(self, z: int, box: Box) -> Image:
+        """Return a box (y, x) of a slice, with NaN where it is damaged."""
+        image = super()._read(z, z + 1, *box)[0].astype(np.float32)
+        image[self.damaged(z, box)] = np.nan
+        return image
+
+    def intact_at(self, z: int, positions: NDArray[Any]) -> Image:
+        """Return a slice at some positions (y, x, 2), with NaN where it is damaged."""
+        positions = positions.clip(0, np.subtract(self.shape[1:], 1))
+        start = positions.min((0, 1)).astype(int)
+        stop = np.ceil(positions.max((0, 1))).astype(int) + 1
+        image = self.intact(z, tuple(map(slice, start.tolist(), stop.tolist())))
+        return warp(image, np.moveaxis(positions - start, -1, 0).astype(np.float32), cubic=False)
+
+
+class Repaired(Corrected):
+    """A corrected stack in which the regions of the user's mask and the detected ones are filled in."""
+
+    def __init__(self, source: Source, corrections: Corrections, detected: Iterable[Damage] = ()) -> None:
+        super().__init__(source, corrections)
+        self._blanked = _Blanked(source, corrections, detected)
+        self._tiles: Memo[NDArray[Any]] = Memo(64)
+        self.altered += "filled in "
+
+    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        values = super()._read(z0, z1, y, x)
+        for z, plane in enumerate(values, z0):
+            damaged = self._blanked.damaged(z, (y, x))
+            if not damaged.any():
+                continue
+            for index, tile in cells_in((y, x), (TILE, TILE), self.shape[1:]):
+                common = intersect(tile, (y, x))
+                inside = relative_to(common, (y, x))
+                if damaged[inside].any():
+                    repaired = self._tiles.get((z, index), partial(self._repair, z, tile))
+                    plane[inside] = repaired[relative_to(common, tile)]
+        return values
+
+    def _surroundings(self, z: int, box: Box) -> tuple[Area, Image]:
+        """Return an area around a box in which enough of a slice is intact, and its thumbnail."""
+        while True:
+            area = Area.of(box)
+            thumbnail = area.of_slice(self._blanked, z)
+            if coverage(thumbnail != 0) >= MIN_INTACT or shape_of(box) == self.shape[1:]:
+                return area, thumbnail
+            box = expand(box, max(shape_of(box)), self.shape[1:])
+
+    def _neighbours(self, z: int, box: Box, others: range) -> Iterator[tuple[int, Image]]:
+        """Yield the distances of other slices, and their intact pixels as they lie on a box of slice z."""
+        area, thumbnail = self._surroundings(z, box)
+        centre = np.array([(side.start + side.stop - 1) / 2 for side in area.box])
+        pixels = np.moveaxis(np.mgrid[box], 0, -1)
+        for other in (n for n in others if n not in self.missing):
+            positions = pixels
+            if matches := match_thumbnails(thumbnail, area.of_slice(self._blanked, other), any_angle=True):
+                positions = matches.affine((pixels - centre) / area.binning) * area.binning + centre
+            yield abs(other - z), self._blanked.intact_at(other, positions)
+
+    def _repair(self, z: int, tile: Box) -> NDArray[Any]:
+        """Return a tile (y, x) of a slice, filled in wherever a neighbouring slice is intact."""
+        box = expand(tile, HALO, self.shape[1:])
+        image = self._blanked.intact(z, box)
+        damaged = self._blanked.damaged(z, box)
+        before = _nearest_intact(image, damaged, self._neighbours(z, box, range(z - 1, -1, -1)))
+        after = _nearest_intact(image, damaged, self._neighbours(z, box, range(z + 1, self.shape[0])))
+        estimate = _best_estimate(_interpolations(before, after), image)
+        values = super()._read(z, z + 1, *box)[0]
+        filled = damaged & np.isfinite(estimate)
+        values[filled] = cast_to(estimate[filled], self.dtype)
+        return values[relative_to(tile, box)]
+
+
+class _Side(NamedTuple):
+    """The nearest intact pixels on one side of a slice, and their inverse distances, or 0."""
+
+    image: Image
+    weight: Image
+
+
+def _nearest_intact(image: Image, damaged: Mask, slices: Iterable[tuple[int, Image]]) -> _Side:
+    """Collect intact pixels from the slices on one side, given with their distances, nearest first."""
+    side = _Side(np.zeros_like(image), np.zeros_like(image))
+    for distance, other in islice(slices, REACH):
+        usable = np.isfinite(other) & (side.weight == 0)
+        side.image[usable] = other[usable]
+        side.weight[usable] = 1 / distance
+        if side.weight[damaged].all():
+            break
+    return side
+
+
+def _interpolations(before: _Side, after: _Side) -> list[Image]:
+    """Interpolate linearly, with NaN where both sides are damaged, and along the flow if neither is."""
+    with np.errstate(invalid="ignore"):
+        position = after.weight / (before.weight + after.weight)
+    linear = before.image + position * (after.image - before.image)
+    if not (before.weight.all() and after.weight.all()):
+        return [linear]
+    return [linear, FlowInterpolator(before.image, after.image).at(float(np.median(position)))]
+
+
+def _best_estimate(interpolations: list[Image], image: Image) -> Image:
+    """Choose and smooth the interpolation that best fits the intact pixels, and join it to them."""
+    estimated = np.isfinite(interpolations[0])
+    known = estimated & np.isfinite(image)
+    if not known.any():
+        return interpolations[0]
+    offset = np.median((image - interpolations[0])[known])
+    mean = image[known].mean()
+    candidates = (
+        smoothed(np.nan_to_num(plane + offset, nan=mean), s) for plane in interpolations for s in SMOOTHING
+    )
+    estimate = min(candidates, key=lambda candidate: float(np.abs(image - candidate).mean(where=known)))
+    for sigma in SIGMAS:
+        difference = np.where(known, image - estimate, 0)
+        estimate = estimate + smoothed(difference, sigma) / (smoothed(known.astype(np.float32), sigma) + 0.1)
+    return np.where(estimated, estimate, np.float32(np.nan))

@@ -1,0 +1,145 @@
+"""Mark the unusable slices of a volume as missing, and correct odd ones.
+
+* Missing slices are listed in the fact ``missing`` and hold a copy of the nearest trusted slice. Restoration
+  fills them; training and the alignment check ignore them.
+* Corrections follow from the pixels and the settings, so an existing store stays valid with those it
+  recorded, even if the version that wrote it did not look for odd slices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from math import prod
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from emdiffuse.acquisition.defects.findings import warn_of
+from emdiffuse.acquisition.intensities.ranges import ENDS
+from emdiffuse.readers.base import Source
+from emdiffuse.readers.corrected import Corrected
+from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.runtime.wording import first_few
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.digests import record_copies
+from emdiffuse.stores.findings import Finding, findings_for
+from emdiffuse.stores.provenance import kept_copy, read_link
+
+REASONS = {
+    ENDS: "slices without an image at an end of the stack",
+    "blank": "slices without an image",
+    "repeated": "slices identical to the previous one",
+    "saturated": "slices that are mostly black or white",
+}
+MAX_SLICES = 512
+MAX_VOXELS = 2**28
+"""Size up to which a stack is screened as a whole even for a viewer."""
+CORRECTIONS = "corrections"
+"""Key of the settings in a store's provenance that lists what was corrected."""
+
+
+def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> list[int]:
+    """Return the missing slices and the doubtful ones that are left out, warning about the latter.
+
+    Two other slices must show an image.
+    """
+    left_out = {reason: zs for reason, zs in doubtful.items() if source.auto_correct and reason != ENDS}
+    untrusted = sorted(set(source.missing).union(*left_out.values()))
+    ends = {ENDS: doubtful[ENDS]}
+    unusable = len(untrusted) + len(doubtful[ENDS])
+    if unusable and source.shape[0] - unusable < 2:
+        reason = _describe(source, ends | left_out) or f"{unusable} of {source.shape[0]} slices are missing"
+        raise DataError(f"{source.name}: {reason}; too few other slices are left to restore them from")
+    warn_of(source, doubtful_findings(source, doubtful))
+    return untrusted
+
+
+def doubtful_findings(source: Source, doubtful: Mapping[str, Sequence[int]]) -> list[Finding]:
+    """Return the findings about the doubtful slices of a volume."""
+    findings = findings_for("blank", doubtful[ENDS])
+    for reason, zs in doubtful.items():
+        if reason != ENDS:
+            findings += findings_for(reason, zs, "left out" if source.auto_correct else "kept")
+    return findings
+
+
+def _describe(source: Source, doubtful: Mapping[str, Sequence[int]]) -> str:
+    def name(z: int) -> str:
+        return (
+            f"{z} ({Path(source.where(z)).name})" if source.separate and z not in source.missing else str(z)
+        )
+
+    return "; ".join(
+        f"{REASONS[reason]} (counted from 0): {first_few([name(z) for z in numbers])}"
+        for reason, numbers in doubtful.items()
+        if numbers
+    )
+
+
+def recorded_corrections(out: Path) -> dict[str, Any]:
+    """Return the corrections in a store's provenance; empty if there is no store."""
+    try:
+        settings = read_link(kept_copy(out / "zarr.json")).settings
+    except StoreError:
+        return {}
+    return {key: value for key, value in settings.items() if key == CORRECTIONS}
+
+
+def corrections_to_record(
+    source: Source, doubtful: Mapping[str, Sequence[int]], rescaled: list[int]
+) -> dict[str, Any]:
+    """Return the provenance settings for the corrections of a source, and for its `rescaled` slices.
+
+    Doubtful slices are omitted: earlier versions left them out too, and their stores keep their hash.
+    """
+    settings: dict[str, Any] = {"rescaled": rescaled} if rescaled else {}
+    if isinstance(source, Corrected):
+        missing = sorted(set(source.corrections.missing).difference(*doubtful.values()))
+        settings |= replace(source.corrections, missing=tuple(missing)).settings()
+    return {CORRECTIONS: settings} if settings else {}
+
+
+def correct_odd_slices(source: Source, journal: Journal = NO_JOURNAL, among: range | None = None) -> Source:
+    """Return a volume with its odd slices corrected; see `screened`."""
+    from emdiffuse.acquisition.defects.screening import screened  # loads OpenCV, which images do not need
+
+    return screened(source, journal=journal, among=among)
+
+
+def is_screened_in_parts(source: Source) -> bool:
+    """Return whether a stack is too large to be screened as a whole when only a region is needed."""
+    return source.odd_slices == "auto" and (source.shape[0] > MAX_SLICES or prod(source.shape) > MAX_VOXELS)
+
+
+def nearest_trusted(untrusted: Sequence[int], slices: range) -> dict[int, int]:
+    """Return the nearest of the other slices for each untrusted one."""
+    good = np.setdiff1d(slices, untrusted)
+    return {z: int(good[np.abs(good - z).argmin()]) for z in untrusted}
+
+
+def fill_untrusted(array: Array, untrusted: Sequence[int], journal: Journal) -> None:
+    """Overwrite each untrusted slice with the nearest trusted one."""
+    nearest = nearest_trusted(untrusted, range(array.shape[0]))
+    rows = {z // array.chunk[0] for z in untrusted}
+    shards = [index for index in np.ndindex(*array.grid) if index[0] in rows]
+
+    def stamp(number: int) -> tuple[int, int]:
+        """Return what changes if a shard is copied again, as a slow worker without locks may do."""
+        status = array.chunk_path(shards[number]).stat()
+        return status.st_size, status.st_mtime_ns
+
+    def fill(numbers: range) -> Iterator[tuple[int, int]]:
+        for number in numbers:
+            depth, y, x = array.box(shards[number])
+            values = array[depth, y, x]
+            for z in nearest.keys() & range(depth.start, depth.stop):
+                values[z - depth.start] = array[slice(nearest[z], nearest[z] + 1), y, x][0]
+            array[depth, y, x] = values
+            yield stamp(number)
+
+    label = "fill missing slices"
+    journal.map("fill", fill, len(shards), label, "shard", is_intact=lambda n, filled: stamp(n) == filled)
+    record_copies(array, nearest, journal)

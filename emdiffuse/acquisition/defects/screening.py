@@ -1,0 +1,301 @@
+"""Screen a stack for odd slices, warn about them, and decide on corrections.
+
+`odd_slices` classifies the slices and `readers.corrected` applies the corrections. A volume that is written
+is screened as a whole, whatever its size. A viewer cannot afford that for a large one, and screens only the
+slices `among` those that it reads (`on_demand`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import lru_cache, partial
+from itertools import chain, groupby, islice, pairwise, starmap
+
+import numpy as np
+
+from emdiffuse.acquisition.defects.damage_mask import check_damage_mask, marked_share
+from emdiffuse.acquisition.defects.damage_search import (
+    Damage,
+    Pieces,
+    damaged_thumbnails,
+    findings_of_damage,
+    mask_of,
+    search_blocks,
+)
+from emdiffuse.acquisition.defects.findings import warn_of
+from emdiffuse.acquisition.defects.local_repair import REACH, Repaired
+from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices
+from emdiffuse.acquisition.defects.slice_comparison import (
+    MAX_LAG,
+    Comparer,
+    Comparison,
+    Features,
+    features_of,
+)
+from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
+from emdiffuse.config.reading import Crop
+from emdiffuse.core.boxes import shape_of
+from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.same_tissue import Cells, change_between, measure_cells
+from emdiffuse.imaging.sampling import tissue_field, tissue_region, widened
+from emdiffuse.imaging.warping import Image
+from emdiffuse.readers.base import Source
+from emdiffuse.readers.corrected import Corrected, Corrections
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
+from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.stores.findings import Finding, findings_for
+
+MARGIN, FIELD = 12, 2048
+"""Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
+STRETCH = 32
+"""Slices whose comparisons are remembered together."""
+FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
+"""Maximum values of detectors with 8 to 16 bits."""
+NEARLY_FULL_SCALE = (0.08, 0.25)
+"""Limits of the difference from a full scale that is taken for flicker, relative to the contrast."""
+FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
+"""Within these limits, it is this multiple of the flicker of so many slices on each side."""
+EXPLAINED = 0.2
+"""Fraction of a slice that a mask must mark to explain why it is unlike its neighbours."""
+Compared = tuple[float, Comparison, Pieces]
+"""The median of a slice, its comparison with the preceding ones, and any damage of the one before it."""
+
+
+def _region_of(source: Source, bounded: bool = False) -> Area:
+    """Return where slices are compared, so that a small specimen fills it; see `FIELD` if it is `bounded`."""
+    if bounded and max(shape_of(source.valid)) > FIELD:
+        return Area.of(tissue_field(source.voxels, FIELD, source.valid))
+    return Area.of(widened(tissue_region(source.voxels, source.valid), source.valid))
+
+
+def screened(
+    source: Source, aligning: bool = False, journal: Journal = NO_JOURNAL, among: range | None = None
+) -> Source:
+    """Return a stack with its odd slices corrected and named in a warning, if its settings ask for that.
+
+    With `among`, the result holds only for those slices, and the caller checks the mask of damage.
+    """
+    marked = [] if source.damage is None or among else check_damage_mask(source, source.damage)
+    masked = tuple(findings_for("masked", marked, "filled in"))
+    if source.odd_slices == "keep":
+        return source if source.damage is None else Repaired(source, Corrections(findings=masked))
+    region = _region_of(source, bounded=among is not None)
+    odd, medians = classify(source, journal, region, among)
+    corrections = _decide(source, region, aligning, odd, medians)
+    corrections = replace(corrections, findings=masked + corrections.findings)
+    if corrections.repaired or source.damage is not None:
+        return Repaired(source, corrections, odd.damage if source.repair else ())
+    return Corrected(source, corrections)
+
+
+def _filled(source: Source) -> Source:
+    """Return a stack in which only the regions of the user's mask are changed."""
+    return Repaired(source, Corrections())
+
+
+def _decide(
+    source: Source, region: Area, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
+) -> Corrections:
+    """Return the corrections of a stack, and warn about them and about what is left as it is."""
+    remaining = odd if source.damage is None else _not_masked(source, source.damage, odd)
+    findings = _uncorrected(source, remaining, aligning)
+    repaired = odd.damaged if source.repair else ()
+    missing = tuple(sorted(set(chain(*remaining.unusable.values()))))
+    usable = {z: median for z, median in medians.items() if z not in missing}
+    inverted = tuple(z for z in odd.inverted if z in usable)
+    if len(usable) < 2:
+        missing = inverted = ()
+    findings += findings_for("inverted", inverted, "inverted back")
+    for kind, zs in remaining.unusable.items():
+        findings += findings_for(kind, zs, "left out" if missing else "kept")
+    warn_of(source, findings)
+    levels: list[float] = []
+    for run, neighbours in _inverted_runs(list(usable), inverted):
+        levels += [_inversion_level(source, region, run, neighbours, usable)] * len(run)
+    return Corrections(missing, inverted, tuple(levels), repaired, tuple(findings))
+
+
+def _not_masked(source: Source, mask: Source, odd: OddSlices) -> OddSlices:
+    """Return the odd slices without the defects that the user's mask has dealt with."""
+    filled = _filled(source)
+    unmatched = tuple(z for z in odd.unmatched if marked_share(mask, z) < EXPLAINED)
+    damage = [each for each in odd.damage if mask_of(filled, each) is not None]
+    torn = odd.unusable.get("partly empty", ())
+    kinds = odd.unusable | {"partly empty": tuple(z for z in torn if not _is_mended(source, mask, z))}
+    unusable = {kind: zs for kind, zs in kinds.items() if zs}
+    return _with_damage(replace(odd, unusable=unusable, unmatched=unmatched), damage)
+
+
+def _with_damage(odd: OddSlices, damage: Sequence[Damage]) -> OddSlices:
+    damaged = tuple(sorted({each.z for each in damage}))
+    # Beside a fold, which differs so much from its neighbours, ordinary slices look alike.
+    thin = tuple(z for z in odd.thin if all(abs(z - other) > MAX_LAG for other in damaged))
+    return replace(odd, damaged=damaged, damage=tuple(damage), thin=thin)
+
+
+def _is_mended(source: Source, mask: Source, z: int) -> bool:
+    """Return whether a partly empty slice is usable once the user's mask is filled in."""
+    if not marked_share(mask, z):
+        return False
+    around = _filled(source)
+    first = max(z - REACH, 0)
+    around.crop(Crop(z=(first, min(z + REACH + 1, source.shape[0]))))
+    return z - first not in chain(*classify(around)[0].unusable.values())
+
+
+def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding]:
+    """Return the findings about slices that stay in the stack."""
+    findings = findings_of_damage(odd.damage, "filled in" if source.repair else "kept")
+    findings += findings_for("thin cut", odd.thin)
+    if not aligning:
+        findings += findings_for("unmatched", odd.unmatched)
+    return findings
+
+
+def classify(
+    source: Source, journal: Journal = NO_JOURNAL, region: Area | None = None, among: range | None = None
+) -> tuple[OddSlices, dict[int, float]]:
+    """Return the odd slices of a stack or of its part, and the median of each slice that was compared."""
+    count = source.shape[0]
+    zs = range(max(among.start - MARGIN, 0), min(among.stop + MARGIN, count)) if among else range(count)
+    present = sorted(set(zs) - set(source.missing))
+    if len(present) < 2:
+        return OddSlices(), {}
+    region = region or _region_of(source)
+    label = f"comparing the slices of {source.name}"
+    compare = partial(_compare, source, region, journal)
+    if among:
+        rows = list(compare(zs))
+    else:
+        size = slices_per_task(source.shape)
+        rows = journal.map("compared slices", compare, count, label, "slice", size=size)
+    medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
+    compared = {z: Comparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
+
+    @lru_cache(8)
+    def reread(z: int) -> Features:
+        return features_of(region.of_slice(source, z))
+
+    cuts = present[:1] * (zs.start > 0) + present[-1:] * (zs.stop < count)
+    odd = find_odd_slices(compared, reread, cuts)
+    if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
+        odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
+    explained = {*odd.inverted, *chain(*odd.unusable.values())}
+    damage = [Damage(z, region, pieces) for row in rows if row for z, pieces in row[2].items()]
+    if among:  # only a repair is worth reading whole slices for a region
+        damage += search_blocks(source, source.valid if source.repair else region.box, zs, None)
+    else:
+        damage += search_blocks(source, region.box, zs, journal)
+    return _with_damage(odd, [each for each in damage if each.z not in explained]), medians
+
+
+def _inverted_runs(usable: Sequence[int], inverted: Sequence[int]) -> Iterator[tuple[list[int], list[int]]]:
+    """Yield each run of inverted slices, and the normal slices before and after it."""
+    for is_inverted, group in groupby(usable, set(inverted).__contains__):
+        if is_inverted:
+            run = list(group)
+            before = [z for z in usable if z < run[0]][-1:]
+            after = [z for z in usable if z > run[-1]][:1]
+            yield run, before + after
+
+
+def _inversion_level(
+    source: Source,
+    region: Area,
+    run: Sequence[int],
+    neighbours: Sequence[int],
+    medians: Mapping[int, float],
+) -> float:
+    """Estimate the sum of a value and its inverse, from the same tissue at the ends of a run of slices.
+
+    For integers, a full scale is preferred if it explains the slices nearly as well.
+    """
+    if not neighbours:
+        return 0.0
+    of_tissue = []
+    of_medians = []
+    contrasts = []
+    for neighbour in neighbours:
+        end = run[0] if neighbour < run[0] else run[-1]
+        normal = region.of_slice(source, neighbour)
+        change = change_between(_cells(normal), _cells(-region.of_slice(source, end)))
+        if change:
+            of_tissue.append(change.before - change.after)
+        of_medians.append(medians[neighbour] + medians[end])
+        contrasts.append(float(np.std(normal, where=~fill(normal))))
+    levels = of_tissue or of_medians  # a median also follows the content, as at the specimen's surface
+    level = float(np.mean(levels))
+    if source.dtype.kind == "f":
+        return level
+    full_scale = float(FULL_SCALES[np.abs(FULL_SCALES - level).argmin()])
+    least, most = np.multiply(NEARLY_FULL_SCALE, max(contrasts))
+    if not of_tissue:
+        tolerance = most + np.ptp(levels) / 2
+    elif least < abs(level - full_scale) <= most:  # only then is it worth reading more slices
+        tolerance = FLICKER_MULTIPLE * _flicker(source, region, run, medians)
+    else:
+        tolerance = least
+    return full_scale if abs(level - full_scale) <= tolerance else float(round(level))
+
+
+def _flicker(source: Source, region: Area, run: Sequence[int], usable: Collection[int]) -> float:
+    """Return the usual second difference of the brightness beside a run of slices; infinite if unknown."""
+    before = range(run[0] - FLICKER_REACH, run[0])
+    after = range(run[-1] + 1, run[-1] + 1 + FLICKER_REACH)
+    bends = []
+    for side in (before, after):
+        cells = [_cells(region.of_slice(source, z)) for z in side if z in usable]
+        changes = starmap(change_between, pairwise(cells))
+        steps = [change.after - change.before if change else np.nan for change in changes]
+        bends += np.abs(np.diff(steps)).tolist()
+    return float(np.nanmedian(bends)) if np.isfinite(bends).any() else np.inf
+
+
+def _cells(thumbnail: Image) -> Cells:
+    return Cells(*measure_cells(thumbnail, fill(thumbnail), 1))
+
+
+def _compare(source: Source, region: Area, journal: Journal, zs: range) -> Iterator[Compared | None]:
+    """Yield what `_compare_previews` finds in some slices, or None for a missing one.
+
+    They are compared in fixed stretches, so that those which a change leaves alone are recalled.
+    """
+    missing = set(source.missing)
+    first = min([z for z in range(zs.start) if z not in missing][-MAX_LAG:], default=zs.start)
+    previews = enumerate(_all_previews(source, region, range(first, zs.stop)), first)
+    preceding = [(z, preview) for z, preview in islice(previews, zs.start - first) if z not in missing]
+    for _, group in groupby(zs, lambda z: z // STRETCH):
+        stretch = list(group)
+        present = [(z, preview) for z, preview in islice(previews, len(stretch)) if z not in missing]
+        compare = partial(_compare_previews, preceding, present, region.binning)
+        rows = iter(journal.recalled(("comparisons", preceding, present, region.binning), compare))
+        yield from (None if z in missing else next(rows) for z in stretch)
+        preceding = [*preceding, *present][-MAX_LAG:]
+        present.clear()  # before the next previews are read
+
+
+def _compare_previews(
+    preceding: Sequence[tuple[int, Image]], previews: Sequence[tuple[int, Image]], binning: int
+) -> list[Compared]:
+    """Compare some numbered thumbnails, which follow the `preceding` ones."""
+    comparer = Comparer()
+    damaged = damaged_thumbnails([*preceding[-2:], *previews], binning)
+    rows = []
+    of_previous: Pieces = {}
+    for z, thumbnail in (*preceding, *previews):
+        compared = comparer.compare(z, features_of(thumbnail))
+        rows.append((float(np.median(thumbnail)), compared, of_previous))
+        of_previous = {z: damaged[z]} if z in damaged else {}
+    return rows[len(preceding) :]
+
+
+def _all_previews(source: Source, region: Area, zs: range) -> Iterator[Image]:
+    """Yield the previews of slices, reading ahead in several threads."""
+    step = min(source.block[0], READ_DEPTH)
+    threads = thread_count(8)
+    starts = range(zs.start // step * step, zs.stop, step)
+    slabs = [range(max(z, zs.start), min(z + step, zs.stop)) for z in starts]
+    with ThreadPoolExecutor(threads) as pool:
+        yield from chain.from_iterable(in_order(pool, partial(region.read, source), slabs, threads))

@@ -1,0 +1,1 @@
+"""The statistics, ranges and brightness of slices."""

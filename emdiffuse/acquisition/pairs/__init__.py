@@ -1,0 +1,1 @@
+"""Finding image pairs in folders, and reading them."""

@@ -1,0 +1,558 @@
+"""Find image pairs in folders: which file is which image of which field.
+
+* Hidden files and folders, and the case of extensions, are ignored.
+* A *pattern* names the files below a folder with placeholders: ``{role}`` (which image of the pair, by one
+  of `MOVING` or `FIXED`), ``{field}``, and optionally ``{specimen}`` and ``{level}`` (noise or zoom level). A
+  placeholder matches anything but a slash.
+* Other names are paired by `names`, if the images show the same fields. The noisier or coarser side is
+  the input, unless the user names the `roles`. Two stacks are paired page by page.
+* In a dwell-time series (``<region>/<stem>_<number>.tif``) all numbers but the highest are noisy images of
+  one field, and the highest is the clean one. The images must confirm this, since slices are numbered too.
+* If no scan is clean, the names of the noisy scans (`scans`) stand for ``{role}``.
+* If the stems of a region end in magnifications (``Brain__2w``, ``Brain__4w``), the clean image has the
+  highest. For denoising, the noisy images have the same magnification; for super-resolution, half of it: they
+  show twice the field, with the clean one in the middle.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
+from itertools import islice, pairwise
+from math import ceil
+from pathlib import Path
+from typing import NamedTuple
+
+from emdiffuse.acquisition.pairs.names import Roles, Side, files_by_field, possible_roles
+from emdiffuse.acquisition.pairs.words import FIXED, MOVING, names_detectors
+from emdiffuse.config import Dataset
+from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files
+from emdiffuse.runtime.wording import natural_key, plural
+
+PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{role}_{field}.tif")
+MAGNIFIED = re.compile(r"(?P<field>.*?)(?P<magnification>\d+)w")
+NUMBERED = re.compile(r"[\W_]*\d+$")
+SERIES = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
+PUBLISHED = re.compile(r"\dw_\d+$")
+LONGEST_SERIES = 20
+"""Most scans of a field, on average, that still count as a series of dwell times."""
+MOST_TRIED = 6
+"""Number of possible layouts whose images are compared."""
+SAMPLES = 3
+"""Number of pairs that are compared for each layout."""
+
+
+class NoPairsError(DataError):
+    """Raised if nothing suggests that a folder holds pairs."""
+
+
+class TwoMagnificationsError(DataError):
+    """Raised if a folder holds pairs both for denoising and for super-resolution."""
+
+
+class EqualScansError(DataError):
+    """Raised if the images of the roles `scans` show the same fields, with the same pixels and noise."""
+
+    def __init__(self, folder: Path, scans: Sequence[str]) -> None:
+        super().__init__(
+            f"{folder}: {' and '.join(map(repr, scans))} show the same fields with the same noise; to train "
+            "on repeated scans, use a project with `pairs.scans`, as `emdiffuse init` writes it, or if one "
+            f"side is the target after all, name it second, as in `roles: {list(scans[:2])}`"
+        )
+        self.scans = tuple(scans)
+
+
+class DetectorsError(DataError):
+    """Raised if the two `roles` of a listing seem to be detectors that recorded the same scan."""
+
+    def __init__(self, folder: Path, listing: PairListing, roles: Sequence[str]) -> None:
+        super().__init__(detectors_message(folder, listing, roles))
+        self.listing = listing
+
+
+def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) -> str:
+    """Say that a listing may come from two detectors, and how to select one."""
+    first = listing.pairs[0]
+    if first.moving.parent != first.fixed.parent and len({pair.fixed.parent for pair in listing.pairs}) == 1:
+        choices = f"{first.moving.parent} or {first.fixed.parent}"
+    else:
+        choices = f"by a pattern such as '{first.fixed.parent / f'*{roles[1]}*'}'"
+    return (
+        f"{folder}: '{roles[0]}' and '{roles[1]}' look like two detectors, which are no training pairs; "
+        f"select the images of one ({choices}), or if they are pairs, name the input and the target, as in "
+        f"`roles: {list(roles[:2])}`"
+    )
+
+
+@dataclass(frozen=True)
+class Pair:
+    """Two images of a `field`, which other pairs may show at other levels; or a `page` of two stacks."""
+
+    name: str
+    specimen: str
+    level: str
+    moving: Path
+    fixed: Path
+    field: str
+    page: int | None = None
+    wide: bool = False
+    """Whether the moving image may show twice the field, with the fixed one in the middle."""
+
+
+@dataclass(frozen=True)
+class PairListing:
+    """The pairs of a folder, images without a partner, and the `roles` unless they are known words.
+
+    If there are no clean images, `scans` holds the roles of the noisy ones instead.
+    """
+
+    pairs: tuple[Pair, ...]
+    alone: tuple[str, ...]
+    roles: Roles | None = None
+    scans: tuple[str, ...] | None = None
+
+    def sample(self, count: int) -> tuple[Pair, ...]:
+        """Return up to `count` pairs, spread evenly."""
+        return self.pairs[:: ceil(len(self.pairs) / count)]
+
+    def files(self) -> list[str]:
+        """Return all files of the pairs."""
+        return sorted({str(path) for pair in self.pairs for path in (pair.moving, pair.fixed)})
+
+    def select(self, selection: Mapping[str, Sequence[str]], folder: Path | str) -> PairListing:
+        """Return the pairs that the lists ``only`` and ``without`` of a selection leave."""
+        pairs = self.pairs
+        for key, patterns in selection.items():
+            for pattern in patterns:
+                if not any(_is_named(pair.name, [pattern]) for pair in self.pairs):
+                    raise DataError(
+                        f"{folder}: `pairs.{key}` names '{pattern}', but there is no such pair; their names "
+                        f"are like '{self.pairs[0].name}'"
+                    )
+            keep_named = key == "only"
+            pairs = tuple(pair for pair in pairs if _is_named(pair.name, patterns) == keep_named)
+        if not pairs:
+            raise DataError(f"{folder}: `pairs.without` leaves no pair; shorten it")
+        return replace(self, pairs=pairs)
+
+    def summary(self) -> str:
+        """Summarise the numbers of specimens, levels and pairs."""
+        specimens = _counted({pair.specimen for pair in self.pairs}, "specimen")
+        levels = _counted({pair.level for pair in self.pairs}, "level")
+        groups = " x ".join(filter(None, [specimens, levels]))
+        text = plural(len(self.pairs), "pair")
+        if groups:
+            text = f"{groups}, {text}"
+        if self.alone:
+            text += f"; {plural(len(self.alone), 'image')} without a partner"
+        return f"found {text}"
+
+
+def _counted(names: set[str], noun: str) -> str:
+    """Count names in their own terms, such as "2 cells" for cell_1 and cell_2, or else as `noun`."""
+    names = names - {""}
+    if not names:
+        return ""
+    stems = {NUMBERED.sub("", name.rpartition("/")[2]) for name in names}
+    if len(stems) == 1 and stems.isdisjoint(names):
+        noun = stems.pop().replace("_", " ") or noun
+    return plural(len(names), noun)
+
+
+def _is_named(name: str, patterns: Sequence[str]) -> bool:
+    """Return whether a pair's name is one of `patterns`, lies below one, or matches one as a glob."""
+    return any(f"{name}/".startswith(f"{pattern}/") or fnmatchcase(name, pattern) for pattern in patterns)
+
+
+def _images_below(folder: Path) -> Iterator[Path]:
+    """Yield the images of a folder and its subfolders, without hidden ones and stray results.
+
+    Other files of emdiffuse count, since one side of a pair may have been aligned or converted.
+    """
+    for parent, subfolders, names in os.walk(folder):
+        subfolders[:] = [name for name in subfolders if not name.startswith(".")]
+        for name in names:
+            path = Path(parent, name)
+            if not is_slice(path):
+                continue
+            stray_result = DERIVED_NAME.search(name) and is_own(path)
+            if not stray_result:
+                yield path
+
+
+def is_numbered_stack(folder: Path, names: list[str], reading: Reading) -> bool:
+    """Return whether the images in a folder are named like the slices of a volume."""
+    if len(names) < 2 or not _are_slices(names) or PUBLISHED.search(Path(names[0]).stem):
+        return False
+    # two stacks, such as 1us.tif and 30us.tif, may be a pair
+    return len(names) > 2 or _depth(folder / names[0], reading) == 1
+
+
+def pairs_of(dataset: Dataset) -> PairListing:
+    """Return the pairs that a dataset selects."""
+    pairs = dataset.pairs
+    assert pairs is not None
+    listing = find_pairs(
+        Path(pairs.folder), pairs.pattern, pairs.scale, pairs.scans, pairs.roles, dataset.reading
+    )
+    return listing.select(pairs.selection, pairs.folder)
+
+
+def find_pairs(
+    folder: Path,
+    pattern: str | None = None,
+    scale: int | None = None,
+    scans: Sequence[str] | None = None,
+    roles: Roles | None = None,
+    reading: Reading = AS_STORED,
+    pair_detectors: bool = True,
+) -> PairListing:
+    """Find the image pairs below a folder, sorted by name.
+
+    In series with several magnifications, `scale` selects denoising (1) or super-resolution (2) pairs.
+    Without `pair_detectors`, roles that name two detectors are not tried.
+    """
+    if not folder.is_dir():
+        raise DataError(f"{folder}: there is no such folder of image pairs; check the path")
+    files = sorted(path.relative_to(folder).as_posix() for path in _images_below(folder))
+    if not files:
+        raise NoPairsError(f"{folder}: there are no images here; check the path")
+    if scans is not None:
+        listing = _repeated(folder, files, pattern, scans)
+    elif pattern is not None:
+        words = ((roles[0].lower(),), (roles[1].lower(),)) if roles else (MOVING, FIXED)
+        listing = _by_pattern(folder, files, pattern, words)
+        if not listing.pairs:
+            raise DataError(
+                f"{folder}: no pair of images matches the pattern '{pattern}'; the first file is {files[0]}, "
+                f"and {{role}} is one of {', '.join(words[0])} or {', '.join(words[1])}"
+            )
+    elif roles:
+        listing = _by_roles(folder, files, roles)
+        if not listing.pairs:
+            raise NoPairsError(
+                f"{folder}: no two names differ only in '{roles[0]}' and '{roles[1]}' (the first is "
+                f"{files[0]}); correct `roles`"
+            )
+    else:
+        listing = _detected(folder, files, scale, reading, pair_detectors)
+    return _page_by_page(listing, reading)
+
+
+def _detected(
+    folder: Path, files: list[str], scale: int | None, reading: Reading, pair_detectors: bool
+) -> PairListing:
+    """Return the pairs of a known layout, or else those that the images confirm."""
+    candidates = [_by_pattern(folder, files, pattern) for pattern in PATTERNS]
+    known = max(candidates, key=lambda listing: len(listing.pairs))
+    if known.pairs:
+        # "high" and "low" may describe the speed or the noise, rather than the quality
+        flipped = _by_roles(folder, files, ("high", "low"))
+        if flipped.files() == known.files() and _input_side(flipped, reading) is Side.FIRST:
+            return flipped
+        return known
+    series = _by_series(folder, files, scale)
+    published = bool(series.pairs) and all(PUBLISHED.search(pair.name) for pair in series.pairs)
+    if published or _is_dwell_series(series, reading):
+        return series
+    return _by_content(folder, files, reading, pair_detectors)
+
+
+def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
+    """Return whether short series begin noisier than they end, and are not pairs of each other."""
+    fastest = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
+    if not 0 < len(series.pairs) <= LONGEST_SERIES * len(fastest):
+        return False
+    if _input_side(PairListing(fastest, ()), reading) is not Side.FIRST:
+        return False
+    across = tuple(replace(one, fixed=other.moving) for one, other in pairwise(fastest))
+    if not across:
+        return True
+    return _input_side(PairListing(across, ()), reading) in (Side.UNCLEAR, Side.UNRELATED)
+
+
+def _by_content(folder: Path, files: list[str], reading: Reading, pair_detectors: bool) -> PairListing:
+    """Return the one way of pairing the files in which one side is noisier or coarser."""
+    nested = all("/" in file for file in files)
+    if not nested:  # a result beside its input is no target
+        raw = without_own_files([folder / file for file in files])
+        files = [path.relative_to(folder).as_posix() for path in raw]
+
+    candidates = _candidates(folder, files, nested)
+    detectors = {
+        roles: each for roles, each in candidates.items() if names_detectors(roles) and not pair_detectors
+    }
+    candidates = {roles: each for roles, each in candidates.items() if roles not in detectors}
+
+    clear, unclear = _judge_candidates(candidates, len(files), reading)
+    if len(clear) == 1:
+        return _by_roles(folder, files, clear[0])
+
+    if clear:
+        names = dict.fromkeys(role for roles in clear for role in roles)
+        raise DataError(
+            f"{folder}: {' and '.join(map(repr, names))} show the same fields, but it is unclear which is "
+            f"the input and which the target; name both in this order, as in `roles: {list(clear[0])}`, "
+            "or rename them to noisy and clean"
+        )
+    if detectors:
+        roles, listing = next(iter(detectors.items()))
+        raise DetectorsError(folder, listing, roles)
+    if unclear:
+        # a third scan is paired with one of the first two
+        scans = {role for roles in unclear if not set(roles).isdisjoint(unclear[0]) for role in roles}
+        raise EqualScansError(folder, sorted(scans, key=natural_key))
+    message = (
+        f"{folder}: these files match no known layout of image pairs that show the same field (the first is "
+        f"{files[0]}); give partners the same name and number of pages, or describe it by `pattern`"
+    )
+    subfolders = {Path(file).parent for file in files}
+    if nested and len(subfolders) > 1:  # such a folder can be nothing but pairs
+        raise DataError(message)
+    raise NoPairsError(message)
+
+
+def _judge_candidates(
+    candidates: dict[Roles, PairListing], file_count: int, reading: Reading
+) -> tuple[list[Roles], list[Roles]]:
+    """Return the roles that show the same fields: those with a clear input, named first, and the others."""
+    clear: list[Roles] = []
+    unclear: list[Roles] = []
+    for (first, second), listing in islice(candidates.items(), MOST_TRIED):
+        side = _input_side(listing, reading)
+        if side is Side.UNCLEAR:
+            unclear.append((first, second))
+        elif side in (Side.FIRST, Side.SECOND):
+            clear.append((first, second) if side is Side.FIRST else (second, first))
+            explains_all_files = 2 * len(listing.pairs) == file_count
+            if explains_all_files:
+                break
+    return clear, unclear
+
+
+def _candidates(folder: Path, files: list[str], nested: bool) -> dict[Roles, PairListing]:
+    """Return the different ways in which the names could be paired, the likeliest first."""
+    # among the files of one folder, a few names may match by chance
+    fewest_pairs = 1 if nested else len(files) / 3
+    candidates = {}
+    seen = set()
+    for roles in possible_roles(files)[: MOST_TRIED**2]:
+        listing = _by_roles(folder, files, roles)
+        partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
+        if len(partners) >= fewest_pairs and partners not in seen:
+            seen.add(partners)
+            candidates[roles] = listing
+        if len(candidates) == 2 * MOST_TRIED:  # some may be detectors
+            break
+    return candidates
+
+
+def _are_slices(files: list[str]) -> bool:
+    """Return whether names differ in nothing but one number."""
+    if len({re.sub(r"\d+", "0", file) for file in files}) != 1:
+        return False
+    columns = zip(*(re.findall(r"\d+", file) for file in files), strict=True)
+    varying = [column for column in columns if len(set(column)) > 1]
+    return len(varying) < 2
+
+
+def _input_side(listing: PairListing, reading: Reading) -> Side:
+    """Return the side that a clear majority of some pairs show as the input."""
+    from emdiffuse.acquisition.pairs.pixels import compare_files  # imports OpenCV
+
+    sides = [compare_files((pair.moving, pair.fixed), reading).side for pair in listing.sample(SAMPLES)]
+    related = len(sides) - sides.count(Side.UNRELATED)
+    if related < len(sides) / 2:
+        return Side.UNRELATED
+    lead = sides.count(Side.FIRST) - sides.count(Side.SECOND)
+    if abs(lead) <= related / 2:
+        return Side.UNCLEAR
+    return Side.FIRST if lead > 0 else Side.SECOND
+
+
+def _by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
+    """Pair the files whose names differ only in two roles."""
+    moving, fixed = files_by_field(files, roles)
+    fields = sorted(moving.keys() & fixed.keys())
+    pairs = [Pair(field, "", "", folder / moving[field], folder / fixed[field], field) for field in fields]
+    alone = [file for field, file in (moving | fixed).items() if not (field in moving and field in fixed)]
+    return PairListing(tuple(pairs), tuple(sorted(alone)), roles)
+
+
+def _depth(path: Path, reading: Reading) -> int:
+    """Return the number of pages of a file; 1 if it is unreadable, which is reported when it is read."""
+    from emdiffuse.acquisition.frames.sources import open_side
+
+    try:
+        return open_side(path, reading).shape[0]
+    except DataError:
+        return 1
+
+
+def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
+    """Replace each pair of stacks by the pairs of its pages."""
+
+    def pages(pair: Pair) -> list[Pair]:
+        depth = _depth(pair.moving, reading)
+        if depth == 1 or depth != _depth(pair.fixed, reading):
+            return [pair]
+        chosen = range(depth)
+        if reading.crop and reading.crop.z:
+            chosen = chosen[slice(*reading.crop.z)]
+        kept = [z for z in chosen if z not in reading.without]
+        if not kept:
+            raise DataError(
+                f"{pair.moving}: `crop` and `without` leave none of its {depth} pages; correct them"
+            )
+        return [replace(pair, name=f"{pair.name}/{z}", field=f"{pair.field}/{z}", page=z) for z in kept]
+
+    if all(pages(pair) == [pair] for pair in listing.sample(4 * SAMPLES)):  # spares opening every file
+        return listing
+    return replace(listing, pairs=tuple(page for pair in listing.pairs for page in pages(pair)))
+
+
+def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequence[str]) -> PairListing:
+    """Pair successive scans of each field: first and second, second and third, and so on."""
+    patterns = PATTERNS if pattern is None else (pattern,)
+    steps = list(pairwise(scans))
+    candidates = [
+        [_by_pattern(folder, files, each, ((first.lower(),), (second.lower(),))) for first, second in steps]
+        for each in patterns
+    ]
+    best = max(candidates, key=lambda parts: sum(len(part.pairs) for part in parts))
+    if pattern is None and not any(part.pairs for part in best):
+        best = [_by_roles(folder, files, roles) for roles in steps]
+    pairs = []
+    for part, (first, second) in zip(best, steps, strict=True):
+        pairs += [replace(pair, name=f"{pair.name}/{first}-{second}") for pair in part.pairs]
+    if not pairs:
+        raise DataError(
+            f"{folder}: no two scans named {' and '.join(scans)} show the same field; the first file is "
+            f"{files[0]}; describe the names by `pattern`, with {{role}} for the name of the scan"
+        )
+    alone = dict.fromkeys(name for part in best for name in part.alone)
+    return PairListing(tuple(pairs), tuple(alone), scans=tuple(scans))
+
+
+class _Place(NamedTuple):
+    """What a pattern says about a file, apart from its role."""
+
+    specimen: str
+    level: str
+    field: str
+
+
+def _by_pattern(
+    folder: Path,
+    files: list[str],
+    pattern: str,
+    roles: tuple[Sequence[str], Sequence[str]] = (MOVING, FIXED),
+) -> PairListing:
+    """Match files against a pattern, and pair the two roles of each field."""
+    expression = _expression(pattern)
+    moving_words, fixed_words = roles
+    moving: dict[_Place, str] = {}
+    fixed: dict[_Place, str] = {}
+    for file in files:
+        match = expression.fullmatch(file)
+        if match is None:
+            continue
+        parts = match.groupdict()
+        place = _Place(parts.get("specimen", ""), parts.get("level", ""), parts["field"])
+        role = parts["role"].lower()
+        if role in fixed_words:
+            fixed[place] = file
+        elif role in moving_words:
+            moving[place] = file
+
+    complete = moving.keys() & fixed.keys()
+    pairs = [
+        Pair(
+            name="/".join(filter(None, place)),
+            specimen=place.specimen,
+            level=place.level,
+            moving=folder / moving[place],
+            fixed=folder / fixed[place],
+            field=f"{place.specimen}/{place.field}",
+        )
+        for place in sorted(complete)
+    ]
+    alone = [side[place] for side in (moving, fixed) for place in sorted(side.keys() - complete)]
+    return PairListing(tuple(pairs), tuple(alone))
+
+
+def _expression(pattern: str) -> re.Pattern[str]:
+    """Turn a pattern into a regular expression."""
+    names = re.findall(r"\{(\w*)\}", pattern)
+    repeated = len(set(names)) < len(names)
+    if repeated or not {"role", "field"} <= set(names) <= {"role", "field", "specimen", "level"}:
+        raise DataError(
+            f"pattern '{pattern}': it must have {{role}} and {{field}}, once each, and may have {{specimen}} "
+            "and {level}"
+        )
+    text = re.escape(pattern)
+    for name in names:
+        text = text.replace(rf"\{{{name}\}}", f"(?P<{name}>[^/]+?)")
+    suffix = Path(pattern).suffix
+    endings = [suffix.lower()]
+    if pattern in PATTERNS:  # the known layouts match all image formats
+        endings = [*SUFFIXES, *PICTURES]
+    elif suffix.lower() in SUFFIXES:  # a TIFF pattern matches all TIFF extensions
+        endings = [*SUFFIXES]
+    stem = text.removesuffix(re.escape(suffix))
+    return re.compile(f"{stem}(?i:{'|'.join(map(re.escape, endings))})")
+
+
+def _by_series(folder: Path, files: list[str], scale: int | None) -> PairListing:
+    """Pair images of dwell-time series; the highest number at the highest magnification is clean."""
+    pairs = []
+    alone = []
+    for field, magnifications in sorted(_series_of_fields(files).items()):
+        highest = max(magnifications)
+        series = magnifications[highest]
+        clean = series.pop(max(series))
+        coarse = magnifications.get(highest // 2) if len(magnifications) > 1 else None
+        if coarse is not None and scale is None:
+            raise TwoMagnificationsError(
+                f"{folder}: '{field}' was imaged at two magnifications; set `scale` of `pairs` to 1 for "
+                "denoising, or to 2 for super-resolution"
+            )
+        moving = coarse if coarse is not None and scale == 2 else series
+        if not moving:
+            alone.append(clean)
+        for number, file in sorted(moving.items()):
+            pair = Pair(
+                name=Path(file).with_suffix("").as_posix(),
+                specimen=field.rpartition("/")[0],
+                level=f"dwell_time_{number}",
+                moving=folder / file,
+                fixed=folder / clean,
+                field=field,
+                wide=moving is coarse,
+            )
+            pairs.append(pair)
+    return PairListing(tuple(pairs), tuple(alone))
+
+
+def _series_of_fields(files: list[str]) -> dict[str, dict[int, dict[int, str]]]:
+    """Return the files of dwell-time series by field, magnification (0 if unstated) and number."""
+    fields: dict[str, dict[int, dict[int, str]]] = {}
+    for file in files:
+        numbered = SERIES.fullmatch(file.rpartition(".")[0])
+        if numbered is None:
+            continue
+        field = numbered["stem"]
+        magnification = 0
+        if magnified := MAGNIFIED.fullmatch(field):
+            field = magnified["field"].rstrip("_")
+            magnification = int(magnified["magnification"])
+        series = fields.setdefault(field, {}).setdefault(magnification, {})
+        series[int(numbered["number"])] = file
+    return fields

@@ -1,0 +1,243 @@
+"""Read the two images of a pair, tell which is the input, and bring them onto matching pixels.
+
+* The input is only ever cropped, because a model must be trained on the noise that it will meet.
+* The target is cropped to the field of both, resampled if the ratio of the pixel sizes is not whole, and
+  given the type of the input. Registration does the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import floor
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.acquisition.frames.sources import open_side
+from emdiffuse.acquisition.pairs.names import Side
+from emdiffuse.config.reading import Crop, Reading
+from emdiffuse.core.boxes import central_slice
+from emdiffuse.imaging.matching import Match, match_field, resized
+from emdiffuse.imaging.noise import row_difference_noise_ratio
+from emdiffuse.imaging.sampling import tissue_windows
+from emdiffuse.imaging.warping import smoothed
+from emdiffuse.readers.base import Source
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.pairs import SCALES
+
+SIZE_TOLERANCE = 0.02
+"""Relative difference up to which two images have the same size."""
+COARSER = 1.2
+"""Ratio of the pixel sizes from which two images clearly differ in them."""
+NOISIER = 1.15
+"""Ratio of the noise from which two images clearly differ in it."""
+SHARPER = 1.15
+"""Ratio of fine to coarse contrast from which one image is clearly sharper than another."""
+SAME_GRAIN = 0.8
+"""Fraction of their finest variation that two images share if they stem from one scan."""
+TINY = 1e-20
+"""Guards a division against zero."""
+WINDOW = 4096
+"""Largest side of the parts of two images that are read to find out whether they are a pair."""
+
+
+class Likeness(NamedTuple):
+    """How two images compare. `side` is the input, and the other fields give the evidence."""
+
+    side: Side
+    coarser: bool = False
+    """Whether `side` has the larger pixels."""
+    noise_ratio: float = 1
+    """The noise of the second image over that of the first, each relative to its contrast."""
+    first_is_blurred: bool = False
+    copies: bool = False
+    """Whether the two have their noise in common, and so stem from one scan."""
+
+
+def compare_files(paths: Sequence[Path], reading: Reading) -> Likeness:
+    """Compare the middles of two files."""
+    sources = [open_side(path, reading) for path in paths]
+    if sources[0].shape[0] != sources[1].shape[0]:
+        return Likeness(Side.UNRELATED)
+    first, second = (read_middle(source, source.shape[0] // 2, WINDOW) for source in sources)
+
+    # the smaller image is more likely the coarse one, so it is tried first
+    directions = [(Side.FIRST, first, second), (Side.SECOND, second, first)]
+    if first.size > second.size:
+        directions.reverse()
+    for side, coarse, fine in directions:
+        match = match_field(coarse, fine, max(fine.shape[1] / coarse.shape[1], 1))
+        if match is None:
+            continue
+        if match.ratio > COARSER:
+            return Likeness(side, coarser=True)
+        corner = np.rint(match.corner).astype(int)
+        return _compare_noise(first, second, corner if side is Side.FIRST else -corner)
+    return Likeness(Side.UNRELATED)
+
+
+def read_middle(source: Source, page: int, side: int) -> NDArray[Any]:
+    """Read the centre (y, x) of a page, at most `side` pixels wide."""
+    rows, columns = (central_slice(length, min(length, side)) for length in source.shape[1:])
+    image: NDArray[Any] = source.read(page, page + 1, rows, columns)[0]
+    return image
+
+
+def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[Any]) -> Likeness:
+    """Compare images with the same pixels. The `corner` (y, x) of the second is in pixels of the first."""
+    start = np.maximum(corner, 0)
+    stop = np.minimum(first.shape, corner + second.shape)
+    first = first[tuple(map(slice, start, stop))].astype(np.float32)
+    second = second[tuple(map(slice, start - corner, stop - corner))].astype(np.float32)
+
+    # In resin, the only contrast is the noise itself.
+    windows = tissue_windows((first + second)[None], [0], WINDOW, 1)
+    tissue = windows[0][1:] if windows else np.s_[:, :]
+    first_noise = row_difference_noise_ratio([first[tissue]])
+    second_noise = row_difference_noise_ratio([second[tissue]])
+    side = Side.UNCLEAR
+    if first_noise > NOISIER * second_noise:
+        side = Side.FIRST
+    elif second_noise > NOISIER * first_noise:
+        side = Side.SECOND
+
+    # Noise in the second image leaves these gains equal, whereas detail that the first lacks raises one.
+    fine_gain = _gain(_band(first, 1, 2), _band(second, 1, 2))
+    coarse_gain = _gain(_band(first, 4, 8), _band(second, 4, 8))
+    grain = [np.diff(image, 2, axis=0) for image in (first, second)]
+    shared_grain = _gain(grain[0], grain[1]) * _gain(grain[1], grain[0])  # their correlation, squared
+    return Likeness(
+        side,
+        noise_ratio=second_noise / max(first_noise, TINY),
+        first_is_blurred=fine_gain > SHARPER * coarse_gain,
+        copies=shared_grain > SAME_GRAIN,
+    )
+
+
+def _band(image: NDArray[np.float32], fine: float, coarse: float) -> NDArray[Any]:
+    """Return the structure between two scales, in pixels."""
+    return smoothed(image, fine) - smoothed(image, coarse)
+
+
+def _gain(image: NDArray[Any], other: NDArray[Any]) -> float:
+    """Return the factor by which an image of zero mean best predicts another."""
+    return float(np.mean(image * other)) / max(float(np.mean(image**2)), TINY)
+
+
+class PairImages(NamedTuple):
+    """The input and the target (y, x) of a pair, their sources, and how they match, if that was found."""
+
+    moving: NDArray[Any]
+    fixed: NDArray[Any]
+    sources: Sequence[Source]
+    match: Match | None
+
+    @classmethod
+    def read(cls, paths: Sequence[Path], page: int | None, wide: bool, reading: Reading) -> PairImages:
+        """Read two images, or a page of two stacks; see `layouts.Pair`."""
+        sources = [open_side(path, reading) for path in paths]
+        images = [_read_page(source, page, reading) for source in sources]
+        # both lose the larger of their data bars, so that they still show the same field
+        bar = max(source.bar / source.shape[1] for source in sources)
+        moving, fixed = (image[: floor(len(image) * (1 - bar))] for image in images)
+        if wide and _fits(moving, fixed, 1):
+            moving = moving[tuple(central_slice(length, length // 2) for length in moving.shape)]
+        coarse, fine = (source.voxel_size[2] if source.voxel_size else None for source in sources)
+        expected = coarse / fine if coarse and fine else fixed.shape[1] / moving.shape[1]
+        return cls(moving, fixed, sources, match_field(moving, fixed, max(expected, 1)))
+
+    @property
+    def ratio(self) -> float:
+        """Pixel size of the input over that of the target; small deviations are left to registration."""
+        ratio = self.match.ratio if self.match else self.fixed.shape[1] / self.moving.shape[1]
+        for scale in SCALES:
+            if 1 / COARSER <= ratio / scale <= COARSER and _fits(self.moving, self.fixed, scale):
+                return scale
+        return ratio
+
+    @property
+    def scale(self) -> int:
+        """The whole ratio that suits the pair."""
+        if self.ratio <= COARSER:
+            return 1
+        nearest = floor(self.ratio + 0.5)
+        return min(max(nearest, 2), SCALES[-1])
+
+    def at_scale(self, scale: int, crop: Crop | None) -> tuple[NDArray[Any], NDArray[Any]]:
+        """Return input and target, the latter with `scale` times the pixels; `crop` is in input pixels."""
+        moving = self.moving
+        fixed = self._resampled_target(scale)
+        if crop or not _fits(moving, fixed, scale):
+            moving, fixed = self._common_field(fixed, scale, crop)
+        if fixed.dtype != moving.dtype:
+            fixed = _with_type_of(moving, fixed, scale)
+        return moving, fixed
+
+    def _resampled_target(self, scale: int) -> NDArray[Any]:
+        """Return the target with pixels that are `scale` times as fine as those of the input."""
+        if self.match is None:  # only the sizes can vouch for the pair
+            if not _fits(self.moving, self.fixed, scale):
+                raise self.misfit(scale)
+            return self.fixed
+        same_task = (scale > 1) == (self.scale > 1)
+        if not same_task:
+            raise self.misfit(scale)
+        if self.ratio == scale:
+            return self.fixed
+        return cast_to(resized(self.fixed, scale / self.ratio), self.fixed.dtype)
+
+    def _common_field(
+        self, fixed: NDArray[Any], scale: int, crop: Crop | None
+    ) -> tuple[NDArray[Any], NDArray[Any]]:
+        """Crop the input and the resampled target to what both show within `crop`."""
+        # all of these are (y, x) in pixels of the input
+        corner = np.rint(self.match.corner if self.match else (0, 0)).astype(int)
+        far_corner = corner + np.array(fixed.shape) // scale
+        whole = (0, max(self.moving.shape))
+        wanted = np.array([getattr(crop, axis, None) or whole for axis in "yx"])
+        start = np.maximum(corner, wanted[:, 0])
+        stop = np.min([far_corner, self.moving.shape, wanted[:, 1]], axis=0)
+        if (stop <= start).any():
+            raise DataError(f"{self.sources[0].name}: `crop` lies outside this pair's field; correct it")
+        in_moving = tuple(map(slice, start, stop))
+        in_fixed = tuple(map(slice, scale * (start - corner), scale * (stop - corner)))
+        return self.moving[in_moving], fixed[in_fixed]
+
+    def misfit(self, scale: int) -> DataError:
+        """Return the error for a pair that does not have a scale."""
+        sizes = [" x ".join(map(str, image.shape)) for image in (self.moving, self.fixed)]
+        return DataError(
+            f"{self.sources[0].name}: it has {sizes[0]} pixels and {self.sources[1].name} has {sizes[1]}, "
+            f"but it should show the same field at a `scale` of {scale}; correct that, or remove this pair"
+        )
+
+
+def _read_page(source: Source, page: int | None, reading: Reading) -> NDArray[Any]:
+    """Read a page (y, x) of a stack, or the only image of a file."""
+    if page is None and source.shape[0] != 1:
+        raise DataError(
+            f"{source.name}: expected a single image, but the file contains {source.shape[0]}; "
+            "stacks are paired only with stacks of the same length"
+        )
+    if reading.data_bar == "auto":
+        source.look_for_data_bar()
+    z = page or 0
+    image: NDArray[Any] = source.read(z, z + 1)[0]
+    if image.min() == image.max():
+        raise DataError(f"{source.name}: every pixel is {image.flat[0]}; there is no image")
+    return image
+
+
+def _fits(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> bool:
+    return bool(np.allclose(np.divide(fixed.shape, moving.shape), scale, rtol=SIZE_TOLERANCE))
+
+
+def _with_type_of(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> NDArray[Any]:
+    """Return a target with the type, brightness and contrast of its input, whose noise does not count."""
+    wanted = smoothed(moving.astype(np.float32), 4)
+    actual = smoothed(resized(fixed, 1 / scale), 4)
+    gain = wanted.std() / actual.std()
+    return cast_to((fixed - actual.mean()) * gain + wanted.mean(), moving.dtype)

@@ -1,0 +1,189 @@
+"""Decide whether the matching images of a folder are training pairs, and whether their sides are in order.
+
+A configuration states that its folder holds pairs. `init` and `adapt` have to find out, since matching images
+may also be two detectors of one volume, or repeated scans of which neither is clean.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+from pathlib import Path
+from statistics import median
+
+from emdiffuse.acquisition.frames.sources import open_side
+from emdiffuse.acquisition.pairs.layouts import (
+    SAMPLES,
+    DetectorsError,
+    EqualScansError,
+    NoPairsError,
+    PairListing,
+    TwoMagnificationsError,
+    detectors_message,
+    find_pairs,
+    is_numbered_stack,
+)
+from emdiffuse.acquisition.pairs.names import Roles, Side
+from emdiffuse.acquisition.pairs.pixels import Likeness, compare_files, read_middle
+from emdiffuse.acquisition.pairs.words import names_scans
+from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.config.sources import is_slice, parse_source
+from emdiffuse.config.tiles import refuse_tiles_below
+from emdiffuse.readers import continuity
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import natural_key
+
+FAR_NOISIER = 1.4
+"""Ratio of the noise of the targets to that of the inputs from which their order is questioned."""
+FEWEST_SLICES = 3
+"""Number of related fields from which they count as the slices of a volume."""
+
+
+def pairs_in(
+    folder: Path, roles: Roles | None = None, reading: Reading = AS_STORED, expects_volume: bool = False
+) -> PairListing | None:
+    """Return the pairs at a path that may also hold a volume or separate images, and None if it does.
+
+    `expects_volume` says that the user has described the data as a volume.
+    """
+    listings = kinds_of_pairs_in(folder, roles, reading, expects_volume, for_project=False)
+    return listings[0] if listings else None
+
+
+def kinds_of_pairs_in(
+    folder: Path,
+    roles: Roles | None = None,
+    reading: Reading = AS_STORED,
+    expects_volume: bool = False,
+    for_project: bool = True,
+) -> list[PairListing]:
+    """Return a listing for each kind of pairs at a path; see `pairs_in`.
+
+    Only a project can train on repeated scans, or on both magnifications of a series.
+    """
+    if roles:
+        return [find_pairs(folder, roles=roles, reading=reading)]
+    if not folder.is_dir() or parse_source(str(folder)).kind != "image":
+        return []
+    own_images = [path.name for path in folder.glob("*") if is_slice(path)]
+    if is_numbered_stack(folder, own_images, reading):
+        return []
+    try:
+        listings = _detect(folder, reading, for_project, nested=not own_images)
+        _question_detectors(folder, listings[0], reading, expects_volume)
+    except NoPairsError:
+        return []
+    except DataError as error:
+        if not own_images:
+            refuse_tiles_below(str(folder))
+            raise
+        if expects_volume and isinstance(error, DetectorsError) and not _are_stacks(error.listing, reading):
+            raise  # the slices of both detectors lie in one folder
+        # the folder can still be read as volumes or as separate images
+        logger.warning("%s; they are not taken for pairs", error)
+        return []
+    return listings
+
+
+def _detect(folder: Path, reading: Reading, for_project: bool, nested: bool) -> list[PairListing]:
+    try:
+        return [find_pairs(folder, reading=reading, pair_detectors=False)]
+    except TwoMagnificationsError:
+        if not for_project:
+            raise
+        return [find_pairs(folder, scale=scale, reading=reading) for scale in (1, 2)]
+    except EqualScansError as error:
+        if not for_project:
+            raise
+        listing = find_pairs(folder, scans=error.scans, reading=reading)
+        if any(likeness.copies for likeness in _compare_some(listing, reading)):
+            raise DataError(
+                f"{folder}: '{error.scans[0]}' and '{error.scans[1]}' are copies of the same scans, so "
+                "nothing can be learned from them as pairs; give only one of them"
+            ) from None
+        # within one folder, equally noisy images that match are more often the slices of a volume
+        several_fields = len({pair.field for pair in listing.pairs}) > 1
+        if not nested and (not several_fields or _are_consecutive(listing, reading, fewest=2)):
+            raise
+        return [listing]
+
+
+def _question_detectors(folder: Path, listing: PairListing, reading: Reading, expects_volume: bool) -> None:
+    """Object if both sides are volumes, and their names do not say that they were scanned differently."""
+    roles = listing.roles or listing.scans
+    if roles is None or names_scans(roles) or not _are_consecutive(listing, reading):
+        return
+    if expects_volume:
+        raise DetectorsError(folder, listing, roles)
+    logger.warning("%s; they are taken for pairs", detectors_message(folder, listing, roles))
+
+
+def _are_stacks(listing: PairListing, reading: Reading) -> bool:
+    return open_side(listing.pairs[0].fixed, reading).shape[0] > 1
+
+
+def _are_consecutive(listing: PairListing, reading: Reading, fewest: int = FEWEST_SLICES) -> bool:
+    """Return whether each field resembles the next, as the slices of a volume do."""
+    one_per_field = {pair.field: pair for pair in listing.pairs}
+    if len(one_per_field) < fewest:
+        return False
+    fields = sorted(one_per_field, key=natural_key)
+    first = max(len(fields) // 2 - SAMPLES // 2 - 1, 0)
+    pairs = [one_per_field[field] for field in fields[first : first + SAMPLES + 1]]
+    images = [
+        read_middle(open_side(pair.fixed, reading), pair.page or 0, continuity.WINDOW) for pair in pairs
+    ]
+    if len({image.shape for image in images}) > 1:
+        return False
+    similarities = [continuity.similarity(one, other) for one, other in pairwise(images)]
+    return median(similarities) >= continuity.RELATED
+
+
+def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_STORED) -> None:
+    """Refuse inputs with finer pixels than their targets, and warn unless the targets are cleaner."""
+    if listing.scans or listing.pairs[0].wide:
+        return
+    likenesses = _compare_some(listing, reading)
+    first = listing.pairs[0]
+    moving, fixed = (path.relative_to(folder).as_posix() for path in (first.moving, first.fixed))
+    remedy = "swap their names"
+    if listing.roles:
+        remedy = f"name the input first, as in `roles: {list(listing.roles[::-1])}`"
+
+    if _most([each.coarser and each.side is Side.SECOND for each in likenesses]):
+        raise DataError(
+            f"{folder}: the targets, such as {fixed}, have larger pixels than the inputs, such as {moving}; "
+            f"{remedy}"
+        )
+    if _most([each.noise_ratio > FAR_NOISIER and not each.first_is_blurred for each in likenesses]):
+        logger.warning(
+            "%s: the targets, such as %s, are far noisier than the inputs, such as %s; if they are in the "
+            "wrong order, %s",
+            folder, fixed, moving, remedy,
+        )  # fmt: skip
+    elif _most([_are_equal_scans(each) for each in likenesses]):
+        logger.warning(
+            "%s: the targets, such as %s, are as noisy as the inputs, so their noise will count as error; "
+            "name repeated scans with `pairs.scans` in a project instead",
+            folder, fixed,
+        )  # fmt: skip
+
+
+def _are_equal_scans(likeness: Likeness) -> bool:
+    return likeness.side is Side.UNCLEAR and not (likeness.first_is_blurred or likeness.copies)
+
+
+def _compare_some(listing: PairListing, reading: Reading) -> list[Likeness]:
+    """Compare the files of a few pairs; unreadable ones are reported when they are converted."""
+    likenesses = []
+    for paths in dict.fromkeys((pair.moving, pair.fixed) for pair in listing.sample(SAMPLES)):
+        try:
+            likenesses.append(compare_files(paths, reading))
+        except DataError:
+            continue
+    return likenesses
+
+
+def _most(votes: Sequence[bool]) -> bool:
+    return 2 * sum(votes) > len(votes)

@@ -1,0 +1,71 @@
+"""What the words in the names of matching images say about their purpose."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from emdiffuse.acquisition.pairs.names import WORD, Roles
+
+MOVING = ("wf", "img", "image", "input", "noisy", "raw", "lr", "low", "moving")
+FIXED = ("gt", "target", "clean", "truth", "hr", "high", "fixed")
+SCAN_WORDS = (
+    "fast", "slow", "quick", "short", "long", "coarse", "fine", "blurred", "sharp", "source", "reference",
+    "ref", "dose", "dwell", "ns", "us", "µs", "avg", "average", "averaged", "frame", "frames", "scan",
+    "repeat", "even", "odd",
+)  # fmt: skip
+"""Further words that say how an image was scanned."""
+DETECTOR = re.compile(
+    r"(?<![a-z])"
+    r"(?:se|sed|sei|sesi|bse|bsd|bsed|bed|bei|secondary|backscatter(?:ed)?"  # the signal
+    r"|in[ _-]?lens|esb|asb|etd|tld|icd|cbs|abs|ued|led|onpoint"  # Zeiss, Thermo Fisher, JEOL and Gatan
+    r"|haadf|adf|abf|bf|df"  # STEM
+    r"|(?:ch|chan|channel|det|detector)(?:[ _-]?(?:[a-d]|\d+))?)"
+    r"\d*(?![a-z])"
+)
+TEST = re.compile(r"(?:test|testing|val|valid|validation|eval|evaluation|holdout|heldout)(?:s|set|data)?")
+TRAINING = re.compile(r"train(?:ing)?(?:set|data)?")
+
+
+def names_detectors(roles: Roles) -> bool:
+    """Return whether two roles are different detectors, such as ESB and SE2, or ch0 and ch1."""
+    first, second = (DETECTOR.findall(role.lower()) for role in roles)
+    return bool(first) and bool(second) and first != second
+
+
+def names_scans(roles: Sequence[str]) -> bool:
+    """Return whether some role says how its images were scanned, or how good they are."""
+    return not set(_words(" ".join(roles))).isdisjoint([*MOVING, *FIXED, *SCAN_WORDS])
+
+
+def names_test(text: str) -> bool:
+    """Return whether a name says that its data are for testing or validation, and not for training."""
+    return any(map(TEST.fullmatch, _words(text))) and not names_training(text)
+
+
+def names_training(text: str) -> bool:
+    """Return whether a name says that its data are for training."""
+    return any(map(TRAINING.fullmatch, _words(text)))
+
+
+def kept_for_testing(names: Sequence[str]) -> dict[str, str]:
+    """Return the names that their owner keeps for testing, each with the folder or name that marks it.
+
+    A word such as "test" counts in the name of a folder. In that of a file, it counts only if other files
+    say "train". If all names have it, it distinguishes none.
+    """
+    divided = any(map(names_training, names))
+    marks = {}
+    for name in names:
+        parts = name.split("/")
+        telling = parts if divided else parts[:-1]
+        for depth, part in enumerate(telling, 1):
+            if names_test(part):
+                marks[name] = "/".join(parts[:depth])
+                break
+    return marks if len(marks) < len(set(names)) else {}
+
+
+def _words(text: str) -> list[str]:
+    spaced = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", text)  # TestImages
+    return WORD.findall(spaced.lower())

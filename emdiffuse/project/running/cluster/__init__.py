@@ -1,0 +1,1 @@
+"""What jobs request from a cluster, and how they wait for it."""

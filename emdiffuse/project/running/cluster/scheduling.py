@@ -1,0 +1,328 @@
+"""What the jobs of a run request from a cluster: their time and GPUs, and the groups of short ones.
+
+Snakemake submits connected jobs of a group together, and adds up the resources of those that could run side
+by side. So each job of a group takes the previous one as an input, which makes the group a chain. This exists
+only in the main process: the cluster job runs its jobs one after another anyway.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import sys
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from snakemake_interface_common.exceptions import WorkflowError
+
+from emdiffuse.project.estimation import workload
+from emdiffuse.project.rules import PARTS, RULES
+from emdiffuse.project.running.cluster.destinations import GPU_RULES, Destinations
+from emdiffuse.project.running.cluster.groups import SHORT_SECONDS, ShortJob, form_groups, needs_of_run
+from emdiffuse.project.running.data.keeping import jobs_behind, refused_conversions
+from emdiffuse.project.running.invocation import DEFAULTS, THREADS, minutes_of
+from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.training import slurm
+from emdiffuse.training.starting_model import require_same_width
+
+GROUP_MINUTES = 60
+"""Estimated work in a group, unless the resource `group_minutes` says otherwise."""
+UNSCHEDULED_MB = 1
+"""The memory that SLURM reports for the nodes of a site that does not schedule it."""
+DRIVER_MB = 2000
+"""Memory that CUDA's driver and libraries add to a process with a GPU."""
+CHOICES = {
+    "launcher": ("local|submitit", "local or submitit"),
+    "requeues": (r"\d+", "a whole number"),
+    "batch": (r"auto|[1-9]\d*", "auto or a whole number"),
+}
+"""Our own resources that are not times: the pattern of their values, and its description."""
+
+
+class Member(NamedTuple):
+    """The place of a job in a `group`, `after` an output of the previous job. The first requests all time."""
+
+    group: str
+    after: list[str]
+    seconds: float
+
+
+class Scheduling:
+    """The requests of the jobs of a `run`. `limits` has the largest number of workers by rule."""
+
+    def __init__(self, run: Run) -> None:
+        self.run = run
+        self.invocation = run.invocation
+        self.limits = dict[str, int]()
+        self._members: dict[Hashable, Member | None] = {}
+        self.destinations = Destinations(run)
+
+    @cached_property
+    def workload(self) -> workload.Workload:
+        """The size of the work, which all jobs must agree on."""
+        run = self.run
+        submits = self.invocation.submits
+
+        def measure() -> dict[str, Any]:
+            sizes = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
+            given = self._resources("restore")
+            declared = {"gpu": str(self.gpus["restore"] if submits else 0)}
+            gpu = (declared | given)["gpu"] != "0" or slurm.names_gpus(given)
+            return {**sizes, "gpu": gpu, "on_cluster": submits}
+
+        return workload.Workload(**self._frozen("workload", measure), limits=self.limits)
+
+    @cached_property
+    def gpus(self) -> dict[str, int]:
+        """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`."""
+
+        def count(rule: str) -> int:
+            return int(not (slurm.names_gpus(self._resources(rule)) or self.destinations.lacks_gpus(rule)))
+
+        return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
+
+    @property
+    def submits_training(self) -> bool:
+        """Whether the rule `train` only submits the training, and follows it."""
+        return any(given.get("launcher") == "submitit" for given in self.invocation.set_resources.values())
+
+    def megabytes(self, rule: str, attempt: int, planned: int = 0) -> int:
+        """Return the memory that a job requests. It grows with each attempt, as far as the site allows.
+
+        It is 0, which requests none, if the site does not schedule memory or the default is ``mem_mb=0``.
+        """
+        largest = self.destinations.most_megabytes(rule)
+        if largest == UNSCHEDULED_MB or self._resources(rule).get("mem_mb") == "0":
+            return 0
+        needed = planned or RULES[rule].megabytes
+        if rule == "train":
+            gpus = slurm.gpu_count({"gpu": self.gpus[rule]} | self._resources(rule))
+            return gpus * (needed + DRIVER_MB) or needed
+        driver = DRIVER_MB if rule == "restore" and self.workload.gpu else 0
+        return max(needed + driver, min(needed * attempt + driver, largest or sys.maxsize))
+
+    def threads(self, name: str, default: int) -> Any:
+        """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""
+        return self.invocation.declared(THREADS).get(name, default)
+
+    def resources(self, rule: str, name: str, planned: Mapping[str, Any]) -> dict[str, Any]:
+        """Return what a rule of some `name` declares: the `planned` resources, and those of the site."""
+
+        def per_core(wildcards: Any, input: Any, attempt: int, threads: int) -> int:
+            given = self._resources(rule)
+            set_for_rule = self.invocation.set_resources.get(self.run.name_of(rule), {}).get("mem_mb", "")
+            needed = (
+                int(set_for_rule)
+                if set_for_rule.isdecimal()
+                else planned["mem_mb"](wildcards, input, attempt)
+            )
+            cores = threads
+            if rule == "train" and self.submits_training:
+                cores *= max(slurm.gpu_count({"gpu": self.gpus[rule]} | given), 1)
+            return max(int(default_per_core), math.ceil(needed / cores))
+
+        resources = {
+            **self.invocation.declared(DEFAULTS),
+            **planned,
+            **self.destinations.open_resources(rule),
+        }
+        default_per_core = self.invocation.default_resources.get("mem_mb_per_cpu", "")
+        if self.invocation.may_submit and default_per_core.isdecimal():  # the plugin then ignores `mem_mb`
+            resources["mem_mb_per_cpu"] = per_core
+        return resources | self.invocation.declared(name)
+
+    def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
+        """Return what a submitted training requests, given the resources of its rule."""
+        request = slurm.training_request(resources, self.invocation.slurm_settings, threads)
+        request["stuck_minutes"] = self.destinations.stuck_minutes("train")
+        return request | {"minutes": min(request["minutes"], self.time_limit("train") or math.inf)}
+
+    def minutes(self, rule: str, wildcards: Mapping[str, str], attempt: int, skipped: float = 0.0) -> int:
+        """Return the time that a job requests, which grows with each attempt."""
+        if member := self._members.get(_key(rule, wildcards)):
+            minutes = workload.requested_minutes(member.seconds) if member.seconds else 0
+        elif rule == "train":
+            minutes = workload.training_minutes(self.run.config.models[wildcards["model"]].training)
+        else:
+            seconds = self.workload.seconds(rule, wildcards, skipped)
+            name = wildcards.get("dataset", "")
+            if dataset := self.run.config.datasets.get(name):
+                seconds = self.workload.finishing_seconds(rule, name, dataset) or seconds
+            minutes = RULES[rule].minutes or workload.requested_minutes(seconds)
+        return min(minutes * attempt, self.time_limit(rule) or minutes * attempt)
+
+    def time_limit(self, rule: str) -> int | None:
+        """Return the longest time that the jobs of a rule may request, by the profile and the site."""
+        given = (self.invocation.limits | self._resources(rule)).get("time_limit", "0")
+        limits = [minutes_of(given), self.destinations.most_minutes(rule)]
+        return min(filter(None, limits), default=None)
+
+    def require_valid_resources(self) -> None:
+        """Refuse values of our own resources that mean nothing; Snakemake checks only those that it knows."""
+        for given in (self.invocation.limits, *map(self._resources, RULES)):
+            for name in given.keys() & {"time_limit", "group_minutes", "stuck_minutes"}:
+                try:
+                    minutes_of(given[name])
+                except WorkflowError:
+                    raise ConfigError(
+                        f"resource `{name}`: '{given[name]}' is not a time; give minutes, or a unit as in 4h"
+                    ) from None
+            for name, (pattern, description) in CHOICES.items():
+                if name in given and not re.fullmatch(pattern, given[name]):
+                    raise ConfigError(f"resource `{name}`: '{given[name]}' is not valid; give {description}")
+
+    def check_requests(self, jobs: Mapping[int, Job]) -> Iterator[str]:
+        """Stop at requests that would fail, and yield warnings about those that may wait forever."""
+        examples = {job.rule: number for number, job in jobs.items() if job.state != "done"}
+        if self.invocation.is_for_slurm:
+            submitted = [rule for rule in examples if not self._is_local(rule)]
+            yield from self.destinations.check(
+                {rule: self._planned_resources(rule, examples[rule]) for rule in submitted}
+            )
+        for rule, number in examples.items():
+            if self.invocation.uses_slurm:
+                slurm.require_accepted_by_plugin(self.run.planned[number].resources())
+            minutes = self._set_runtime(rule)
+            limit = self.time_limit(rule)
+            if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
+                yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
+            yield from self.destinations.remarks(rule)
+        for number, job in jobs.items():
+            if job.rule == "train" and job.state != "done":
+                yield from self._check_training(job.name, self.run.planned[number].resources())
+
+    def _planned_resources(self, rule: str, number: int) -> dict[str, Any]:
+        """Return the resources with which a job is submitted."""
+        resources = dict(self.run.planned[number].resources().items())
+        threads = self.invocation.set_threads.get(self.run.name_of(rule), "")
+        if self.invocation.is_dry_run and threads.isdecimal():  # it plans for a single core
+            resources["_cores"] = int(threads)
+        if resources.get("launcher") == "submitit":
+            resources["runtime"] = self.training_request(resources, 1)["minutes"]
+        elif not isinstance(resources.get("runtime"), int) or not resources["runtime"]:
+            # It shares the time of its group, or its plan is still to be made.
+            resources["runtime"] = min(workload.requested_minutes(0), self.time_limit(rule) or math.inf)
+        return resources
+
+    def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
+        per_node = max(slurm.gpu_count(resources), 1)
+        nodes = 1
+        if resources.get("launcher") == "submitit":
+            request = self.training_request(resources, 1)
+            slurm.sbatch_options(request.get("extra", ""))
+            nodes = request.get("nodes", 1)
+            if ignored := slurm.not_passed_on(resources, self.invocation.slurm_settings):
+                yield f"Training jobs are submitted by emdiffuse, which does not pass on {', '.join(ignored)}"
+        settings = self.run.config.model_to_train(model, self.run.folder)
+        if self.run.config.models[model].training.init_from not in self.run.config.models:
+            require_same_width(settings, model)
+        batch = settings.training.batch
+        if batch % (per_node * nodes):
+            raise ConfigError(
+                f"models.{model}.training.batch: {per_node * nodes} processes cannot share a batch of "
+                f"{batch}; make it a multiple of that number, or change `gpu` or `nodes` of the rule train"
+            )
+        if self.invocation.submits and 0 < resources.get("mem_mb", 0) < per_node * RULES["train"].megabytes:
+            needed = self.megabytes("train", 1)
+            yield f"The rule train may need {needed} MB per node; raise its `mem_mb`, or remove that setting"
+
+    def may_group(self, rule: str) -> bool:
+        """Return whether a rule gets a ``group``, with which Snakemake ignores a user's ``localrules``."""
+        if not self.invocation.may_submit or self.invocation.has_own_groups:
+            return False
+        return self.run.reruns.is_unchanged() and not self._is_local(rule)
+
+    def member(self, rule: str, wildcards: Mapping[str, str], decide: bool = False) -> Member | None:
+        """Return the place of a job in a group. Snakemake lets us `decide` once it knows what must run."""
+        key = _key(rule, wildcards)
+        if decide and key not in self._members:
+            self._form_groups()
+        return self._members.get(key)
+
+    def _form_groups(self) -> None:
+        """Decide on all jobs that are new."""
+        run = self.run
+        run.find_jobs()
+        keys = {number: _key(job.rule, job.wildcards) for number, job in run.jobs.items()}
+        new = {number: run.jobs[number] for number, key in keys.items() if key not in self._members}
+        self._members |= dict.fromkeys(map(keys.__getitem__, new))
+        given = self._resources("acquire") | self.invocation.limits
+        minutes = minutes_of(given.get("group_minutes", str(GROUP_MINUTES)))
+        if not (minutes and self.invocation.submits):
+            return
+        limits = [self.time_limit(rule) or math.inf for rule in run.rules if rule != "train"]
+        max_seconds = 60 * min(minutes, min(limits, default=math.inf) / workload.MARGIN)
+        running = {number for number, job in run.planned.items() if job.runs}
+        needs = needs_of_run({number: job.needs for number, job in run.planned.items()}, running)
+        short = self._short_jobs(new)
+        for number, job in short.items():  # a failure stops its whole group, and a check is optional
+            if any(run.jobs[each].rule == "check" for each in (number, *needs.get(number, ()))):
+                short[number] = job._replace(kind=("check", job.kind))
+        for group in form_groups(needs, short, max_seconds):
+            name = f"short-{next(self.invocation.group_numbers)}"
+            after = list[str]()
+            seconds = sum(short[number].seconds for number in group)
+            for number in group:
+                self._members[keys[number]] = Member(name, after, seconds)
+                after = run.jobs[number].outputs[:1]
+                seconds = 0.0
+
+    def _short_jobs(self, jobs: Mapping[int, Job]) -> dict[int, ShortJob]:
+        """Return the jobs that may be grouped. A dataset that is likely to fail would stop the others."""
+        run = self.run
+        config = self.run.config
+        short = {}
+        doubtful = {
+            job.wildcards.get("dataset") for job in run.record.read() if job.reason and not job.was_refused
+        }
+        kinds = {rule: self._kind(rule) for rule in run.rules if self._is_groupable(rule)}
+        refused = jobs_behind(run, set(refused_conversions(run)))  # a group that fails loses all its outputs
+        for number, job in jobs.items():
+            is_shared = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
+            if job.state == "done" or job.rule not in kinds or is_shared or number in refused:
+                continue
+            seconds = self.workload.seconds(job.rule, job.wildcards)
+            if seconds <= SHORT_SECONDS:
+                name = job.wildcards.get("dataset", "")
+                short[number] = ShortJob(config.origin(name) if name else None, kinds[job.rule], seconds)
+                if job.rule == "acquire" and not run.raw(name).seems_convertible():
+                    doubtful.add(name)
+        if len({job.row for job in short.values()} - {None}) <= 1:
+            return short
+        rows = {config.origin(name) for name in doubtful if name in config.datasets}
+        return {number: job for number, job in short.items() if job.row not in rows}
+
+    def _is_groupable(self, rule: str) -> bool:
+        is_changed = self.run.rules[rule].changes != "nothing" or self._set_runtime(rule)
+        return not (rule == "train" or rule in PARTS or self._is_local(rule) or is_changed)
+
+    def _is_local(self, rule: str) -> bool:
+        return any(rule in name for name in self._local_rules)  # the user may have renamed it
+
+    def _kind(self, rule: str) -> tuple[object, ...]:
+        """Return the resources that the jobs of a group share: all but memory, disk and time."""
+        resources = sorted((self._resources(rule) | self.destinations.chosen(rule)).items())
+        shared = (item for item in resources if not item[0].startswith(("mem", "disk", "runtime")))
+        return rule in GPU_RULES, *shared
+
+    def _resources(self, rule: str) -> dict[str, str]:
+        return self.destinations.given(rule)
+
+    def _set_runtime(self, rule: str) -> str:
+        return self.invocation.set_resources.get(self.run.name_of(rule), {}).get("runtime", "")
+
+    def _frozen(self, key: str, compute: Callable[[], Any]) -> Any:
+        return self.invocation.snapshot.frozen(f"{key} of {self.run.folder}", compute)
+
+    @cached_property
+    def _local_rules(self) -> list[str]:
+        """The names under ``localrules`` in the user's Snakefile, which Snakemake does not publish."""
+        text = re.sub("#.*", "", self.invocation.snakefile.read_text(encoding="utf-8"))
+        return re.findall(r"\w+", " ".join(re.findall(r"(?m)^localrules:(.*(?:\n[ \t].*)*)", text)))
+
+
+def _key(rule: str, wildcards: Mapping[str, str]) -> Hashable:
+    return rule, frozenset(wildcards.items())

@@ -1,0 +1,209 @@
+"""Free the disk space of a project's intermediate stores, for `emdiffuse clean`.
+
+Converted volumes, registered volumes and training patches follow from the raw data. A store is deleted only
+if it can be made again, if all that is made from it is finished, and if users have added nothing to it.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import uuid
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from tqdm import tqdm
+
+from emdiffuse.config import Config, Restoration, layout
+from emdiffuse.config.sources import parse_source
+from emdiffuse.decision.record import with_decisions
+from emdiffuse.evaluation.provenance import has_excerpt
+from emdiffuse.evaluation.report.excerpts import keep_metadata
+from emdiffuse.evaluation.report.portraits import portrait_of, stacks_of
+from emdiffuse.evaluation.report.write import keep_excerpts
+from emdiffuse.project.running.data.raw_inputs import RawInput
+from emdiffuse.project.running.data.remaking import Remaking
+from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.additions import added_attributes
+from emdiffuse.runtime.files.outputs import first_addition
+from emdiffuse.runtime.progress import progress
+
+TRASH = ".deleted-"
+"""A store gets a name that begins like this before it is deleted, so that no half of it is ever found."""
+
+
+@dataclass(frozen=True)
+class Store:
+    """An intermediate store, and the reason why it is `kept`, if it is."""
+
+    path: Path
+    kept: str | None = None
+
+
+class Cleaning:
+    """The intermediate stores of the run in a `folder`."""
+
+    def __init__(self, config: Config, folder: Path) -> None:
+        self.folder = folder
+        self.results = folder / layout.RESULTS
+        self.config = config = with_decisions(config, self.results)
+        self._staleness = Staleness(config, folder, notify=lambda message: None)
+        self._finished = [item for item in config.restorations if self._is_finished(item)]
+        self._raw = {
+            name: RawInput.of(config, folder, name)
+            for name, dataset in config.datasets.items()
+            if not dataset.derived
+        }
+
+    def stores(self) -> list[Store]:
+        """Return all intermediate stores that exist, and the remains of an interrupted cleaning."""
+        reasons = dict(self._reasons_to_keep())
+        named = set(self._named_files())
+        remaking = Remaking(self.config, self.folder)
+        stores = []
+        for path in self._existing():
+            if path.name.startswith(TRASH):
+                stores.append(Store(path))
+            elif path not in reasons:
+                stores.append(Store(path, "it is not part of the configuration"))
+            elif path.resolve() in named:
+                stores.append(Store(path, "the configuration names it as raw data or as a mask"))
+            elif obstacle := remaking.obstacle(path):
+                stores.append(Store(path, f"{obstacle}, so it could not be made again"))
+            else:
+                stores.append(Store(path, reasons[path] or _irreplaceable_content(path)))
+        return stores
+
+    def delete(self, stores: Sequence[Path]) -> None:
+        """Delete stores, after saving what later reports and runs need of them."""
+        keep_metadata(self.config, self.results)
+        # Each report keeps excerpts, but those of earlier versions did not, and a run may have had none.
+        without = [item for item in self._finished if not has_excerpt(self.config, item, self.results)]
+        keep_excerpts(self.config, without, self.results)
+        for name in stacks_of(self.config.but(restorations=tuple(self._finished))):
+            portrait_of(self.results, name)
+        remaking = Remaking(self.config, self.folder)  # the user may have taken long to agree
+        for store in stores:
+            if reason := remaking.obstacle(store):
+                raise StoreError(f"{store}: nothing was deleted, because now {reason}; run this again")
+        for store in progress(stores, len(stores), "deleting", "store"):
+            self._forget_workers(store)
+            trash = store.rename(store.with_name(f"{TRASH}{uuid.uuid4().hex}"))
+            shutil.rmtree(trash)
+
+    def _existing(self) -> list[Path]:
+        acquired = layout.acquired(self.results, "*").parent
+        registered = layout.registered(self.results, "*").parent
+        patches = layout.patches(self.results, "*").parent
+        of_pairs = [registered / name for name, dataset in self.config.datasets.items() if dataset.pairs]
+        paths = []
+        for folder in (acquired, registered, *of_pairs, patches):
+            pattern = "[!.]*.zarr" if folder == patches else "[!.]*.ome.zarr"
+            paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH}*")])
+        return paths
+
+    def _reasons_to_keep(self) -> Iterator[tuple[Path, str | None]]:
+        """Yield each store of the configuration, and why it is still needed, if it is."""
+        waiting = self._waiting_for_data()
+        for name in self.config.datasets:
+            reason = waiting.get(self.config.origin(name))
+            for store in (name, f"{name}/input", f"{name}/truth"):
+                yield layout.registered(self.results, store), reason
+            yield layout.acquired(self.results, name), reason
+        for name in self.config.models:
+            reason = None if self._is_trained(name) else f"the model {name} is not finished"
+            yield layout.patches(self.results, name), reason
+
+    def _waiting_for_data(self) -> dict[str, str]:
+        """Return the unfinished work on each raw dataset, including that on the datasets derived from it."""
+        config = self.config
+        waiting = {}
+        for item in config.restorations:
+            if item not in self._finished:
+                for name in filter(None, (item.dataset, config.truth(item), item.second_scan)):
+                    waiting[config.origin(name)] = f"{item.dataset}/{item.label} is not finished"
+        for name, model in config.models.items():
+            if model.datasets and not self._is_trained(name):
+                for dataset in model.datasets:
+                    waiting[config.origin(dataset)] = f"the model {name} is not finished"
+        return waiting
+
+    def _is_finished(self, item: Restoration) -> bool:
+        """Return whether a restoration, with its evaluation or check, exists and is up to date."""
+        names = (self.results, item.dataset, item.label)
+        outputs = {"plan": layout.plan(*names), "pyramid": layout.restored(*names) / "zarr.json"}
+        if self.config.truth(item):
+            outputs["evaluate"] = layout.evaluation(*names)
+        if self.config.is_checked(item):
+            outputs["check"] = layout.check(*names)
+        wildcards = {"dataset": item.dataset, "model": item.label}
+        return all(self._is_current(rule, wildcards, output) for rule, output in outputs.items())
+
+    def _is_trained(self, model: str) -> bool:
+        rule = "import_weights" if self.config.models[model].weights else "train"
+        return self._is_current(rule, {"model": model}, layout.model(self.folder, model) / "model.json")
+
+    def _is_current(self, rule: str, wildcards: dict[str, str], output: Path) -> bool:
+        return output.exists() and not self._staleness.reason(rule, wildcards, [output])
+
+    def _named_files(self) -> Iterator[Path]:
+        """Yield the raw data and masks of the configuration, and all folders that contain them."""
+        paths = [path for raw in self._raw.values() for path in raw.paths]
+        for dataset in self.config.datasets.values():
+            masks = filter(None, (dataset.tissue_mask, dataset.damage_mask))
+            paths += [Path(parse_source(mask).path) for mask in masks]
+        for path in map(Path.resolve, paths):
+            yield path
+            yield from path.parents
+
+    def _forget_workers(self, store: Path) -> None:
+        """Remove the markers of the workers that wrote a store, which must run again if it is needed."""
+        prefix = f"{store.name.removesuffix('.ome.zarr')}-aligned-"
+        for marker in store.parent.glob("*.done"):
+            if marker.name.startswith(prefix):
+                marker.unlink()
+
+
+def _irreplaceable_content(store: Path) -> str | None:
+    """Return why a store holds more than the workflow could make again, if it does."""
+    if store.is_symlink():
+        return "it is a link"
+    if addition := first_addition(store):
+        return f"emdiffuse did not write {addition.relative_to(store)}"
+    if attribute := next(iter(added_attributes(store)), None):
+        return f"emdiffuse did not write its attribute '{attribute}'"
+    return None
+
+
+def listing(stores: Sequence[Store]) -> str:
+    """Return which stores are kept and why, and which will be deleted, with their sizes."""
+    lines = [f"Keeping {store.path}: {store.kept}." for store in stores if store.kept]
+    unneeded = [store.path for store in stores if not store.kept]
+    if not unneeded:
+        return "\n".join([*lines, "There is nothing to delete."])
+    sizes = _freed_bytes(unneeded)
+    lines.append("These stores will be deleted; they are made again if later work needs them:")
+    lines += [
+        f"{tqdm.format_sizeof(size, 'B'):>8}  {path}" for path, size in zip(unneeded, sizes, strict=True)
+    ]
+    lines.append(f"This frees {tqdm.format_sizeof(sum(sizes), 'B')}. Raw data, models and results are kept.")
+    return "\n".join(lines)
+
+
+def _freed_bytes(stores: Sequence[Path]) -> list[int]:
+    """Return the bytes that deleting each of the stores in turn frees; a file counts with its last link."""
+    deleted_links: Counter[int] = Counter()
+    sizes = []
+    for store in stores:
+        size = 0
+        for parent, _, names in os.walk(store):
+            for name in names:
+                status = Path(parent, name).lstat()
+                deleted_links[status.st_ino] += 1
+                if deleted_links[status.st_ino] == status.st_nlink:
+                    size += status.st_size
+        sizes.append(size)
+    return sizes

@@ -1,0 +1,105 @@
+"""Tell raw files that were lost from those that were added, moved, renamed or replaced.
+
+Scratch file systems delete old files one by one, and archives may leave empty stubs. What was made from such
+files is then the only copy. In doubt a file counts as lost, which only costs the user a confirmation.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+
+from emdiffuse.acquisition.conversion.provenance import selection
+from emdiffuse.config import Dataset
+from emdiffuse.config.sources import parse_source
+from emdiffuse.readers.arrivals import readable_slices
+from emdiffuse.readers.state import bytes_in, files_in
+from emdiffuse.stores.provenance import SourceFile
+
+MAX_HASHED_BYTES = 2**28
+"""Maximum number of bytes of a dataset whose content the workflow compares before it starts any job."""
+GONE, EMPTY, INCOMPLETE = "is gone", "is empty", "is incomplete"
+
+
+def lost_files(
+    dataset: Dataset, recorded: Sequence[SourceFile], present: Sequence[Path], slices: int
+) -> dict[str, str]:
+    """Return what happened to each of the `recorded` files whose data no longer exist, by path.
+
+    `present` are the files that the dataset names now, and `slices` is the number that it had.
+    """
+    listed = set(present)
+    lost = {}
+    absent = []
+    for source in recorded:
+        path = Path(source.path)
+        if not path.exists():
+            absent.append(source)
+            continue
+        size = bytes_in(path)
+        if source.bytes in (None, size):
+            continue
+        has_shrunk = size < (source.bytes or 0)
+        if size == 0:
+            lost[source.path] = EMPTY
+        elif path in listed and not _is_whole(dataset, path, has_shrunk, slices if len(listed) == 1 else 1):
+            lost[source.path] = INCOMPLETE
+    if absent:
+        others = _other_files(dataset, absent, present) - {Path(source.path) for source in recorded}
+        gone = _not_among(absent, others, moved_together=len(absent) == len(recorded))
+        lost |= {source.path: GONE for source in gone}
+    return lost
+
+
+def sha256_of(path: Path | str) -> str:
+    """Return the checksum that a conversion would record for a file or a folder."""
+    from emdiffuse.acquisition.conversion.checksums import file_checksums
+
+    return file_checksums([Path(path)], str(path))[0].sha256
+
+
+def _is_whole(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bool:
+    """Return whether a file or a store of another size was replaced, and did not merely lose a part."""
+    name = dataset.source if dataset.source and selection(dataset.source) else path
+    if not path.is_dir():
+        return not has_shrunk or readable_slices(name, dataset.reading) >= slices
+    if has_shrunk and dataset.reading.missing_chunks == "fill":  # otherwise its reader counts the chunks
+        return False
+    if any(file.name[0].isdigit() and not bytes_in(file) for file in files_in(path)):
+        return False
+    return readable_slices(name, dataset.reading) >= slices
+
+
+def _other_files(dataset: Dataset, absent: Sequence[SourceFile], present: Sequence[Path]) -> set[Path]:
+    """Return where absent files may be now. A mask, or the data beside a header, are not among `present`."""
+    others = {present[0].with_name(Path(source.path).name) for source in absent}
+    if dataset.damage_mask:
+        mask = Path(parse_source(dataset.damage_mask).path)
+        others |= {mask, *mask.glob("*")}
+    return {*present, *filter(Path.exists, others)}
+
+
+def _not_among(absent: Sequence[SourceFile], others: set[Path], moved_together: bool) -> list[SourceFile]:
+    """Return the files whose content none of the others has.
+
+    If that is too much to read, name and size must do, provided that the whole dataset has moved.
+    """
+    sizes = {path: bytes_in(path) for path in others}
+    wanted = {source.bytes for source in absent}
+    candidates = {path: size for path, size in sizes.items() if size in wanted}
+    if sum(candidates.values()) <= MAX_HASHED_BYTES:
+        checksums = set(map(sha256_of, candidates))
+        return [source for source in absent if source.sha256 not in checksums]
+    if not moved_together:
+        return list(absent)
+    if len(absent) == 1:  # the name of a single file plays no part
+        return []
+    unclaimed = Counter((path.name, size) for path, size in candidates.items())
+    gone = []
+    for source in absent:
+        key = (Path(source.path).name, source.bytes or 0)
+        unclaimed[key] -= 1
+        if unclaimed[key] < 0:
+            gone.append(source)
+    return gone

@@ -1,0 +1,438 @@
+"""The raw data of a dataset, which may be present, archived, partly lost, or the output of a user's rule.
+
+A converted store records the size and checksum of its raw files. Their content is compared only if their
+directory entries differ from those in the dataset's *receipt*, which lists the entries that were last seen to
+match the store. Without a receipt, files count as touched if they are newer than the store. If too many bytes
+were touched, the comparison is left to a job, unless the files were merely copied together with their run.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cached_property
+from math import prod
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from emdiffuse.acquisition.conversion.provenance import Conversion, conversion_link, selection
+from emdiffuse.config import Config, Dataset, layout
+from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
+from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
+from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, waiting_files
+from emdiffuse.readers.state import files_in
+from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
+from emdiffuse.runtime.progress import silenced
+from emdiffuse.stores.provenance import (
+    Link,
+    SourceFile,
+    digest,
+    file_or_copy,
+    kept_copy,
+    read_link,
+    read_record,
+)
+
+if TYPE_CHECKING:
+    from emdiffuse.readers.base import Source
+
+MAX_TRIED_VOXELS = 2**23
+"""Larger raw data are only opened, and not read, to find out whether they can be converted."""
+RULE_OUTPUT = ".snakemake_timestamp"
+"""The file that Snakemake puts into the ``directory()`` that a rule has made."""
+
+
+class RawInput:
+    """The raw data of a dataset as they are now, and the `store` that they are converted to.
+
+    `files` are those that were found, `summary` describes image pairs, and `missing` is the error if there
+    are none. The first new file that is still being written is `waiting` instead, with all that follow it.
+    """
+
+    def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
+        self.dataset = dataset
+        self.name = name
+        self.location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
+        self.store = store
+        self._results = store.parent.parent
+        self._receipt = layout.workflow_state(self._results.parent) / "raw" / f"{name}.json"
+        self._consent = store.parent / f".{digest(store.name)}.confirmed"
+        self.missing: EmdiffuseError | None = None
+        self.files: list[Path] = []
+        self.waiting: list[Path] = []
+        self.summary = ""
+        try:
+            self._list_files()
+        except EmdiffuseError as error:
+            self.missing = error
+
+    @classmethod
+    def of(cls, config: Config, folder: Path, name: str) -> RawInput:
+        """Return the raw data of a dataset of the run in a `folder`."""
+        return cls(config.datasets[name], name, layout.acquired(folder / layout.RESULTS, name))
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the data are read from a URL."""
+        return parse_source(self.location).remote
+
+    @property
+    def paths(self) -> list[Path]:
+        """What holds the voxels: the files, or the folder of a store; nothing if missing or remote."""
+        if self.missing or not self.dataset.source:
+            return self.files
+        source = parse_source(self.dataset.source)
+        if source.kind in MARKS and not source.remote:
+            return [Path(source.path)]
+        return self.files
+
+    @property
+    def last_file(self) -> Path | None:
+        """The file with which a stack ends at present; None for other data, or if a rule makes them."""
+        ordered = in_order(self.location, self.inputs() + self.waiting) if self.dataset.source else []
+        return ordered[-1 - len(self.waiting)] if ordered else None
+
+    @property
+    def left_out(self) -> list[Path]:
+        """The files that a run does not take: the waiting ones, and all new ones if it refuses to convert."""
+        return [*(self.new_files if self.refusal else ()), *self.waiting]
+
+    @property
+    def new_files(self) -> list[Path]:
+        """The complete files that have arrived since the last conversion."""
+        return [path for path in self.paths if not self._has_converted(path)]
+
+    def state(self) -> RawFiles | None:
+        """Return the directory entries of the files; None if they are missing."""
+        return None if self.missing else RawFiles(self.dataset, self.paths, self._receipt)
+
+    @cached_property
+    def record(self) -> Path | None:
+        """The metadata that list the raw files of the last conversion, even if its store was deleted."""
+        stores = [self.store]
+        if self._is_in_project:
+            stores.append(layout.registered(self._results, self.name))
+            stores += self._later_records()
+        for store in stores:
+            with suppress(EmdiffuseError):
+                file = file_or_copy(store / "zarr.json")
+                if read_record(file).get("sources"):
+                    return file
+        return None
+
+    @cached_property
+    def _sources(self) -> list[SourceFile]:
+        """The raw files of the last conversion."""
+        return (
+            list(map(SourceFile.model_validate, read_record(self.record)["sources"])) if self.record else []
+        )
+
+    @cached_property
+    def _recorded_names(self) -> set[str]:
+        return {Path(source.path).name for source in self._sources}
+
+    def _has_converted(self, file: Path) -> bool:
+        return file.name in self._recorded_names
+
+    @cached_property
+    def _lost(self) -> dict[str, str]:
+        """What happened to each lost file, by its path."""
+        if self.record is None or not self.paths:  # or a URL
+            return {}
+        has_moved = self._is_in_project and not Path(self._sources[0].path).exists()
+        if has_moved and self.difference() is None:  # its receipt saves reading the files in every run
+            return {}
+        placement = read_record(self.record).get("placement")
+        slices = placement["raw"]["shape"][0] if placement else 1
+        return lost_files(self.dataset, self._sources, self.paths, slices)
+
+    @property
+    def archived(self) -> list[Path]:
+        """The lost files, if new ones have arrived and the conversion takes their slices from its store."""
+        dataset = self.dataset
+        # Their slices could not be told from the store again, or would be filtered twice.
+        is_filtered = dataset.repairs_stripes or dataset.repairs_brightness or dataset.square_pixels
+        if is_filtered or dataset.combines or dataset.aligned_by or dataset.pairs:
+            return []
+        if not (self._lost and self.new_files and self.can_continue()) or self._is_confirmed():
+            return []
+        lost = list(map(Path, self._lost))
+        return lost if in_order(self.location, list({*lost, *self.files})) else []
+
+    @property
+    def loss(self) -> str | None:
+        """What is lost of the raw data of the last conversion, as a clause; None if nothing is."""
+        if self.missing and self.record:
+            return "its raw data are missing"
+        lost = self._lost
+        if not lost:
+            return None
+        path = min(lost)
+        if len(lost) == 1:
+            return f"its raw file {path} {lost[path]}"
+        return f"{len(lost)} of its {len(self._sources)} raw files are lost ({path} {lost[path]})"
+
+    def difference(self) -> str | None:
+        """Return why a new conversion might not give the last one again; None if it would."""
+        files = self.state()
+        if files is None or self.record is None:
+            return "its raw data are missing" if self.missing else None
+        if self.is_remote and not self.seems_convertible():
+            return "its raw data cannot be read"
+        try:
+            return files.change(self.record.parent)
+        except (EmdiffuseError, OSError):
+            return "its raw data cannot be read"
+
+    @property
+    def refusal(self) -> str | None:
+        """Why the data must not be converted again, and the remedy; None if they may."""
+        if self.loss is None or self._is_confirmed() or self.archived:
+            return None
+        remedy = f"bring back '{self.location}' as it was"
+        if self._is_converted() and not self.can_continue():
+            remedy += ", or undo the change of its settings"
+        if not self.missing:
+            remedy += ", or convert the remaining files under another name"
+        return f"datasets.{self.name}: {self.loss}, so it keeps what it has; for a new conversion, {remedy}"
+
+    def confirm_loss(self) -> None:
+        """Tell the jobs of the conversion that the user accepts this loss, and no further one."""
+        write_atomically(self._consent, digest(self.loss))
+
+    def forget_confirmation(self) -> None:
+        """End the user's consent to a loss, once the remaining data are converted."""
+        self._consent.unlink(missing_ok=True)
+
+    def can_continue(self) -> bool:
+        """Return whether the converted store exists, and has the settings of the configuration."""
+        if not self._is_converted():
+            return False
+        recorded = read_link(file_or_copy(self.store / "zarr.json"))
+        return self.has_settings_of(recorded)
+
+    def has_settings_of(self, recorded: Link) -> bool:
+        """Return whether a conversion had the present settings, as far as that shows without the files."""
+        settings = conversion_link(self.dataset, recorded).settings
+        return all(key == "within" or recorded.settings.get(key) == value for key, value in settings.items())
+
+    def put_back(self) -> None:
+        """Restore the metadata of the converted store, which Snakemake removes before a job that may fail."""
+        file = self.store / "zarr.json"
+        if not file.exists() and self._is_converted():
+            with suppress(OSError, EmdiffuseError), replaced_file(file) as temporary:
+                shutil.copy2(kept_copy(file), temporary)  # its time tells which raw files are newer
+
+    def inputs(self) -> list[Path]:
+        """Return the inputs of the conversion: the files, or the folder in which a rule has made them."""
+        folders = (self.path, *self.path.parents[:-1])
+        return [folder for folder in folders if (folder / RULE_OUTPUT).exists()][:1] or self.files
+
+    @property
+    def path(self) -> Path:
+        """The file or folder of the source, or the folder in which its pattern is searched."""
+        path = Path(parse_source(self.location).path)
+        return next(part for part in (path, *path.parents) if part.exists() or not is_pattern(str(part)))
+
+    def open_source(self) -> Source:
+        """Open the `source` for its conversion."""
+        from emdiffuse.acquisition.conversion.archived import open_continued
+        from emdiffuse.acquisition.frames.sources import open_dataset
+
+        if archived := self.archived:
+            return open_continued(self.dataset, [*self.files, *self.waiting], archived, self.store)
+        return open_dataset(self.dataset)
+
+    def seems_convertible(self) -> bool:
+        """Return whether the data can be opened and, if they are small, have readable voxels that differ."""
+        from emdiffuse.acquisition.acquire import canonical_source
+
+        dataset = self.dataset
+        if dataset.source is None or dataset.combines:  # only their jobs can tell
+            return True
+        asked = Conversion.of(dataset)
+        with suppress(Exception), silenced(), ending_at(self.last_file):  # its job reports what is wrong
+            source = self.open_source()
+            canonical_source(source, asked.voxel_size, asked.images, asked.reading, asked.override)
+            if prod(source.shape) > MAX_TRIED_VOXELS:
+                return True
+            voxels = source.read(0, source.shape[0])
+            return bool(voxels.min() < voxels.max())
+        return False
+
+    @property
+    def _is_in_project(self) -> bool:
+        return self.store == layout.acquired(self._results, self.name)
+
+    def _is_converted(self) -> bool:
+        with suppress(EmdiffuseError):
+            return bool(read_link(file_or_copy(self.store / "zarr.json")))
+        return False
+
+    def _is_confirmed(self) -> bool:
+        return self._consent.is_file() and self._consent.read_bytes() == digest(self.loss).encode()
+
+    def _later_records(self) -> list[Path]:
+        """Return the kept metadata of the converted store, unless they are outdated, and the results."""
+        folder = layout.restored(self._results, self.name, "*").parents[1]
+        restored = [layout.restored(self._results, self.name, each.name) for each in sorted(folder.glob("*"))]
+        kept = layout.kept_metadata(self._results, self.store)
+        with suppress(EmdiffuseError):
+            converted = read_link(layout.alignment_quality(self._results, self.name)).inputs[0]
+            if read_link(kept).hash != converted.hash:
+                return restored
+        return [kept, *restored]
+
+    def _list_files(self) -> None:
+        from emdiffuse.acquisition.pairs.layouts import pairs_of
+
+        if self.dataset.pairs is None:
+            reading = self.dataset.reading
+            files = arrived_files(self.location, source_files(self.location), reading)
+            self.waiting = waiting_files(self.location, files, reading, self._has_converted)
+            self.files = sorted(set(files).difference(self.waiting))
+        else:
+            listing = pairs_of(self.dataset)
+            self.files = [Path(file) for file in listing.files()]
+            self.summary = listing.summary()
+
+
+class Entry(NamedTuple):
+    """The directory entry of a file, or the summary of those in a folder.
+
+    `modified` covers the modification times. `changed` is the time of the last status change, which unlike
+    them cannot be set back. New permissions also change it, but may hide an earlier change of the content.
+    """
+
+    size: int
+    modified: str
+    inodes: str
+    changed: int
+
+    @classmethod
+    def of(cls, path: Path) -> Entry:
+        """Return the entry of a file or folder."""
+        states = [file.stat() for file in sorted(files_in(path))]
+        return cls(
+            sum(state.st_size for state in states),
+            digest([state.st_mtime_ns for state in states]),
+            digest([state.st_ino for state in states]),
+            max((max(state.st_ctime_ns, state.st_mtime_ns) for state in states), default=0),
+        )
+
+    def looks_like(self, other: Entry) -> bool:
+        """Return whether size and modification time agree, as they do for a copy that preserves times."""
+        return (self.size, self.modified) == (other.size, other.modified)
+
+
+class RawFiles:
+    """The raw files of a dataset as they are now, and the `receipt` of their last comparison."""
+
+    def __init__(self, dataset: Dataset, paths: Sequence[Path], receipt: Path) -> None:
+        self.paths, self.receipt = paths, receipt
+        self.entries = {str(path): Entry.of(path) for path in paths}
+        size = list(dataset.voxel_size.nanometers) if dataset.voxel_size else None
+        # the provenance does not always show these two settings
+        self.request = {"source": selection(dataset.source), "voxel_size": size}
+
+    def change(self, store: Path) -> str | None:
+        """Return how the files differ from those that a store was made from, or None if they do not."""
+        record = file_or_copy(store / "zarr.json")
+        recorded = read_record(record)["sources"]
+        receipt = self._read_receipt(recorded)
+        for key, value in receipt.get("request", {}).items():
+            if value != self.request[key]:
+                return f"{key} changed"
+        entries = receipt.get("entries", {})
+        # earlier receipts list the permissions before the last field
+        seen = {path: Entry._make([*entry[:3], entry[-1]]) for path, entry in entries.items()}
+        sources = self._match(recorded, same_listing=seen.keys() == self.entries.keys())
+        if sources is None:
+            return "raw files were added, removed or renamed"
+        touched = self._touched(sources, seen, record.stat().st_mtime_ns)
+        for path, entry in touched.items():
+            if path not in sources or sources[path].get("bytes") not in (None, entry.size):
+                return f"{path} changed"
+        if sum(entry.size for entry in touched.values()) <= MAX_HASHED_BYTES:
+            if changed := next(
+                (path for path in touched if sha256_of(path) != sources[path]["sha256"]), None
+            ):
+                return f"{changed} changed"
+        elif not (
+            all(path in seen and entry.looks_like(seen[path]) for path, entry in touched.items())
+            and receipt["folder"] != self.receipt.parent.stat().st_ino  # the run was copied, too
+        ):
+            return f"{next(iter(touched))} may have changed; a job will compare its content"
+        if seen != self.entries:
+            self.confirm(store)
+        return None
+
+    def confirm(self, store: Path) -> None:
+        """Record that a store was made from the files as they were found."""
+        with suppress(OSError, EmdiffuseError):  # a dry run must work in a read-only folder
+            self.receipt.parent.mkdir(parents=True, exist_ok=True)
+            receipt = {
+                "content": _content(read_record(store)["sources"]),
+                "folder": self.receipt.parent.stat().st_ino,
+                "request": self.request,
+                "entries": self.entries,
+            }
+            write_json(self.receipt, receipt)
+
+    def _read_receipt(self, sources: list[dict[str, Any]]) -> dict[str, Any]:
+        """Return the receipt, unless it is for other content than that of these sources."""
+        with suppress(OSError, ValueError, KeyError):
+            receipt: dict[str, Any] = json.loads(self.receipt.read_bytes())
+            if receipt["content"] == _content(sources):
+                return receipt
+        return {}
+
+    def _touched(
+        self, sources: dict[str, dict[str, Any]], seen: dict[str, Entry], written: int
+    ) -> dict[str, Entry]:
+        """Return the files touched since they were `seen`, or else since the store was `written`."""
+        touched = {}
+        for path in dict.fromkeys((*self.entries, *sources)):
+            entry = self.entries.get(path) or Entry.of(Path(path))
+            source = sources.get(path, {})
+            if path in seen:
+                untouched = entry == seen[path]
+            else:
+                same = source.get("path") == path and source.get("bytes") in (None, entry.size)
+                untouched = same and entry.changed <= written
+            if not untouched:
+                touched[path] = entry
+        return touched
+
+    def _match(self, sources: list[dict[str, Any]], same_listing: bool) -> dict[str, dict[str, Any]] | None:
+        """Return the recorded sources by their present paths, or None if these are other files.
+
+        A reader may open further files than those listed, such as the data of a header, and may skip some.
+        """
+        if not self.paths:  # a URL
+            return {}
+        recorded = [Path(source["path"]) for source in sources]
+        by_name = dict(zip(_names(recorded), sources, strict=True))
+        present = dict(zip(_names(self.paths), self.entries, strict=True))
+        if by_name.keys() == present.keys():
+            return {path: by_name[name] for name, path in present.items()}
+        companions = len(self.paths) == 1 and self.paths[0] in recorded
+        if same_listing or (companions and not self.receipt.exists()):
+            return {source["path"]: source for source in sources}
+        return None
+
+
+def _content(sources: list[dict[str, Any]]) -> str:
+    return digest([source["sha256"] for source in sources])
+
+
+def _names(files: Sequence[Path]) -> list[str]:
+    """Return the names of files within their common folder; a single file needs none."""
+    if len(files) == 1:
+        return [""]
+    folder = os.path.commonpath([file.parent.absolute() for file in files]) if files else ""
+    return [file.absolute().relative_to(folder).as_posix() for file in files]

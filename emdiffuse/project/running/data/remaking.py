@@ -1,0 +1,126 @@
+"""Answer whether a store of a project can be made again from what exists now.
+
+Whatever deletes a store, or marks it as unfinished, asks `Remaking.obstacle` first. Its answers rest on
+`RawInput.loss`, which also keeps the workflow from replacing a converted store.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from emdiffuse.config import Config, layout
+from emdiffuse.config.sources import parse_source
+from emdiffuse.project.running.data.raw_inputs import RawInput
+from emdiffuse.project.running.folder import entered
+from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
+from emdiffuse.runtime.paths import absolute
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.completeness import first_missing
+from emdiffuse.stores.provenance import file_or_copy, read_link, read_record
+
+NO_TRANSFORMS = "the transforms of its alignment are not saved anywhere else"
+
+
+class Remaking:
+    """The stores of the run in a `folder`, and what each is made from."""
+
+    def __init__(self, config: Config, folder: Path) -> None:
+        results = folder / layout.RESULTS
+        self._raw = cache(lambda name: RawInput.of(config, folder, name))
+        self._converted: dict[Path, str] = {}
+        self._qualities: dict[Path, Path] = {}
+        self._inputs: dict[Path, list[Path]] = {}
+        self._files: dict[Path, list[str | None]] = {}
+        for name, dataset in config.datasets.items():
+            acquired = layout.acquired(results, name)
+            if dataset.derived:
+                self._inputs[acquired] = [layout.acquired(results, config.origin(name))]
+            else:
+                self._converted[acquired] = name
+            self._qualities[layout.registered(results, name)] = layout.alignment_quality(results, name)
+            self._files[layout.registered(results, name)] = [config.alignment(name).transforms]
+            for store in (name, f"{name}/input", f"{name}/truth"):
+                self._inputs[layout.registered(results, store)] = [acquired]
+        for name, model in config.models.items():
+            volumes = [layout.registered(results, dataset) for dataset in model.datasets]
+            self._inputs[layout.patches(results, name)] = volumes
+            self._files[layout.patches(results, name)] = list(map(config.tissue_mask, model.datasets))
+        for item in config.restorations:
+            source = layout.registered(results, config.input_store(item))
+            self._inputs[layout.restored(results, item.dataset, item.label)] = [source]
+        self._obstacles: dict[Path, str | None] = {}
+
+    def obstacle(self, store: Path) -> str | None:
+        """Return why a store could not be made again as it is, or None if it could.
+
+        All stores without an obstacle can be deleted together, since each then follows from those with one.
+        """
+        if store not in self._obstacles:
+            self._obstacles[store] = self._missing_input(store) or self._unsaved_alignment(store)
+        return self._obstacles[store]
+
+    def _missing_input(self, store: Path) -> str | None:
+        if store in self._converted:
+            raw = self._raw(self._converted[store])
+            return raw.loss or raw.difference()
+        for file in filter(None, self._files.get(store, ())):
+            if not parse_source(file).exists:
+                return f"{file} is gone"
+        for earlier in self._inputs.get(store, ()):
+            if self.obstacle(earlier) and not _is_complete(earlier):
+                return self.obstacle(earlier)
+        return None
+
+    def _unsaved_alignment(self, store: Path) -> str | None:
+        try:
+            facts = read_record(file_or_copy(store / "zarr.json"))
+        except StoreError:
+            return None
+        if store in self._converted:
+            steps = (facts.get("placement") or {}).get("steps", ())
+            return NO_TRANSFORMS if any(step.get("alignment") for step in steps) else None
+        if store in self._qualities and facts.get("slices_moved"):
+            return None if _has_transforms(store, self._qualities[store]) else NO_TRANSFORMS
+        return None
+
+
+def obstacle_to_repair(store: Path) -> str | None:
+    """Return why no run could finish a store of a project again, once it is marked as unfinished."""
+    path = absolute(store)
+    folder = next((parent for parent in path.parents if layout.job_record(parent).exists()), None)
+    if folder is None:
+        return None
+    with suppress(ConfigError), entered(folder) as (config, run):
+        remaking = Remaking(config, run)
+        path = run / path.relative_to(folder)
+        converted = path.parents[1] / "acquired" / path.name
+        if _shares_shards(path, converted):  # and so its damage
+            path = converted
+        if remaking.obstacle(path) != NO_TRANSFORMS:  # a new alignment is better than an unreadable store
+            return remaking.obstacle(path)
+    return None
+
+
+def _shares_shards(store: Path, other: Path) -> bool:
+    for shard in store.glob("0/c/*/*/*"):
+        with suppress(OSError):
+            return shard.samefile(other / shard.relative_to(store))
+    return False
+
+
+def _has_transforms(store: Path, quality: Path) -> bool:
+    from emdiffuse.registration.stacks.saved_transforms import SavedTransforms  # which loads OpenCV
+
+    try:
+        depth, height, width = Array(store / "0").shape
+        alignment = read_link(file_or_copy(quality))
+    except EmdiffuseError:
+        return False
+    return SavedTransforms(quality).read(alignment, (depth, height, width)) is not None
+
+
+def _is_complete(store: Path) -> bool:
+    """Return whether a store is finished and has all its shards; a purge may have reached it too."""
+    return (store / "zarr.json").is_file() and not first_missing(store)

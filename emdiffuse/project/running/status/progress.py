@@ -1,0 +1,309 @@
+"""The state of every dataset and stage of a run, for `emdiffuse progress`.
+
+It combines the record of the latest run's jobs, their status files, SLURM's queue, and the results
+themselves, which also show work that was done outside the workflow.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import time
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Literal, get_args
+
+from tqdm import tqdm
+
+from emdiffuse.config import layout
+from emdiffuse.project.rules import PARTS, RULES
+from emdiffuse.project.running.folder import entered, is_running
+from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer
+from emdiffuse.restoration.output.written import completion, describe_kept
+from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, read_plan
+from emdiffuse.runtime.errors import EmdiffuseError, StoreError
+from emdiffuse.runtime.progress import duration
+from emdiffuse.runtime.slurm.jobs import Queued, queued_jobs
+from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
+from emdiffuse.training.curve import latest_validation
+
+State = Literal["failed", "running", "queued", "stopped", "stale", "waiting", "deleted", "done"]
+STATES: tuple[State, ...] = get_args(State)
+"""A stage that several workers share has the first of their states."""
+WINDOW = 600.0
+"""Work outside the workflow counts as running if it wrote a file within so many seconds."""
+MAX_LINES = 30
+"""With more datasets and models than this, those in the same state share a line."""
+ACQUIRING = ("acquire", "keep_every", "degrade")
+Key = tuple[str, str]
+"""What a stage works on, and its rule."""
+
+
+@dataclass(frozen=True)
+class Stage:
+    """The state of a stage for a dataset, model or restoration; `detail` is a reason or a message."""
+
+    name: str
+    stage: str
+    state: State
+    percent: float | None = None
+    seconds_left: float | None = None
+    detail: str = ""
+    log: str | None = None
+
+    def __str__(self) -> str:
+        parts = [f"{self.stage} {self.state}"]
+        parts += [] if self.percent is None else [f"{self.percent:.0f} %"]
+        parts += [] if self.seconds_left is None else [f"{duration(self.seconds_left)} left"]
+        text = ", ".join(parts)
+        if self.state == "failed":
+            return f"{text}: {self.detail} (see {self.log})" if self.log else f"{text}: {self.detail}"
+        return f"{text} ({self.detail})" if self.detail else text
+
+
+def run_folder(path: Path) -> tuple[Path, Path]:
+    """Return the folder of a run and its results folder, given either."""
+    if any((path / name).exists() for name in (layout.RESULTS, "Snakefile")):
+        return path, path / layout.RESULTS
+    folder = path.parent if path.name else Path("..")
+    beside = any((folder / name).exists() for name in ("Snakefile", "experiments", "logs"))
+    if path.is_dir() or (path.name == layout.RESULTS.name and beside):
+        return folder, path
+    raise StoreError(f"{path}: there is no such folder; give the folder of a run, or its results folder")
+
+
+def stages_of(folder: Path, results: Path) -> list[Stage]:
+    """Return the states of all stages of a run, sorted by name and then in the order of the pipeline."""
+    jobs = JobRecord(folder).read()
+    active = is_running(folder)
+    queue = _queue(folder) if any(job.state == "submitted" for job in jobs) else []
+    workers: dict[tuple[str, str], list[Stage]] = defaultdict(list)
+    for job in jobs:
+        workers[job.name, job.rule].append(_job_state(job, _in_queue(job, queue, folder), active))
+    stages = {key: _combine(states) for key, states in workers.items()}
+    _add_results(stages, folder, results)
+    if not active:
+        done = [key for key, stage in stages.items() if stage.state == "done"]
+        for key, reason in outdated_jobs(folder, jobs, done).items():
+            stages[key] = replace(stages[key], state="stale", detail=reason)
+    for key, stage in stages.items():
+        if stage.state == "stopped":
+            stages[key] = stage = replace(stage, seconds_left=None)
+        if stage.stage == "train" and stage.state in ("running", "stopped"):
+            validation = latest_validation(layout.model(folder, stage.name).with_name("run"))
+            stages[key] = replace(stage, detail=validation or stage.detail)
+        if stage.stage == "restore" and stage.state in ("running", "stopped", "done"):
+            details = (stage.detail, _kept_share(layout.plan(results, *stage.name.split("/"))))
+            stages[key] = replace(stage, detail="; ".join(filter(None, details)))
+    rank = {rule: number for number, rule in enumerate(RULES)}
+    return sorted(stages.values(), key=lambda s: (s.stage == "report", s.name, rank.get(s.stage, len(rank))))
+
+
+def _kept_share(plan: Path) -> str:
+    """Return how much a restoration has kept of its earlier result, if anything."""
+    if any(plan.parent.glob(f"{WORK_PREFIX}*/kept.json")):  # reading all plans of a sheet would be slow
+        with suppress(EmdiffuseError, OSError):  # a job may be replacing it
+            return describe_kept(read_plan(plan))
+    return ""
+
+
+def _add_results(stages: dict[tuple[str, str], Stage], folder: Path, results: Path) -> None:
+    """Add what the results show to the recorded stages: other stages, and how far workers have come."""
+    recorded = {*stages, *((name, "acquire") for name, rule in stages if rule in ACQUIRING)}
+    finished = {name for (name, rule), stage in stages.items() if (rule, stage.state) == ("pyramid", "done")}
+    for stage in _from_files(folder, results, skip=finished):
+        key = (stage.name, stage.stage)
+        if key not in recorded:
+            stages[key] = stage
+        elif (known := stages.get(key)) and known.state in ("running", "stopped") and not known.percent:
+            stages[key] = replace(known, percent=stage.percent, seconds_left=stage.seconds_left)
+
+
+def _job_state(job: Job, queued: Queued | None, active: bool) -> Stage:
+    """Return the state of a job; `active` says whether the run's main process lives."""
+    stage = Stage(job.name, job.rule, "done", log=job.log)
+    status = job.status()
+    if job.state == "done":
+        is_kept = job.rule in PARTS or all(map(os.path.exists, job.outputs))  # parts leave no outputs
+        return stage if is_kept else replace(stage, state="deleted")
+    if job.has_finished() and (job.rule, job.state) != ("report", "waiting"):  # else it is a partial report
+        return stage
+    if job.state == "waiting":
+        return replace(stage, state="waiting")
+    if job.state == "failed":
+        return replace(stage, state="failed", detail=job.reason, log=None if job.was_refused else job.log)
+    if queued and queued.state == "PENDING":
+        return replace(stage, state="queued", detail=f"job {queued.number}: {queued.reason}")
+    if status.error:
+        return replace(stage, state="failed", detail=status.error)
+    if not (active or queued):
+        return replace(stage, state="stopped")
+    if queued and not job.has_started():
+        return replace(stage, state="queued", detail=f"in job {queued.number}")
+    return _with_progress(replace(stage, state="running"), status)
+
+
+def _with_progress(stage: Stage, status: Status) -> Stage:
+    """Add the progress that a command has reported to a stage."""
+    if status.share is None:
+        return stage
+    return replace(stage, percent=100 * status.share, seconds_left=status.seconds_left, detail=status.label)
+
+
+def _combine(workers: list[Stage]) -> Stage:
+    """Return the state of a stage from those of its workers."""
+    stage = min(workers, key=lambda worker: STATES.index(worker.state))
+    if stage.state != "running" or len(workers) == 1:
+        return stage
+    shares = [100 if worker.state == "done" else worker.percent or 0 for worker in workers]
+    times = [worker.seconds_left for worker in workers if worker.seconds_left is not None]
+    counts = Counter(worker.state for worker in workers)
+    detail = "workers: " + ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state])
+    return replace(
+        stage, percent=sum(shares) / len(shares), seconds_left=max(times, default=None), detail=detail
+    )
+
+
+def _from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[Stage]:
+    """Yield the states that the results show by themselves, except for the restorations in `skip`."""
+    for rule, store in (("acquire", layout.acquired), ("register", layout.registered)):
+        for path in store(results, "*").parent.glob("*.ome.zarr*"):
+            name = path.name.removeprefix(".").rpartition(".ome.zarr")[0]
+            if (store(results, name) / "zarr.json").exists():
+                yield Stage(name, rule, "done")
+            elif path.is_dir() and path.name.startswith("."):  # its work folder
+                status = Status.read(status_file(folder / "logs" / rule / f"{name}.log"))
+                yield _with_progress(Stage(name, rule, _activity([path, *path.rglob("*")])), status)
+    for experiment in folder.glob("experiments/*"):
+        rule = "train" if (experiment / "run").exists() else "import_weights"
+        file = experiment / "run" / TRAINING_STATUS
+        if file.exists():
+            yield _with_progress(Stage(experiment.name, rule, _activity([file])), Status.read(file))
+        elif (layout.model(folder, experiment.name) / "model.json").exists():
+            yield Stage(experiment.name, rule, "done")
+        elif rule == "train":
+            yield Stage(experiment.name, rule, "stopped")
+    for plan in results.glob(str(layout.plan(Path(), "*", "*"))):
+        name = "/".join(plan.parts[-3:-1])
+        if name not in skip:
+            with suppress(EmdiffuseError, OSError):  # a job may be replacing it
+                yield _restoration(name, read_plan(plan))
+
+
+def _activity(files: Iterable[Path]) -> State:
+    return "running" if any(is_newer(file, time.time() - WINDOW) for file in files) else "stopped"
+
+
+def _restoration(name: str, plan: Plan) -> Stage:
+    """Return the state of a restoration from its store."""
+    if (plan.restored / "zarr.json").exists():
+        return Stage(name, "restore", "done")
+    stage, share, seconds_left, is_active = completion(plan, WINDOW)
+    return Stage(name, stage, "running" if is_active else "stopped", 100 * share, seconds_left)
+
+
+def _in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:
+    """Return the SLURM job of one of ours: by its comment, or by the number of a submitted training."""
+    number = ""
+    if job.rule == "train":
+        with suppress(OSError, ValueError, KeyError):
+            record = layout.model(folder, job.name).with_name("run") / "job.json"
+            number = str(json.loads(record.read_bytes())["job"])
+    for queued in queue:
+        if queued.number == number or job.runs_in(queued.comment):
+            return queued
+    return None
+
+
+def _queue(folder: Path) -> list[Queued]:
+    """Return the user's SLURM jobs that were submitted from a run's folder, or from one around it."""
+    here = folder.resolve()
+    return [queued for queued in queued_jobs() if here.is_relative_to(Path(queued.folder).resolve())]
+
+
+def disk_use(folder: Path, results: Path) -> dict[str, int]:
+    """Return the bytes in each folder of results and of the models, and under ``free`` those that are left.
+
+    A file with several hard links counts once.
+    """
+    sizes = {}
+    seen = set()
+    for top in filter(Path.is_dir, (*sorted(results.glob("*")), folder / "experiments")):
+        sizes[top.name] = 0
+        for parent, _, names in os.walk(top):
+            for name in names:
+                with suppress(OSError):  # jobs rename their files
+                    status = Path(parent, name).stat()
+                    sizes[top.name] += 0 if status.st_ino in seen else status.st_size
+                    seen.update([status.st_ino] if status.st_nlink > 1 else [])
+    return sizes | {"free": shutil.disk_usage(results if results.exists() else folder).free}
+
+
+def as_text(stages: Sequence[Stage], disk: dict[str, int], active: bool) -> str:
+    """Return an overview: a line for each dataset, model and restoration, the totals, and the disk use."""
+    by_name: dict[str, list[Stage]] = defaultdict(list)
+    for stage in stages:
+        by_name[stage.name].append(stage)
+    names: dict[tuple[str, str], list[str]] = defaultdict(list)
+    for name, its_stages in by_name.items():
+        names[_describe(its_stages), name if len(by_name) <= MAX_LINES else ""].append(name)
+    lines = [
+        f"{same[0]}{f' and {len(same) - 1} more' if same[1:] else ''}: {text}"
+        for (text, _), same in names.items()
+    ]
+    counts = Counter(stage.state for stage in stages)
+    totals = ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state]) or "none has begun"
+    sizes = {name: tqdm.format_sizeof(size, "B") for name, size in disk.items()}
+    free = sizes.pop("free")
+    used = ", ".join(f"{name} {size}" for name, size in sizes.items()) or "nothing used"
+    status = f"The workflow is {'running' if active else 'not running'}. Stages: {totals}."
+    return "\n".join([*lines, status, f"Disk: {used}; {free} free."])
+
+
+def _describe(stages: list[Stage]) -> str:
+    """Return the stages of one dataset in a line; those with the same state and nothing to add are listed."""
+    listed: dict[str, list[str]] = defaultdict(list)
+    for stage in stages:
+        listed[str(stage).removeprefix(f"{stage.stage} ")].append(stage.stage)
+    return "; ".join(f"{', '.join(names)} {state}" for state, names in listed.items())
+
+
+def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[Key]) -> dict[Key, str]:
+    """Return why some of the stages that are `done` are out of date; `jobs` are those of the latest run."""
+    recorded = {(job.name, job.rule): job for job in jobs}
+    outputs = {key: [Path(file).absolute() for file in job.outputs] for key, job in recorded.items()}
+    reasons = {}
+    try:
+        with entered(folder) as (config, prefix):
+            staleness = Staleness(config, prefix, lambda message: None)
+            names = {*config.datasets, *config.models, "report"}
+            names |= {f"{item.dataset}/{item.label}" for item in config.restorations}
+            for key in (key for key in done if key[0] in names):
+                rule, wildcards = (key[1], recorded[key].wildcards) if key in recorded else _job_of(*key)
+                if reason := staleness.reason(rule, wildcards, outputs.get(key, [])):
+                    reasons[key] = reason
+    except (EmdiffuseError, OSError):  # the next run reports what is wrong with the configuration
+        return {}
+    later = dict.fromkeys(_depending_on(reasons, jobs), "an earlier stage is stale")
+    return {key: reason for key, reason in (later | reasons).items() if key in done}
+
+
+def _job_of(name: str, stage: str) -> tuple[str, dict[str, str]]:
+    """Return the rule that judges a stage outside the latest run, and its wildcards."""
+    if stage == "restore":
+        dataset, _, model = name.partition("/")
+        return "plan", {"dataset": dataset, "model": model}
+    return stage, {"model" if stage in ("train", "import_weights") else "dataset": name}
+
+
+def _depending_on(stages: Collection[Key], jobs: Sequence[Job]) -> set[Key]:
+    """Return the stages that need the results of some others, directly or not."""
+    logs = {job.log for job in jobs if (job.name, job.rule) in stages}
+    while more := {job.log for job in jobs if not logs.isdisjoint(job.needs)} - logs:
+        logs |= more
+    return {(job.name, job.rule) for job in jobs if job.log in logs}
