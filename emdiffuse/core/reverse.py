@@ -9,11 +9,11 @@ Each step estimates the clean image, and moves the state a part of the way there
 the membranes that earlier ones found.
 
 * The first estimate is the posterior mean.
-* Going on from there sharpens the mean, and needs no random numbers.
+* Continuing from there sharpens the mean, and needs no random numbers.
 * For a sample, a part of the noise is first exchanged for fresh noise. A few steps give too little variance,
   so the sample's difference from the mean is scaled by the error that the variance head predicts.
 
-``benchmarks/diffusion.md`` has the trials that chose the constants.
+Noise is exchanged only once, because fresh noise in every step gives blurred samples.
 """
 
 from __future__ import annotations
