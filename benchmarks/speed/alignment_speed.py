@@ -14,8 +14,7 @@ import numpy as np
 import tifffile
 
 from benchmarks.registration.stack_alignment import displaced, error
-from benchmarks.speed.throughput import tissue
-from benchmarks.support.data import temporary_folder
+from benchmarks.support.data import temporary_folder, tissue
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.acquisition.acquire import acquire

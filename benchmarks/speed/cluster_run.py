@@ -28,8 +28,7 @@ import numpy as np
 import tifffile
 
 import emdiffuse
-from benchmarks.speed.throughput import FACTOR, disk_use, tissue
-from benchmarks.support.data import simulated_volume, to_uint8
+from benchmarks.support.data import FACTOR, disk_use, simulated_volume, tissue, to_uint8
 from benchmarks.support.slurm_jobs import Monitor
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
@@ -98,7 +97,7 @@ def run_workflow(project: Path) -> tuple[Monitor, int]:
     with log.open("wb") as file, subprocess.Popen(command, cwd=project, stdout=file, stderr=file) as workflow:
         while workflow.poll() is None:
             monitor.sample()
-            disk = max(disk, sum(disk_use(project / name)[0] for name in ("results", "experiments")))
+            disk = max(disk, sum(disk_use(project / name) for name in ("results", "experiments")))
             if not lost and "restore" in monitor.nodes and written(project) >= 1 / 3:
                 lost, back = monitor.nodes["restore"], time.monotonic() + DOWNTIME
                 subprocess.run([CLUSTER, "node", lost, "stop"], check=True, capture_output=True)

@@ -15,8 +15,7 @@ import numpy as np
 import tifffile
 import torch
 
-from benchmarks.speed.throughput import FACTOR, tissue
-from benchmarks.support.data import Images, temporary_folder, to_uint8
+from benchmarks.support.data import FACTOR, Images, temporary_folder, tissue, to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import cpu_seconds
 from emdiffuse.acquisition.acquire import acquire

@@ -32,8 +32,7 @@ import tifffile
 import torch
 import yaml
 
-from benchmarks.speed.throughput import tissue
-from benchmarks.support.data import simulated_volume, to_uint8
+from benchmarks.support.data import simulated_volume, tissue, to_uint8
 from benchmarks.support.slurm_jobs import Monitor
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import functools
+import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,8 @@ DEMO = Path(__file__).parents[2] / "resources" / "demo"
 """Real data, which `python resources/real_demo.py` writes."""
 INTENSITY = {"minimum": 0.0, "maximum": 255.0, "low": 20.0, "high": 230.0}
 SIGMAS = (0, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.2, 1.4, 1.7, 2.0, 2.5)
+FACTOR = 6
+"""Anisotropy factor in the benchmarks of speed."""
 Images = NDArray[Any]
 
 
@@ -31,6 +34,17 @@ def temporary_folder() -> Iterator[Path]:
     """Yield a folder that is deleted afterwards."""
     with tempfile.TemporaryDirectory() as name:
         yield Path(name)
+
+
+def disk_use(folder: Path) -> int:
+    """Return the bytes of the files in a folder that is being written, counting hard links once."""
+    sizes = {}
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with suppress(FileNotFoundError):
+                status = Path(parent, name).stat()
+                sizes[status.st_ino] = status.st_size
+    return sum(sizes.values())
 
 
 @functools.cache
@@ -140,3 +154,12 @@ def restore_store(volume: Path, model: Path, folder: Path, **keys: Any) -> Plan:
     stitch(read_plan(path), 1, 1)
     pyramid(read_plan(path))
     return plan
+
+
+def tissue(zs: Sequence[int], height: int, width: int) -> NDArray[np.uint8]:
+    """Return slices of simulated tissue, mirrored along all axes as often as needed."""
+    volume = simulated_volume()
+    order = np.pad(np.arange(len(volume)), (0, max(zs)), mode="reflect")
+    slices = volume[order[list(zs)], :height, :width]
+    lacking = np.subtract((len(zs), height, width), slices.shape)
+    return np.asarray(np.pad(slices, [(0, length) for length in lacking], mode="reflect"))

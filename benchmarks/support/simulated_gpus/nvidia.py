@@ -72,15 +72,21 @@ class Kernels(TorchDispatchMode):
         self.card, self.usage, self.dry = card, usage, dry
 
     def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        kwargs, name = dict(kwargs or {}), func._schema.name.removeprefix("aten::")
+        name = func._schema.name.removeprefix("aten::")
         if name == "is_pinned":
             return False
         if name in ("_pin_memory", "pin_memory"):
             return args[0].clone()
-        leaves = tree_leaves((args, kwargs))
-        places = [each.device if isinstance(each, Tensor) else each for each in leaves]
-        if not any(isinstance(place, torch.device) and place.type == "cuda" for place in places):
-            return func(*args, **kwargs)
+        with self.usage.simulating():
+            kwargs = dict(kwargs or {})
+            leaves = tree_leaves((args, kwargs))
+            places = [each.device if isinstance(each, Tensor) else each for each in leaves]
+            if any(isinstance(place, torch.device) and place.type == "cuda" for place in places):
+                return self._on_card(func, name, args, kwargs, leaves)
+        return func(*args, **kwargs)
+
+    def _on_card(self, func: Any, name: str, args: Any, kwargs: dict[str, Any], leaves: list[Any]) -> Any:
+        """Decompose, copy or run an operation that involves the card."""
         if torch._C._dispatch_has_kernel_for_dispatch_key(func.name(), COMPOSITE):
             with self:
                 return func._op_dk(COMPOSITE, *args, **kwargs)

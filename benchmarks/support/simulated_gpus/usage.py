@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import re
 import threading
-from collections import Counter
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from math import prod
 from pathlib import Path
@@ -25,6 +28,7 @@ class Usage:
     A *launch* is an operation that is neither a view nor an allocation; this is a lower bound, as sorts, FFTs
     and inversions take several kernels. A *wait* is a call that returns only when the card has done all its
     work. `seconds` is the modelled time of kernels and copies, and `convolutions` holds their precisions.
+    `overhead` holds the CPU seconds that each thread has spent on the simulation itself.
     """
 
     def __init__(self) -> None:
@@ -38,6 +42,25 @@ class Usage:
         self.operations: Counter[str] = Counter()
         self.convolutions: set[str] = set()
         self.downloads: list[Tensor] = []
+        self.overhead: defaultdict[int, float] = defaultdict(float)
+
+    @contextmanager
+    def simulating(self) -> Iterator[None]:
+        """Count this thread's time within a block as overhead; blocks may be nested."""
+        thread = threading.get_ident()
+        offset = self.overhead[thread] - time.thread_time()
+        try:
+            yield
+        finally:
+            self.overhead[thread] = offset + time.thread_time()
+
+    def add(self, other: Usage) -> None:
+        """Count the launches, copies, waits and seconds of other work."""
+        with self._lock:
+            self.launches += other.launches
+            self.copies += other.copies
+            self.waits += other.waits
+            self.seconds += other.seconds
 
     def launch(self, name: str, moved: int = 0, flops: int = 0, kind: str = "float32") -> None:
         """Count a kernel that reads and writes `moved` bytes."""
@@ -60,11 +83,6 @@ class Usage:
         """Count a wait."""
         with self._lock:
             self.waits += 1
-
-    @property
-    def utilisation(self) -> float:
-        """The card's modelled share of the time, if it is idle while the host launches its work."""
-        return self.seconds / (self.seconds + LAUNCH * (self.launches + self.copies))
 
     def missing_kernels(self, kind: str) -> set[str]:
         """Return the operations that ran although PyTorch has no kernel for them on "cuda" or "mps"."""

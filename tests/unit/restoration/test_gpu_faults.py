@@ -9,14 +9,18 @@ import pytest
 import torch
 from helpers import write_volume
 from restoring import settings
+from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from benchmarks.gpu_launches import CASES, count
+from benchmarks.support import data
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, GTX, M2
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.mean import faint_part
+from emdiffuse.core.tiles import tiles_in
+from emdiffuse.decision.decision import decide
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.output import assembly
@@ -25,6 +29,7 @@ from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.inference import batch_for
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.stores.survey import Survey
 from emdiffuse.training.optimizers import orthogonal
 
 backends = torch.backends
@@ -198,11 +203,35 @@ def test_denoising_ahead_of_gap_filling_has_the_chosen_precision(specimen):
     assert usage.convolutions == {"half"}
 
 
+def membranes(slices, drift, noise, side=640):
+    """Return slices with empty space and changes of brightness, so that every step of the engine runs."""
+    rng = np.random.default_rng(0)
+    field = gaussian_filter(rng.standard_normal((side + slices * drift, side)), 6)
+    image = 170 - 110 * np.exp(-((3 * field / field.std()) ** 2))
+    stack = np.stack([image[z * drift :][:side] + 8 * (z % 2) for z in range(slices)])
+    return rng.normal(stack, noise).clip(1, 254).astype(np.uint8)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("case", "launches", "waits"),
-    [("vemdiffuse", 300, 4), ("emdiffuse-n", 144, 2), ("stack denoiser", 400, 6)],
+    ("name", "stack", "sampler", "launches", "waits"),
+    [
+        ("vemdiffuse", (5, 3, 3), {"denoise_first": False}, 300, 4),
+        ("emdiffuse-n", (4, 0, 25), {"neighbours": False}, 144, 2),
+        ("emdiffuse-n", (7, 0, 25), {"neighbours": True}, 400, 6),
+    ],
 )
-def test_launches_and_waits_per_tile_stay_within_their_budget(case, launches, waits):
-    counted = count(CASES[case])
-    assert counted.launches <= launches and counted.waits <= waits
+def test_launches_and_waits_per_tile_stay_within_their_budget(
+    tmp_path, name, stack, sampler, launches, waits
+):
+    model = model_folder(name)
+    restoration = decide(Enhancement(model, Sampler(**sampler)), Survey()).restoration("input")
+    volume = data.write_volume(tmp_path / "input.ome.zarr", membranes(*stack), (60, 10, 10))
+    with simulated(A100, dry=True) as usage:
+        loaded = RestorationModel.load(model, "cuda")
+        for run in ("first", "second"):  # the first also loads what is needed only once
+            plan = make_plan(volume, model, restoration, tmp_path / run / "plan.json")
+            usage.reset()
+            restore(read_plan(tmp_path / run / "plan.json"), 1, 1, model=loaded)
+    tiles = len(tiles_in(plan.grid, tuple(map(slice, (0, 0, 0), plan.shape))))
+    assert usage.launches <= launches * tiles and usage.waits <= waits * tiles
