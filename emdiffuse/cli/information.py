@@ -19,7 +19,7 @@ PURPOSES = {
         "coarse.tif --model emdiffuse-r",
     ),
     "vemdiffuse": (
-        "Computes the slices missing from a volume whose slices are up to 20 pixels apart, such as SBF-SEM.",
+        "Computes the slices missing from a volume with an anisotropy factor of up to 20, such as SBF-SEM.",
         "sbf.tif --instrument sbf-sem",
     ),
     "linear": ("Interpolates the missing slices linearly: the baseline.", "sbf.tif --model linear"),

@@ -31,7 +31,7 @@ class Entries(Section):
     )
     sheet: PathText | None = Field(
         None,
-        description="A tab-separated table of more datasets: name, source and other keys of a dataset. A "
+        description="A TSV or CSV table of more datasets: name, source and other keys of a dataset. A "
         'restoration with the dataset "*" stands for one per row.',
     )
     models: dict[Name, Model] = Field(

@@ -152,7 +152,7 @@ class Network(Section):
     )
     reverse_process: bool = added_field(
         False,
-        description="For images: train the mean network on the whole way from the scan to the clean image, "
+        description="For images: train the mean network at all noise levels, down to the clean image, "
         "so that it also sharpens and draws samples. The model then has no other sampler. Fine-tuning keeps "
         "the reverse process of the starting model.",
     )

@@ -64,7 +64,7 @@ class Sampler(Section):
         0.0,
         ge=0,
         le=1,
-        description="Make the mean less smooth, for looking; try 0.3. A model with a reverse process, such "
+        description="Make the mean less smooth, for display; try 0.3. A model with a reverse process, such "
         "as emdiffuse-n and emdiffuse-r, sharpens membranes. Others, such as vemdiffuse, only add "
         "grain. It needs a native model, and cannot be combined with `texture`.",
     )

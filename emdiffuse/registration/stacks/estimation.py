@@ -95,7 +95,7 @@ class StackAlignment:
         summary = (
             f"{len(moved)} of {depth} slices were moved, at most by {sizes[worst]:.1f} pixels (slice {worst})"
         )
-        summary += f", and {len(bent)} of them bent" if bent else "; none was bent"
+        summary += f", and {len(bent)} of them bent" if bent else "; none needed elastic warping"
         more = f"; and {len(self.notes) - 8} more" if len(self.notes) > 8 else ""
         return f"{summary}. {'; '.join(self.notes[:8]).capitalize()}{more}." if self.notes else f"{summary}."
 
