@@ -14,6 +14,7 @@ import textwrap
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -21,6 +22,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from emdiffuse.config.sources import ENDINGS, source_text
+from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import read_file
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import ConfigError
@@ -65,9 +67,19 @@ class Command(TyperCommand):
     """A command with plain help in sections; Rich's tables truncate long option names at 80 columns."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Take `ALL_HELP` for a request of the help with its advanced options."""
+        """Take `ALL_HELP` for a request of all help, and read numbers such as ``10 000``."""
         ctx.meta[ALL_HELP] = ALL_HELP in args
-        return super().parse_args(ctx, ["--help"] if ALL_HELP in args else args)
+        try:
+            return super().parse_args(ctx, ["--help"] if ALL_HELP in args else list(args))
+        except typer.BadParameter as error:
+            refused = set(error.param.opts if error.param else ())
+            respelled = [
+                without_digit_groups(word) if refused & {previous, word.partition("=")[0]} else word
+                for previous, word in pairwise(["", *args])
+            ]
+            if respelled == args:
+                raise
+            return self.parse_args(ctx, respelled)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the arguments for the usage line, optional ones in brackets."""

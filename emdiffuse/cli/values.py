@@ -7,6 +7,7 @@ import re
 from collections.abc import Collection
 from fractions import Fraction
 
+from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import Mention
 from emdiffuse.runtime.progress import logger
@@ -55,7 +56,7 @@ def parse_factor(text: str) -> Fraction:
 def parse_range(text: str) -> tuple[float, float]:
     """Parse ``LOW,HIGH``."""
     try:
-        low, high = map(float, text.split(","))
+        low, high = map(float, without_digit_groups(text).split(","))
         if not math.isfinite(high - low):
             raise ValueError
     except ValueError:

@@ -61,16 +61,9 @@ def sort_slices(
     """Sort files by slice number; None stands for a missing slice."""
     if images:
         return [*sorted(files, key=lambda file: natural_key(file.name))]
-    marked = NUMBER in source and not Path(source).exists()
-    if not marked:
-        refuse_tiles(source, (file.name for file in files))
-        by_time = _sort_by_time(source, files) if step is None else None
-        if by_time:
-            return [*by_time]
-    numbers = _numbers_at_placeholder(source, files) if marked else _infer_numbers(source, files)
-    by_number = _files_by_number(source, numbers)
-    present = sorted(by_number)
-    increment = step or _step(present)
+    by_number = {number: file for file, number in number_slices(source, files, step).items()}
+    present = list(by_number)
+    increment = step or usual_step(present)
     outlier = next((n for n in present if (n - present[0]) % increment), None)
     if outlier is not None:
         raise DataError(
@@ -87,11 +80,23 @@ def sort_slices(
     return [by_number.get(n) for n in expected]
 
 
+def number_slices(source: str, files: Sequence[Path], step: int | None = None) -> Numbered:
+    """Return the number of each file of a stack, in their order; files with times are counted."""
+    if not _is_marked(source):
+        refuse_tiles(source, (file.name for file in files))
+        if step is None and (by_time := _sort_by_time(source, files)):
+            return {file: number for number, file in enumerate(by_time)}
+    return number_parts(source, files)
+
+
 def number_parts(source: str, files: Sequence[Path]) -> Numbered:
     """Return the number of each file of a stack that is saved in parts, in their order."""
-    marked = NUMBER in source and not Path(source).exists()
-    numbers = _numbers_at_placeholder(source, files) if marked else _infer_numbers(source, files)
+    numbers = _numbers_at_placeholder(source, files) if _is_marked(source) else _infer_numbers(source, files)
     return {file: number for number, file in sorted(_files_by_number(source, numbers).items())}
+
+
+def _is_marked(source: str) -> bool:
+    return NUMBER in source and not Path(source).exists()
 
 
 def stacks_among(files: Sequence[Path]) -> list[list[Path]]:
@@ -266,7 +271,7 @@ def _steps(column: Sequence[int]) -> Counter[int]:
     return Counter(b - a for a, b in pairwise(sorted(column)))
 
 
-def _step(values: Sequence[int]) -> int:
+def usual_step(values: Sequence[int]) -> int:
     """Return the step of sorted numbers: the common one, the most frequent one, or 1."""
     steps = _steps(values)
     if not steps:
@@ -280,7 +285,7 @@ def _step(values: Sequence[int]) -> int:
 def _gaps(column: Sequence[int]) -> int:
     """Return how many numbers are missing in a column."""
     values = sorted(column)
-    return (values[-1] - values[0]) // _step(values) + 1 - len(values)
+    return (values[-1] - values[0]) // usual_step(values) + 1 - len(values)
 
 
 class Stamp(NamedTuple):

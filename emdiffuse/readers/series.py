@@ -32,7 +32,7 @@ from emdiffuse.readers.canvas import (
 )
 from emdiffuse.readers.contents import Location, times
 from emdiffuse.readers.names import number_parts, sort_slices
-from emdiffuse.readers.reasons import perhaps_incomplete, read_errors
+from emdiffuse.readers.reasons import perhaps_incomplete, read_errors, warn_once
 from emdiffuse.readers.selection import Stack, open_location
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
@@ -168,7 +168,8 @@ def open_series(
         shapes[file] = image.shape[1:]
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)
-    stack.voxel_size = _size_of_own_slices(list(shapes), len(slices)) or stack.voxel_size
+    if first.shown:  # a TIFF
+        stack.voxel_size = _size_with_spacing(first.files[0], list(shapes), len(slices)) or stack.voxel_size
     if len(set(shapes.values())) > 1 and not labels:
         warn_of_canvas(source, stack.shape[1:])
     return stack
@@ -212,18 +213,26 @@ def _have_same_spacing(*parts: Source) -> bool:
     return max(spacings, default=0) <= (1 + PIXEL_TOLERANCE) * min(spacings, default=0)
 
 
-def _size_of_own_slices(files: Sequence[Path], depth: int) -> Size | None:
-    """Return the voxel size of successive slices that emdiffuse wrote; others often state a dummy spacing."""
-    first, last = (re.fullmatch(r"slice_(\d+)\.tif", file.name) for file in (files[0], files[-1]))
-    if not (first and last and int(last[1]) - int(first[1]) == depth - 1 and is_own(files[0])):
-        return None
+def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | None:
+    """Return the voxel size of slices that emdiffuse or MIB wrote; others often state a dummy spacing."""
     from tifffile import TiffFile
 
-    from emdiffuse.readers.formats.tiff_sizes import voxel_size
+    from emdiffuse.readers.formats.tiff_sizes import MIB_BOX, voxel_size
 
-    with TiffFile(files[0]) as tif:
-        size = voxel_size(tif, 0, files[0])
-    return size if size[0] else None
+    with TiffFile(tiff) as tif:
+        size = voxel_size(tif, 0, tiff, depth)
+        is_of_mib = tif.pages.first.description.startswith(MIB_BOX)
+    if not size[0]:
+        return None
+    if is_of_mib:
+        message = (
+            "%s: MIB states only the extent of its stack; if these are all %d slices, they lie %.4g nm apart"
+        )
+        warn_once(message, tiff.parent, depth, size[0])
+        return size
+    first, last = (re.fullmatch(r"slice_(\d+)\.tif", file.name) for file in (files[0], files[-1]))
+    are_successive = first and last and int(last[1]) - int(first[1]) == depth - 1
+    return size if are_successive and is_own(tiff) else None
 
 
 def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:

@@ -1,12 +1,19 @@
 """A dataset whose raw files are lost keeps what it has, and the other datasets go on."""
 
+import json
+import os
+import shutil
 from pathlib import Path
 
 import direct_project
+import numpy as np
 import pytest
-from direct_project import ACQUIRED, RESTORED, file_of, measured_slices, save, settings
+import tifffile
+from direct_project import ACQUIRED, RESTORED, file_of, measured_slices, save, scan, settings
 from helpers import snapshot
 from small_project import Project
+
+from emdiffuse.cli import stages
 
 UNTIL = ("--cores", "1", "--until", "pyramid")
 ON_CLUSTER = ("--dry-run", "--executor", "slurm", "--jobs", "4", "--default-resources", "mem_mb=1000")
@@ -26,6 +33,7 @@ def test_only_forcing_its_store_converts_what_is_left_of_a_dataset(project):
     assert "acquire a" not in project.pending("--forceall")
 
     save(20)  # which does not continue the stack
+    os.utime(file_of(20), (0, 0))
     done = project.run(*UNTIL, check=False)
     assert done.returncode and "its new files are left out" in done.stderr
     file_of(20).unlink()
@@ -37,6 +45,24 @@ def test_only_forcing_its_store_converts_what_is_left_of_a_dataset(project):
 
     project.run("--forcerun", str(ACQUIRED / "zarr.json"), *UNTIL)
     assert len(measured_slices()) == 7
+
+
+def test_new_pairs_after_a_loss_end_the_run_with_an_error(project):
+    def save_pair(z):
+        Path(f"pairs/{z}").mkdir(parents=True)
+        noisy = np.random.default_rng(z).normal(scan(z), 20).clip(0, 255).astype(np.uint8)
+        tifffile.imwrite(f"pairs/{z}/noisy.tif", noisy)
+        tifffile.imwrite(f"pairs/{z}/clean.tif", scan(z))
+
+    for z in (0, 20, 40):
+        save_pair(z)
+    pairs = {"pairs": {"folder": "pairs"}, "voxel_size": {"z": 10, "y": 10, "x": 10}}
+    project.config["datasets"]["p"] = pairs
+    stages.acquire("p", ACQUIRED.with_name("p.ome.zarr"), json.dumps(pairs))
+    shutil.rmtree("pairs/0")
+    save_pair(30)
+    done = project.run("--dry-run", check=False)
+    assert done.returncode and "its new files are left out" in done.stderr
 
 
 def test_forced_run_spares_a_cleaned_and_archived_dataset_and_restores_the_other(project):

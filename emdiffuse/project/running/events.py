@@ -161,7 +161,7 @@ class MainProcess(Listener):
         """Say which raw data were found, and check the resources and that no test data are trained on."""
         config = self.run.config
         self._has_begun = True
-        for name in (name for name, dataset in config.datasets.items() if not dataset.derived):
+        for name in self.run.raw_names:
             raw = self.run.raw(name)
             if raw.summary:
                 logger.info(f"datasets.{name}: {raw.summary}")

@@ -87,13 +87,17 @@ class Run:
             self._raw[name] = RawInput.of(self.config, self.folder, name)
         return self._raw[name]
 
+    @property
+    def raw_names(self) -> list[str]:
+        """The datasets that are not derived from others."""
+        return [name for name, dataset in self.config.datasets.items() if not dataset.derived]
+
     @cached_property
     def last_files(self) -> dict[str, str]:
         """The file with which each stack ended when the run began. Later files wait for the next run."""
 
         def find() -> dict[str, str]:
-            names = [name for name, dataset in self.config.datasets.items() if dataset.source]
-            files = {name: self.raw(name).last_file for name in names}
+            files = {name: self.raw(name).last_file for name in self.raw_names}
             return {name: str(file) for name, file in files.items() if file}
 
         return dict(self.invocation.snapshot.frozen(f"last files of {self.folder}", find))
@@ -103,15 +107,10 @@ class Run:
         """The raw files of each dataset that were there when the run began, but that it does not take."""
 
         def find() -> dict[str, list[str]]:
-            names = [name for name, dataset in self.config.datasets.items() if dataset.source]
-            return {
-                name: list(map(str, self.raw(name).left_out))
-                for name in names
-                if not self.confirms_loss(name)
-            }
+            files = {name: self.raw(name).left_out for name in self.raw_names if not self.confirms_loss(name)}
+            return {name: list(map(str, paths)) for name, paths in files.items() if paths}
 
-        files = self.invocation.snapshot.frozen(f"files left out of {self.folder}", find)
-        return {name: paths for name, paths in files.items() if paths}
+        return dict(self.invocation.snapshot.frozen(f"files left out of {self.folder}", find))
 
     def find_jobs(self) -> None:
         """Take note of the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
@@ -166,7 +165,7 @@ class Run:
 
     def require_raw_data(self) -> None:
         """Exit if raw data are missing; for a workflow without other rules that could make them."""
-        for name in (name for name, dataset in self.config.datasets.items() if not dataset.derived):
+        for name in self.raw_names:
             self.raw_inputs(name)
         self.require_producers()
 

@@ -54,14 +54,14 @@ def axes_of(
     return [axes.get(name, Axis(name)) for name in names]
 
 
-def voxel_size(tif: tifffile.TiffFile, series: int, file: Path) -> Size:
-    """Return the voxel size (z, y, x) as far as the file states it; implausible values are ignored."""
+def voxel_size(tif: tifffile.TiffFile, series: int, file: Path, files: int = 1) -> Size:
+    """Return the plausible sizes (z, y, x) that a file states, which is one of so many `files` of a stack."""
     page = tif.series[series].keyframe
     readers: list[Callable[[], Size | None]] = [partial(_ome, tif, series)]
     if page.index == 0:  # ImageJ states the size of the first image
         readers.append(partial(_imagej, tif))
     readers += [partial(_vendor, page, file), partial(_gatan, page), partial(_resolution, page)]
-    readers.append(partial(_mib, tif.series[series]))
+    readers.append(partial(_mib, tif.series[series], files))
     size: list[float | None] = [None, None, None]
     for read in readers:
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError, ZeroDivisionError):
@@ -151,14 +151,13 @@ def _imagej(tif: tifffile.TiffFile) -> Size | None:
     return size_of([Axis(axis, step, properties.get(f"{axis}unit", unit)) for axis, step in steps])
 
 
-def _mib(series: Any) -> Size | None:
-    """MIB states the first and the last voxel centre along x, y and z, in micrometers."""
+def _mib(series: Any, files: int) -> Size | None:
+    """MIB states the first and the last voxel centre of the whole stack along x, y and z, in micrometers."""
     page = series.keyframe
     if not page.description.startswith(MIB_BOX):
         return None
     box = [float(word) for word in page.description.replace("|", " ").split()[1:7]]
-    counts = (page.imagewidth, page.imagelength, series.size // page.size)
-    # A file with one slice has the box of its whole stack.
+    counts = (page.imagewidth, page.imagelength, files * series.size // page.size)
     steps = [
         round((last - first) / (count - 1), 9) if count > 1 else None
         for first, last, count in zip(box[::2], box[1::2], counts, strict=True)

@@ -5,6 +5,7 @@ import pytest
 import tifffile
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from typer.main import get_command
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
@@ -81,3 +82,10 @@ def test_option_values_are_parsed_or_refused(text, parse):
         parse(text)
     except ConfigError as error:
         assert str(error).startswith("--")
+
+
+@pytest.mark.parametrize("words", [["--steps", "1 000"], ["--steps=1\N{NO-BREAK SPACE}000"]])
+def test_spaces_between_thousands_are_dropped_only_from_numbers(words):
+    command = get_command(app).commands["enhance"]
+    values = command.make_context("enhance", ["1 000", *words]).params
+    assert (values["source"], values["steps"]) == ("1 000", 1000)

@@ -186,12 +186,40 @@ def test_stack_grows_from_its_store_while_old_files_are_archived(layout, keys):
     assert "are lost" in kept(configured(**keys))[ACQUIRED]
 
 
-def test_new_files_are_left_out_where_the_store_cannot_stand_in():
-    convert(repair="brightness")
+@pytest.mark.parametrize(("keys", "then"), [({"repair": "brightness"}, dict), ({}, clean)])
+def test_new_files_are_left_out_where_the_store_cannot_stand_in(keys, then):
+    convert(**keys)
+    then()
     purge(3)
     save(9)
-    refused = raw(repair="brightness")
-    assert refused.refusal and refused.left_out == [file_of(9)]
+    assert "bring back" in raw(**keys).refusal and raw(**keys).left_out == [file_of(9)]
+
+
+@pytest.mark.parametrize(
+    ("archived", "arrived", "waiting"),
+    [((), (10,), (10,)), ((3,), (9, 11, 12), (11, 12)), ((), (9, 40), (40,)), ((7, 8), (9, 10, 12), (12,))],
+)
+def test_files_behind_a_gap_wait_for_an_hour(archived, arrived, waiting):
+    purge(*archived)
+    save(*arrived)
+    assert raw().left_out == list(map(file_of, waiting))
+    assert not raw(repair=True).waiting
+    stages.acquire("a", ACQUIRED, raw().dataset.for_conversion(), last_file=raw().last_file)
+    assert Array(ACQUIRED / "0").shape[0] == len(SLICES) + len(arrived) - len(waiting)
+    os.utime(file_of(waiting[0]), (0, 0))
+    assert not raw().waiting
+    with pytest.raises(DataError):
+        convert()
+
+
+def test_parts_that_are_named_after_their_first_slices_have_no_gap():
+    Path("parts").mkdir()
+    for first, stop in ((0, 5), (5, 10), (10, 13), (13, 15)):
+        tifffile.imwrite(f"parts/{first}.tif", list(map(scan, range(first, stop))), photometric="minisblack")
+    shutil.rmtree("results")
+    assert not raw(source="parts").waiting
+    Path("parts/10.tif").unlink()
+    assert raw(source="parts").waiting == [Path("parts/13.tif")]
 
 
 @pytest.mark.parametrize("deleted", ["metadata", "converted store", "both stores", "by clean"])

@@ -22,9 +22,10 @@ from emdiffuse.acquisition.conversion.provenance import Conversion, conversion_l
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
-from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, waiting_files
+from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, recent_gaps, waiting_files
+from emdiffuse.readers.names import sort_slices
 from emdiffuse.readers.state import files_in
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
 from emdiffuse.runtime.progress import silenced
 from emdiffuse.stores.provenance import (
@@ -50,7 +51,7 @@ class RawInput:
     """The raw data of a dataset as they are now, and the `store` that they are converted to.
 
     `files` are those that were found, `summary` describes image pairs, and `missing` is the error if there
-    are none. The first new file that is still being written is `waiting` instead, with all that follow it.
+    are none. The first new file that is incomplete or follows a gap is `waiting`, with all later ones.
     """
 
     def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
@@ -93,8 +94,8 @@ class RawInput:
     @property
     def last_file(self) -> Path | None:
         """The file with which a stack ends at present; None for other data, or if a rule makes them."""
-        ordered = in_order(self.location, self.inputs() + self.waiting) if self.dataset.source else []
-        return ordered[-1 - len(self.waiting)] if ordered else None
+        ordered = in_order(self.location, self.inputs() + self.waiting) if self.dataset.source else {}
+        return list(ordered)[-1 - len(self.waiting)] if ordered else None
 
     @property
     def left_out(self) -> list[Path]:
@@ -133,10 +134,14 @@ class RawInput:
 
     @cached_property
     def _recorded_names(self) -> set[str]:
-        return {Path(source.path).name for source in self._sources}
+        return {self._name_of(Path(source.path)) for source in self._sources}
+
+    def _name_of(self, file: Path) -> str:
+        """Return what tells a file from the others; each pair may have a folder with the same names."""
+        return str(file) if self.dataset.pairs else file.name
 
     def _has_converted(self, file: Path) -> bool:
-        return file.name in self._recorded_names
+        return self._name_of(file) in self._recorded_names
 
     @cached_property
     def _lost(self) -> dict[str, str]:
@@ -161,7 +166,10 @@ class RawInput:
         if not (self._lost and self.new_files and self.can_continue()) or self._is_confirmed():
             return []
         lost = list(map(Path, self._lost))
-        return lost if in_order(self.location, list({*lost, *self.files})) else []
+        with suppress(DataError), silenced():  # unless their names continue the stack
+            sort_slices(self.location, list({*lost, *self.files}), repair=True)
+            return lost
+        return []
 
     @property
     def loss(self) -> str | None:
@@ -293,12 +301,25 @@ class RawInput:
         if self.dataset.pairs is None:
             reading = self.dataset.reading
             files = arrived_files(self.location, source_files(self.location), reading)
-            self.waiting = waiting_files(self.location, files, reading, self._has_converted)
+            self.waiting = waiting_files(
+                self.location, files, reading, self._has_converted, self._early(files)
+            )
             self.files = sorted(set(files).difference(self.waiting))
         else:
             listing = pairs_of(self.dataset)
             self.files = [Path(file) for file in listing.files()]
             self.summary = listing.summary()
+
+    def _early(self, files: Sequence[Path]) -> list[Path]:
+        """Return the files that have overtaken others, unless the dataset may have gaps."""
+        if self.dataset.images or self.dataset.repairs_slices:
+            return []
+        return [
+            after
+            for before, after in recent_gaps(self.location, files, self.dataset.reading)
+            # a gap among the converted files is that of archived ones
+            if not self._has_converted(before) or self._sources[-1].path.endswith(before.name)
+        ]
 
 
 class Entry(NamedTuple):
