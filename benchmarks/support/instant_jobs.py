@@ -13,14 +13,16 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import chdir, contextmanager
+from contextlib import chdir, contextmanager, redirect_stderr
 from importlib import import_module
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import torch
-from torch.utils._pytree import tree_leaves
+from torch import Tensor
+from torch.utils._pytree import tree_leaves, tree_map_only
 
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100
@@ -30,6 +32,8 @@ from benchmarks.support.timing import cpu_seconds, timed
 
 SNAKEFILE = Path("workflow", "Snakefile")
 Seconds = dict[str, float]
+ANSWERS: dict[object, tuple[Any, Usage]] = {}
+"""The result and the cost of each network for each shape of its input."""
 
 
 class Job(NamedTuple):
@@ -65,16 +69,18 @@ def planned_jobs(checkout: Path, project: Path) -> list[Job]:
 def instant_card() -> Iterator[Usage]:
     """Simulate a card on which each network runs once for each shape, and then only repeats its answer."""
     model = import_module("emdiffuse.models.inference").RestorationModel
-    answers: dict[object, tuple[Any, Usage]] = {}
 
     def instant(method: Callable[..., Any]) -> Callable[..., Any]:
         def answer(self: Any, *arguments: Any) -> Any:
-            shapes = [leaf.shape for leaf in tree_leaves(arguments) if isinstance(leaf, torch.Tensor)]
-            key = (method, self.directory, *shapes)
-            if key not in answers:
+            shapes = [leaf.shape for leaf in tree_leaves(arguments) if isinstance(leaf, Tensor)]
+            key = (method, self.directory.name, *shapes)
+            if key not in ANSWERS:
+                count = shapes[0][0]  # one tile stands for all of a batch
                 with usage.simulating(), Kernels(A100, cost := Usage(), dry=True):
-                    answers[key] = method(self, *arguments), cost
-            result, cost = answers[key]
+                    result = method(self, *tree_map_only(Tensor, lambda t: t[:1], arguments))
+                    ANSWERS[key] = tree_map_only(Tensor, lambda t: torch.cat([t] * count), result), cost
+                cost.seconds *= count
+            result, cost = ANSWERS[key]
             usage.add(cost)
             return result
 
@@ -116,9 +122,9 @@ def time_copy(project: Path) -> float:
     """Return the CPU time of copying a project's converted input, shard by shard."""
     arrays = import_module("emdiffuse.stores.array")
     source = arrays.Array(next(project.glob("results/acquired/*.ome.zarr")) / "0")
-    target = arrays.create_image_array(project / "copy", source.shape, source.dtype)
 
     def copy() -> None:
+        target = arrays.create_image_array(Path(mkdtemp(dir=project), "0"), source.shape, source.dtype)
         for box in target.boxes():
             target[box] = source[box]
 
@@ -130,7 +136,7 @@ def time_projects(checkout: Path, projects: list[Path]) -> list[Seconds]:
     use_checkout(checkout)
     jobs = planned_jobs(checkout, projects[-1])
     results = []
-    with import_module("emdiffuse.runtime.progress").silenced():
+    with Path(os.devnull).open("w", encoding="utf-8") as messages, redirect_stderr(messages):
         for project in projects:
             seconds: Seconds = {}
             for job in jobs:
