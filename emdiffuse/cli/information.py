@@ -89,18 +89,17 @@ def provenance(
     """Print how a result, store or model was made; a restored one begins with a methods paragraph."""
     from emdiffuse.evaluation.history import chain_of, paragraph_of
     from emdiffuse.runtime.files.manifest import Manifest
-    from emdiffuse.writers.stamps import description_of, split_methods
+    from emdiffuse.writers.stamps import split_methods
 
-    _, methods = split_methods(Manifest(path).history)
-    if history := description_of(path):
+    manifest = Manifest(path)
+    if manifest.description:
         # one line for each entry; the description of the estimator may have semicolons of its own
-        steps = re.sub(r"; (?!uncertainty from |learned from )", "\n", split_methods(history)[0])
+        steps = re.sub(r"; (?!uncertainty from |learned from )", "\n", split_methods(manifest.description)[0])
     elif path.is_file() and path.suffix.lower() in (*SUFFIXES, *ENDINGS):
         raise DataError(f"{path}: emdiffuse did not make this file, so its provenance is not known", path)
     else:
         steps = chain_of(path, everything)
-        methods = methods or paragraph_of(path)
-    if methods:
+    if methods := paragraph_of(path):
         print(f"For a methods section:\n{methods}\n")
     print(steps)
 

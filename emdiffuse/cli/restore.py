@@ -79,7 +79,6 @@ def enhance(
     from emdiffuse.enhance.many_files import assign_paths, enhance_several, keeps_names
     from emdiffuse.enhance.one_file import enhance as run
     from emdiffuse.runtime.files.manifest import Manifest
-    from emdiffuse.writers.stamps import split_methods
 
     keep_freed_memory()
     if format and not (output or out):
@@ -95,7 +94,7 @@ def enhance(
         )
         if forecast:
             _log_time([forecast])
-        elif split_methods(Manifest(result).history)[1]:
+        elif Manifest(result).methods:
             command = shell_command(["emdiffuse", "provenance", str(result)])
             logger.info("for a methods section, run: %s", command)
     elif uncertainty or format:

@@ -111,8 +111,8 @@ def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str], overwr
         if uses[path] > 1:
             raise ConfigError(f"{path}: two of the files would have this output; check them one by one")
         require_free(path, inputs, overwrite)
-        if not overwrite and names_its_input(path):
-            require_replaceable(path, stamp(source, path))
+        if names_its_input(path):
+            require_replaceable(path, stamp(source, path), overwrite)
 
 
 def _output(source: str, target: Path, suffix: str, several: bool) -> Path:

@@ -167,13 +167,13 @@ class OpenedInput:
     def require_output(self, output: Path, overwrite: bool, format: VolumeFormat | None = None) -> None:
         """Refuse an output that cannot be written, or holds the result of another input or task."""
         require_writable(output, self.inputs, overwrite, format)
-        if not overwrite:
-            require_replaceable(
-                output,
-                self.stamp_for(output),
-                read_description(self.decision.model).task,
-                lambda: (file.sha256 for file in checksums(self.raw, self.name)),
-            )
+        require_replaceable(
+            output,
+            self.stamp_for(output),
+            overwrite,
+            read_description(self.decision.model).task,
+            lambda: (file.sha256 for file in checksums(self.raw, self.name)),
+        )
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""

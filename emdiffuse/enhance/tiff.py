@@ -6,9 +6,9 @@ from pathlib import Path
 
 from emdiffuse.writers import tiff
 from emdiffuse.writers.output_image import OutputImage, Voxels
-from emdiffuse.writers.tiff_facts import TiffFacts, facts_of, tiff_facts
+from emdiffuse.writers.tiff_facts import TiffFacts, facts_of
 
-__all__ = ["TiffFacts", "facts_of", "tiff_facts", "write_tiff"]
+__all__ = ["TiffFacts", "facts_of", "write_tiff"]
 
 
 def write_tiff(
@@ -19,11 +19,9 @@ def write_tiff(
     spacing: float | None,
     same_grid: bool,
     history: str,
-    intensities: bool = True,
 ) -> None:
     """Write an array (z, y, x) with the metadata of another TIFF; see `emdiffuse.writers.tiff.write_tiff`."""
     metadata = facts if same_grid else facts.on_new_pixels()
-    metadata = metadata if intensities else tiff.without_calibration(metadata)
     tiff.write_tiff(
         path, OutputImage(array, (spacing, pixel, pixel), history=history, tiff_metadata=metadata), path
     )

@@ -293,9 +293,9 @@ class _Watcher:
             require_replaceable(
                 restored,
                 stamp(path, restored, self.settings.reading),
-                read_description(self.settings.given_model).task,
-                lambda: [file_checksums([path], path.name)[0].sha256],
-                remedy="move it",
+                overwrite=None,
+                task=read_description(self.settings.given_model).task,
+                evidence=lambda: [file_checksums([path], path.name)[0].sha256],
             )
         if not self._is_finished(restored, image):
             with scratch(restored) as work:

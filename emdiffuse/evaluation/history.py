@@ -58,7 +58,7 @@ def _earlier_paragraph(plan: Plan) -> str | None:
 def completed_description(store: Path) -> str:
     """Return that description for a result of an earlier version, which lacks it; nothing for other paths."""
     with suppress(EmdiffuseError):
-        if store.name == "restored.ome.zarr" and not split_methods(Manifest(store).history)[1]:
+        if store.name == "restored.ome.zarr" and not Manifest(store).methods:
             procedure = procedure_of(store.resolve())
             origin = describe_origin(procedure.facts.but(weights=procedure.model.weights))
             return origin + methods_entry(procedure.paragraph())
@@ -66,10 +66,10 @@ def completed_description(store: Path) -> str:
 
 
 def paragraph_of(path: Path) -> str:
-    """Return the methods paragraph of a project's restored store, or nothing for any other path."""
+    """Return the methods paragraph that an output carries, or else that of a project's restored store."""
     if path.name == "zarr.json":
         path = path.parent
-    if carried := split_methods(Manifest(path).history)[1]:
+    if carried := Manifest(path).methods:
         return carried
     with suppress(EmdiffuseError):
         if open_volume(path).restoration.made:

@@ -49,5 +49,6 @@ def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> st
         return "export changed"
     if result != read_link(restored).hash:
         return "its result changed"
-    lost = Manifest(out).missing()
+    manifest = Manifest(out)
+    lost = manifest.missing() if out.is_file() or manifest.is_ours else out
     return f"{lost} was deleted" if lost else None

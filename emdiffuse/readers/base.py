@@ -54,7 +54,7 @@ MAX_LENGTH = 2**22
 MAX_LISTED, MAX_COUNTED = 3, 1000
 """Maximum number of missing chunks that a message names, and that are counted."""
 INHERITED = (
-    "name", "files", "checksums", "identify", "altered", "choice", "shape", "block", "chunks", "dtype",
+    "name", "files", "checksums", "identify", "altered", "series", "shape", "block", "chunks", "dtype",
     "stored", "masked", "voxel_size", "start", "bar", "upright", "shown", "display_range", "channel",
     "channel_count", "missing", "evenly_spaced", "labels", "declared_labels", "separate", "flat", "frames",
     "interval", "odd_slices", "particles", "corrected", "auto_correct", "damage", "repair", "placement",
@@ -90,8 +90,8 @@ class Source(ABC):
     * damage, repair: the user's mask of damaged regions, and whether those that are detected are filled in.
     * frames, interval: whether the slices are the frames of a movie, and the seconds between two of them.
     * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
-    * shown, choice: for a TIFF, how its stored pixels were converted to those that are read, and the numbers
-      of the series and of the level.
+    * series: the number of the image in its file.
+    * shown: for a TIFF, how its stored pixels were converted to those that are read.
     * altered: fingerprint of the corrections applied to the stored slices, such as an alignment.
     * recorded: the placement that an output of emdiffuse records, as JSON; see `placement`.
     * identify: computes `metadata`.
@@ -120,7 +120,7 @@ class Source(ABC):
         self.separate = self.masked = self.frames = self.declared_labels = False
         self.bar = 0
         self.chunks = 1
-        self.choice = (0, 0)
+        self.series = 0
         self.altered = ""
         self.checksums: dict[Path, tuple[int, str]] = {}
         self.start = (0.0, 0.0, 0.0)

@@ -42,7 +42,7 @@ class JoinedParts(Source):
         self.take_description(first)
         self.start = first.start
         self.shown = first.shown
-        self.choice = first.choice
+        self.series = first.series
         self._open_part = open_part
         self._latest = (0, first)
 

@@ -132,7 +132,7 @@ def open_location(location: Location, reading: Reading) -> Stack:
         if isinstance(level.array, Chunked):
             level.array.fill = location.labels or reading.missing_chunks == "fill"
         stack = Stack(location, FORMAT_NAMES[kind], image, level, layout)
-        stack.choice = (number, reading.level)
+        stack.series = number
         stack.recorded = image.placement
         if level.window:
             stack.crop(Crop(**level.window))

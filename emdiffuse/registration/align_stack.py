@@ -67,23 +67,21 @@ def align_stack(
     figure = stem.with_name(f"{stem.name}.png")
     inputs = [Path(parse_source(path).path), *source.files]
     inputs += [options.transforms] if options.transforms else []
+    input_stamp = stamp(path, out, kind="alignment")
     if not transforms_only:
         require_writable(out, inputs, overwrite)
+        require_replaceable(out, input_stamp, overwrite)
     for written in (transforms_file, figure):
         require_free(written, inputs, overwrite)
-    input_stamp = stamp(path, out, kind="alignment")
-    outputs = [*([] if transforms_only else [out]), transforms_file, figure]
-    for written in outputs:
-        is_the_stack = written == out and not transforms_only
-        if not overwrite and (names_its_input(written) or is_the_stack):
-            require_replaceable(written, input_stamp)
+        if names_its_input(written):
+            require_replaceable(written, input_stamp, overwrite)
     spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
     stack, alignment = aligned(
         source, spacing, options.method, options.tolerance, options.transforms, drift=options.drift
     )
     if figure.exists() and not (overwrite or transforms_file.exists()):  # which would name its input
         set_aside(figure)
-    outcomes = {file: outcome(file) for file in outputs}
+    outcomes = {file: outcome(file) for file in (out, transforms_file, figure)}
     if not transforms_only:
         image = image_of_source(stack, Path(path), options.reading)
         header = image.mrc_metadata.of_slices(alignment.transforms.order)
@@ -99,7 +97,7 @@ def align_stack(
     seal(transforms_file)
     draw_paths(stack.unaligned, stack, alignment.sentence, figure)
     logger.info("%s: %s", out, alignment.sentence)
-    logger.info("%s", ", ".join(f"{file}: {outcomes[file]}" for file in outputs))
+    logger.info("%s", ", ".join(f"{file}: {status}" for file, status in outcomes.items()))
 
 
 def aligned(

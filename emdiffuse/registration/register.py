@@ -14,9 +14,9 @@ from emdiffuse.config import Alignment
 from emdiffuse.registration.provenance import registration_link
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.completeness import first_missing
 from emdiffuse.stores.provenance import (
     Link,
     kept_copy,
@@ -76,7 +76,7 @@ def move_slices(
         )
     quality = out.with_name(f"{out.name.removesuffix('.ome.zarr')}.quality.json")  # as in a project
     job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
-    is_complete = (out / "zarr.json").exists() and not first_missing(out)
+    is_complete = (out / "zarr.json").exists() and not Manifest(out).missing()
     if is_complete and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif measure:
@@ -96,7 +96,7 @@ def _work_folder(out: Path) -> Path:
 def _up_to_date(provenance: Link, out: Path, quality: Path, figure: Path) -> bool:
     """Return whether the registration is up to date; if so, restore missing outputs from their copies."""
     copies = [kept_copy(path) for path in (out / "zarr.json", quality, figure)]
-    if not all(copy.is_file() for copy in copies) or first_missing(out):
+    if not all(copy.is_file() for copy in copies) or Manifest(out).missing():
         return False
     report = restore_from_copy(quality, provenance)
     if report is None:

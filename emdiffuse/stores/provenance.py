@@ -25,9 +25,9 @@ from emdiffuse.config.settings import Record, Section, added_field
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import ADDED, added_attributes
 from emdiffuse.runtime.files.atomic import Check, as_json, write_atomically, write_json
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.completeness import first_missing
 
 Sha256 = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
@@ -205,7 +205,7 @@ def reuse(path: Path, current_link: Callable[[], Link], names: Callable[[], dict
     For `names` see `restore_from_copy`.
     """
     file = path / "zarr.json"
-    if not kept_copy(file).exists() or first_missing(path):
+    if not kept_copy(file).exists() or Manifest(path).missing():
         return False
     if restore_from_copy(file, current_link(), **names()) is None:
         logger.info("%s: made from other data or with other settings; recomputing it", path)

@@ -21,11 +21,11 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.runtime.errors import DamagedError, StoreError
+from emdiffuse.runtime.files.shards import METADATA, members_of
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.completeness import METADATA, members_of
 from emdiffuse.stores.damage import MISSING
 from emdiffuse.stores.provenance import forget
 

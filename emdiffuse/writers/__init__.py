@@ -111,12 +111,13 @@ def require_fitting(
     path: Path, shape: Sequence[int], overwrite: bool | None = False, format: VolumeFormat | None = None
 ) -> None:
     """Refuse a shape (z, y, x) that the format, or users' additions to an earlier output, cannot take."""
-    from emdiffuse.writers import hdf5
-
     format = format or format_of(path)
+    require_library(format, path)
     if format.folder:
         require_own_folder(path, grid=Grid(tuple(shape)), overwrite=overwrite)
     elif format is VolumeFormat.hdf5 and not overwrite and is_own(path):
+        from emdiffuse.writers import hdf5
+
         hdf5.require_fitting(path, tuple(shape))
     elif format is VolumeFormat.png and shape[0] != 1:
         raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.voxel_sizes import with_sides_of_file
-from emdiffuse.imaging.voxels import LazyVoxels
+from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.continuity import are_separate_images
 from emdiffuse.readers.corrected import upright
@@ -27,6 +27,7 @@ from emdiffuse.readers.ome_images import StoredImage, declares_image, find_image
 from emdiffuse.readers.placing import require_overlap
 from emdiffuse.readers.state import state_of_files
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
+from emdiffuse.runtime.files.additions import image_metadata
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.array import CHUNK
@@ -36,9 +37,8 @@ from emdiffuse.writers import VolumeFormat, require_writable, write
 from emdiffuse.writers.from_source import display_of, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import boxes_of
-from emdiffuse.writers.output_image import OutputImage, Voxels
+from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import (
-    OVERWRITE,
     Stamp,
     methods_entry,
     require_replaceable,
@@ -87,9 +87,7 @@ def export_volume(
     require_writable(out, inputs, overwrite, format)
     reading = reading or Reading()
     input_stamp = input_stamp or stamp(source, out, reading, "export")
-    if not overwrite:
-        remedy = "move it" if overwrite is None else OVERWRITE
-        require_replaceable(out, input_stamp, None, lambda: unstamped_conversion(source, out), remedy)
+    require_replaceable(out, input_stamp, overwrite, evidence=lambda: unstamped_conversion(source, out))
     if like is not None:
         if labels is False:
             raise ConfigError("--like: this resamples labels; omit it, or omit `--no-labels`")
@@ -115,7 +113,7 @@ def export_volume(
 
 def _with_methods(history: str, source: Path) -> str:
     """Return the history of a copy with the methods paragraph of its source, if that has one."""
-    _, methods = split_methods(Manifest(source).history)
+    methods = Manifest(source).methods
     return split_methods(history)[0] + methods_entry(methods) if methods else history
 
 
@@ -206,14 +204,12 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
     display = Display()
     placement = None
     block = CHUNK
-    history = f"exported from {path.name}"
     with contextlib.suppress(EmdiffuseError):
         source = open_source(str(group))
         display = display_of(source)
         placement = source.placement.of_copy()
         block = source.block
-    with contextlib.suppress(LookupError, TypeError):  # our own volumes describe their provenance
-        history = str(image.facts["ome"]["multiscales"][0]["metadata"]["description"])
+    history = str(image_metadata(group).get("description", f"exported from {path.name}"))
     separate = (image.facts.get("emdiffuse") or {}).get("kind") == "images"  # z spacing is a dummy
     z, y, x = (
         side if unit == "nanometer" else None for side, unit in zip(image.scale, image.units, strict=True)

@@ -7,7 +7,6 @@ A slice without labels may be aligned anew, as the last ones of a growing stack 
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -22,7 +21,7 @@ from numpy.typing import NDArray
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_labels
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.runtime.files.additions import additions, refusal
+from emdiffuse.runtime.files.additions import image_metadata, refusal
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.digests import read_digests
 from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, nearest
@@ -69,7 +68,7 @@ class Footprint:
             if facts.get("sources"):
                 digests = read_digests(folder / "restored" / "0") or read_digests(folder / "0")
                 return cls.of_facts(facts, digests.of_inputs if digests else ())
-        return cls.of_facts({RECORD: _exported_placement(folder)})
+        return cls.of_facts({RECORD: image_metadata(folder).get(RECORD)})
 
     def movement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
         """Return how the tissue of this image, or that under what was `added`, moves in a new one."""
@@ -132,7 +131,7 @@ def require_same_tissue(old: Path, new: Path, overwrite: bool | None = None) -> 
 
 def require_labels_in_place(folder: Path, new: Footprint, overwrite: bool | None = None) -> None:
     """Refuse a `new` image for a folder if users' additions would lie on other tissue in it."""
-    added = list(additions(folder, Manifest(folder).nodes))
+    added = Manifest(folder).additions
     if added and (movement := Footprint.of_folder(folder).movement(new, added)):
         raise refusal(added[0], folder, overwrite, movement)
 
@@ -187,15 +186,3 @@ def _origin(placement: Placement, z: float, points: Sequence[NDArray[Any]]) -> t
     """Return the raw slice, and the positions (2, ...) in it, that some points of a slice come from."""
     z, y, x = Moves.backwards(placement.all_steps)(z, *points)
     return z, np.stack([y, x])
-
-
-def _exported_placement(folder: Path) -> Any:
-    """Return the placement in the metadata of an exported OME-Zarr or precomputed volume, if any."""
-    for name in ("zarr.json", ".zattrs", "info"):
-        with suppress(OSError, ValueError, LookupError, TypeError):
-            content = json.loads((folder / name).read_bytes())
-            if name == "info":
-                return content[RECORD]
-            ome = content["attributes"]["ome"] if name == "zarr.json" else content
-            return ome["multiscales"][0]["metadata"][RECORD]
-    return None

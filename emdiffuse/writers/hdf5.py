@@ -5,7 +5,8 @@ Conventions
 * The voxels are the dataset ``raw``. Each program looks for sizes in its own attribute: ``element_size_um``
   (ImageJ, ilastik), ``resolution`` and ``offset`` in nanometers (CREMI, gunpowder); axes are named by
   ``axistags`` (ilastik) and by HDF5's dimension labels.
-* ``offset`` is the centre of the first voxel, as in CREMI's own library. gunpowder takes it for the corner.
+* ``offset`` is the centre of the first voxel, as in CREMI's own library. gunpowder takes it for the corner,
+  and rounds both down to whole nanometers.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ import json
 from pathlib import Path
 from typing import Any
 
+import h5py
 import numpy as np
 
-from emdiffuse.runtime.extras import require
-from emdiffuse.runtime.files.additions import refusal
+from emdiffuse.runtime.files.additions import Grid, refusal
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import CHUNK
@@ -47,7 +48,6 @@ def additions(file: Any) -> list[str]:
 
 def require_fitting(path: Path, shape: tuple[int, ...]) -> None:
     """Refuse to replace a file of emdiffuse by an image of another shape, if users added anything."""
-    h5py = require("h5py", "formats", f"{path}: reading HDF5")
     with h5py.File(path) as file:
         added = additions(file)
         if added and (DATASET not in file or file[DATASET].shape != shape):
@@ -56,10 +56,9 @@ def require_fitting(path: Path, shape: tuple[int, ...]) -> None:
 
 def carry_over(old: Path, new: Path) -> None:
     """Copy users' additions into the replacement file; refuse if its voxel grid differs."""
-    h5py = require("h5py", "formats", f"{old}: reading HDF5")
     with h5py.File(old) as before, h5py.File(new, "a") as after:
         added = additions(before)
-        if added and _grid(before) != _grid(after):
+        if added and not _grid(before).same(_grid(after)):
             raise refusal(old / added[0], old, overwrite=False)
         if set(before) - {DATASET} and (movement := _footprint(before).movement(_footprint(after))):
             raise refusal(old / added[0], old, False, movement)
@@ -79,14 +78,13 @@ def _footprint(file: Any) -> Footprint:
     return Footprint.of_facts({RECORD: json.loads(file[DATASET].attrs.get(RECORD, "null"))})
 
 
-def _grid(file: Any) -> list[list[float]]:
-    """Return the voxel size and the origin, in nanometers."""
-    return [np.round(file[DATASET].attrs.get(key, ()), 3).tolist() for key in ("resolution", "offset")]
+def _grid(file: Any) -> Grid:
+    data = file[DATASET]
+    return Grid(data.shape, data.attrs.get("resolution", (1, 1, 1)), data.attrs.get("offset", (0, 0, 0)))
 
 
 def write_hdf5(path: Path, image: OutputImage, destination: Path) -> None:
     """Write an image as HDF5; see `tiff.write_tiff`."""
-    h5py = require("h5py", "formats", f"{destination}: writing HDF5")
     voxels = image.voxels
     with h5py.File(path, "w") as file:
         file.attrs["program"] = PROGRAM
@@ -106,9 +104,10 @@ def write_hdf5(path: Path, image: OutputImage, destination: Path) -> None:
             data.attrs[RECORD] = image.record
         *_, pixel = image.voxel_size
         if pixel is not None:
-            size = [side if side is not None else pixel for side in image.voxel_size]
+            # 0.057 micrometers times 1000 is a little less than 57
+            size = [float(f"{side or pixel:.6g}") for side in image.voxel_size]
             data.attrs["element_size_um"] = np.array(size) / 1000
-            data.attrs["resolution"] = np.array(size, float)
-            data.attrs["offset"] = np.array(image.origin, float)
+            data.attrs["resolution"] = size
+            data.attrs["offset"] = np.round(image.origin, 3)
         if image.display.window is not None:
             data.attrs["display_range"] = image.display.window

@@ -15,11 +15,11 @@ from math import prod
 from pathlib import Path
 from typing import Any
 
+import mrcfile
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import UNSEALED
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -37,7 +37,6 @@ HEADER_BYTES = 1024
 
 def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
     """Write an image as MRC; see `tiff.write_tiff`."""
-    mrcfile = require("mrcfile", "formats", f"{destination}: writing MRC")
     shape, dtype = image.voxels.shape, image.voxels.dtype
     if dtype.name not in MODES:
         raise DataError(

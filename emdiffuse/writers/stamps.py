@@ -9,7 +9,6 @@ were lost.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from collections.abc import Callable, Iterable
@@ -22,12 +21,11 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import SourceName, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.runtime.errors import DataError, OutputError
-from emdiffuse.runtime.files.additions import SLICES
 from emdiffuse.runtime.files.embedded import METHODS
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.outputs import remedy
 from emdiffuse.stores.provenance import digest
 
-OVERWRITE = "add `--overwrite` to replace it"
 _STAMP = re.compile(
     r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)-([0-9a-f]{6}))?"
 )
@@ -102,18 +100,19 @@ def _names_of_series(source: SourceName, reading: Reading) -> tuple[str, ...]:
 def require_replaceable(
     output: Path,
     new: Stamp,
+    overwrite: bool | None,
     task: str | None = None,
     evidence: Callable[[], Iterable[str]] = tuple,
-    remedy: str = OVERWRITE,
 ) -> None:
     """Refuse to replace an output of emdiffuse, unless it was made from the same input for the same purpose.
 
     `task` is that of the model. An input that was moved, or has no path, is recognised if the earlier output
-    mentions all of the `evidence`, such as the checksums of its files.
+    mentions all of the `evidence`, such as the checksums of its files. For `overwrite` see `require_free`.
     """
     manifest = Manifest(output)
     history = manifest.history
-    if not manifest.is_ours or (output.is_dir() and not history):  # an unfinished store holds no result
+    is_unfinished = output.is_dir() and not history
+    if overwrite or not manifest.is_ours or is_unfinished:
         return
     old = _stamp_in(history)
     old_task = next(iter(_TASK.findall(history)), None)
@@ -124,13 +123,13 @@ def require_replaceable(
     elif new.kind == "result" and _SAME.get(old_task, old_task) != _SAME.get(task, task):
         problem = f"this is the result of another task ({old_task or 'check'})"
     elif old.place == new.place and new.lacks_files_of(old):
-        problem = (
-            f"some of the {old.files} files that this was made from are gone, so it cannot be made again"
+        raise OutputError(  # the output may be their only copy
+            f"{output}: some of the {old.files} files that this was made from are gone, so it cannot be made "
+            "again; bring them back, or choose another output"
         )
-        remedy = "bring them back"  # the output may be their only copy
     else:
         return
-    raise OutputError(f"{output}: {problem}; {remedy}, or choose another output")
+    raise OutputError(f"{output}: {problem}; {remedy(overwrite)}")
 
 
 def _stamp_in(history: str) -> Stamp:
@@ -164,24 +163,3 @@ def methods_entry(paragraph: str) -> str:
 def split_methods(history: str) -> tuple[str, str]:
     """Return a history without its paragraph for a methods section, and that paragraph, if any."""
     return METHODS.sub("", history), next(iter(METHODS.findall(history)), "")
-
-
-def description_of(path: Path) -> str:
-    """Return the text in which an output says how it was made, unless it has a `Link`."""
-    manifest = Manifest(path)
-    if not manifest.is_ours:
-        return ""
-    if path.is_file() or any(path.glob(SLICES)):
-        return manifest.history
-    with suppress(OSError, ValueError, LookupError):
-        if (path / "info").is_file():
-            return str(json.loads((path / "info").read_bytes())["description"])
-        if (path / ".zattrs").is_file():
-            ome = json.loads((path / ".zattrs").read_bytes())
-        else:
-            attributes = json.loads((path / "zarr.json").read_bytes())["attributes"]
-            if "made" in attributes.get("emdiffuse", {}):
-                return ""
-            ome = attributes["ome"]
-        return str(ome["multiscales"][0]["metadata"]["description"])
-    return ""

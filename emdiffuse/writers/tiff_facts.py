@@ -24,7 +24,7 @@ import tifffile
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.file_types import detect_type
-from emdiffuse.readers.formats.tiff_sizes import level_factors, ome_image, voxel_size
+from emdiffuse.readers.formats.tiff_sizes import ome_image
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.files.embedded import IMAGE_HISTORY
 from emdiffuse.stores.placement import TIFF_TAG
@@ -43,15 +43,12 @@ class TiffFacts:
     """Metadata of a TIFF.
 
     * kind: "imagej", "ome" or "plain".
-    * pixel, spacing: pixel size and slice spacing, in nanometers.
     * labels: ImageJ's slice names.
     * tags: other tags, as tifffile's (code, type, count, value, once).
     * stored, shown: data type and pixel transform of the file, restored on writing.
     """
 
     kind: str = "plain"
-    pixel: float | None = None
-    spacing: float | None = None
     description: str | None = None
     imagej: dict[str, Any] = field(default_factory=dict)
     ome: dict[str, str] = field(default_factory=dict)
@@ -73,12 +70,9 @@ def facts_of(source: Source, reading: Reading | None = None) -> TiffFacts:
     """
     number = first_slice(reading) if source.separate and reading is not None else 0
     first = source.files[min(number, len(source.files) - 1)] if source.files else None
-    if first is None:
+    if first is None or not (source.shown or (source.separate and _is_tiff(first))):
         return TiffFacts(stored=source.stored)
-    is_tiff = source.shown is not None or (source.separate and _is_tiff(first))
-    if not is_tiff:
-        return TiffFacts(stored=source.stored)
-    metadata = tiff_facts(first, source.choice)
+    metadata = tiff_facts(first, source.series)
     if source.separate and metadata.kind == "ome":
         # the OME metadata of one slice do not describe the stack, and would hide its spacing from ImageJ
         metadata = replace(metadata, kind="imagej")
@@ -103,14 +97,11 @@ def first_slice(reading: Reading) -> int:
     return reading.crop.z[0] if reading.crop is not None and reading.crop.z is not None else 0
 
 
-def tiff_facts(path: Path, choice: tuple[int, int] = (0, 0)) -> TiffFacts:
-    """Read the metadata of a TIFF; `choice` is (series, level)."""
+def tiff_facts(path: Path, number: int = 0) -> TiffFacts:
+    """Read the metadata of a TIFF, for its series with some `number`."""
     with tifffile.TiffFile(path) as tif:
-        number, level = choice
         page = tif.series[number].keyframe if number < len(tif.series) else tif.pages.first
         kind = _kind_of(tif)
-        spacing, _, pixel = voxel_size(tif, number, path)
-        pixel = None if pixel is None else pixel * level_factors(tif, number, level)[2]
         imagej = tif.imagej_metadata or {}
         image: dict[str, str] = {}
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
@@ -120,8 +111,6 @@ def tiff_facts(path: Path, choice: tuple[int, int] = (0, 0)) -> TiffFacts:
         labels = imagej.get("Labels", ())
         return TiffFacts(
             kind,
-            pixel,
-            spacing,
             _user_description(page) if kind == "plain" else image.pop("Description", None),
             {key: imagej[key] for key in KEPT_IMAGEJ if key in imagej},
             image,

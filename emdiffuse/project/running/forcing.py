@@ -21,7 +21,7 @@ from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.outputs import first_addition
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import discard_record, file_or_copy, read_link
 
 ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
@@ -87,7 +87,8 @@ def _discard_alignment(quality: Path, config: Config, results: Path) -> str | No
 def _addition_to(dataset: str, config: Config, results: Path) -> Path | None:
     """Return something that a user has added to the volumes that lie on the alignment of a dataset."""
     restored = [layout.restored(results, dataset, item.label) for item in config.restorations_of(dataset)]
-    return next(filter(None, map(first_addition, [layout.registered(results, dataset), *restored])), None)
+    stores = [layout.registered(results, dataset), *restored]
+    return next((addition for store in stores for addition in Manifest(store).additions), None)
 
 
 def _results_of(job: Job, results: Path) -> list[Path]:

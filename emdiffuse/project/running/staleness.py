@@ -46,7 +46,7 @@ from emdiffuse.restoration.planning.begun import settings_as_begun
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.stores.completeness import first_missing
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import open_volume
@@ -87,7 +87,7 @@ class Staleness:
         self.results = folder / layout.RESULTS
         self.config = with_decisions(complete(config), self.results)
         self._notify = cache(notify)
-        self._lost_file = cache(lambda store: first_missing(store) if _is_finished(store) else None)
+        self._lost_file = cache(lambda store: Manifest(store).missing() if _is_finished(store) else None)
         self._raw_file = cache(raw_file)
         self._tissue_links = cache(tissue_links)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))

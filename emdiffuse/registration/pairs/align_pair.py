@@ -53,10 +53,11 @@ def align(
     if out.suffix.lower() not in (".tif", ".tiff"):
         raise ConfigError(f"{out}: the aligned image is written as TIFF; choose a name that ends in .tif")
     stem = out.name[: -len(out.suffix)]
-    for name in (out.name, *(f"{stem}.{ending}" for ending in SIDECARS)):
-        require_free(out.with_name(name), [moving, fixed], overwrite)
-        if not overwrite and names_its_input(out.with_name(name)):
-            require_replaceable(out.with_name(name), stamp(moving, out, kind="alignment"))
+    input_stamp = stamp(moving, out, kind="alignment")
+    for file in (out, *(out.with_name(f"{stem}.{ending}") for ending in SIDECARS)):
+        require_free(file, [moving, fixed], overwrite)
+        if names_its_input(file):
+            require_replaceable(file, input_stamp, overwrite)
     source = _read_image(moving)[0]
     reference = _read_image(fixed)
     target = averaged(reference[0], scale)
@@ -80,7 +81,7 @@ def align(
             seal(file)
         report = {
             "program": PROGRAM,
-            "stamp": str(stamp(moving, out, kind="alignment")),
+            "stamp": str(input_stamp),
             "moving": str(moving),
             "fixed": str(fixed),
             "weights": weights,

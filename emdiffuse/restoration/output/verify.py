@@ -9,8 +9,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.restoration.planning.plan import create_output, read_plan
+from emdiffuse.runtime.files.shards import METADATA
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.completeness import METADATA
 from emdiffuse.stores.verification import losses, report_losses
 from emdiffuse.stores.volume import open_volume
 

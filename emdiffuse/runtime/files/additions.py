@@ -135,16 +135,32 @@ def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
     return bool(relative.parts)
 
 
+def attributes_of(node: Path) -> dict[str, Any]:
+    """Return the attributes of a group or an array, also while it is being rewritten."""
+    attributes = {}
+    for name in (ADDED, KEPT, *_ATTRIBUTE_FILES):
+        content = _read_json(node / name)
+        values = content if name == ".zattrs" else content.get("attributes")
+        if isinstance(values, dict):
+            attributes.update(values)
+    return attributes
+
+
 def added_attributes(node: Path) -> dict[str, Any]:
     """Return the attributes of a group or array that emdiffuse did not write."""
-    items = (item for name in (ADDED, KEPT, *_ATTRIBUTE_FILES) for item in _attributes(node / name).items())
-    return {key: value for key, value in items if key not in RESERVED_ATTRIBUTES}
+    return {key: value for key, value in attributes_of(node).items() if key not in RESERVED_ATTRIBUTES}
 
 
-def _attributes(file: Path) -> dict[str, Any]:
-    content = _read_json(file)
-    values = content if file.name == ".zattrs" else content.get("attributes")
-    return values if isinstance(values, dict) else {}
+def _multiscale(image: Path) -> Any:
+    attributes = attributes_of(image)
+    return attributes.get("ome", attributes)["multiscales"][0]
+
+
+def image_metadata(folder: Path) -> dict[str, Any]:
+    """Return the part of an OME-Zarr or a precomputed volume that holds its description and placement."""
+    with contextlib.suppress(LookupError, TypeError, ValueError):
+        return dict(_multiscale(folder)["metadata"])
+    return _read_json(folder / "info")
 
 
 def _read_json(file: Path) -> dict[str, Any]:
@@ -157,17 +173,13 @@ def _read_json(file: Path) -> dict[str, Any]:
 def grid_of(folder: Path) -> Grid | None:
     """Return the grid of the images in a result; None if it has none, or is of another kind."""
     for image in (folder, folder / "restored"):
-        for file in (image / name for name in (*_ATTRIBUTE_FILES, KEPT)):
-            attributes = _attributes(file)
-            with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
-                level = attributes.get("ome", attributes)["multiscales"][0]["datasets"][0]
-                array = image / level["path"]
-                steps = {
-                    step["type"]: tuple(step[step["type"]]) for step in level["coordinateTransformations"]
-                }
-                shape = (_read_json(array / "zarr.json") or _read_json(array / ".zarray"))["shape"]
-                return Grid(tuple(shape), steps["scale"], steps["translation"])
-    with contextlib.suppress(KeyError, IndexError, TypeError):
+        with contextlib.suppress(LookupError, TypeError, ValueError):
+            level = _multiscale(image)["datasets"][0]
+            array = image / level["path"]
+            steps = {step["type"]: tuple(step[step["type"]]) for step in level["coordinateTransformations"]}
+            shape = (_read_json(array / "zarr.json") or _read_json(array / ".zarray"))["shape"]
+            return Grid(tuple(shape), steps["scale"], steps["translation"])
+    with contextlib.suppress(LookupError, TypeError):
         scale = _read_json(folder / "info")["scales"][0]
         size = tuple(scale["resolution"])
         position = tuple(a * b for a, b in zip(scale["voxel_offset"], size, strict=True))

@@ -11,7 +11,7 @@ Conventions
   none, because users add attributes to them.
 * Earlier versions wrote the same without checksums, as reports and models still do. What has no checksum
   counts as unchanged.
-* The stores of a project list no files, since their metadata name all shards (`stores.verification`).
+* The stores of a project list no files, since their metadata name all shards (`shards`).
 """
 
 from __future__ import annotations
@@ -28,8 +28,17 @@ from typing import TypeVar
 
 import xxhash
 
-from emdiffuse.runtime.files.additions import KEPT, MANIFEST, SLICES, nodes
-from emdiffuse.runtime.files.embedded import HDF5, embedded_text
+from emdiffuse.runtime.files.additions import (
+    KEPT,
+    MANIFEST,
+    SLICES,
+    additions,
+    attributes_of,
+    image_metadata,
+    nodes,
+)
+from emdiffuse.runtime.files.embedded import HDF5, METHODS, embedded_text
+from emdiffuse.runtime.files.shards import METADATA, first_missing
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import progress
 
@@ -75,6 +84,24 @@ class Manifest:
         return ""
 
     @property
+    def description(self) -> str:
+        """The history as a text for people; empty for a store that has a chain of provenance instead."""
+        if self.path.is_file() or any(self.path.glob(SLICES)):
+            return self.history
+        has_chain = "made" in attributes_of(self.path).get("emdiffuse", {})
+        return str(image_metadata(self.path).get("description", "")) if self.is_ours and not has_chain else ""
+
+    @property
+    def methods(self) -> str:
+        """The paragraph for a methods section in the history, if there is one."""
+        return next(iter(METHODS.findall(self.history)), "")
+
+    @property
+    def additions(self) -> list[Path]:
+        """The groups, arrays and files that users have added to a folder."""
+        return list(additions(self.path, self.nodes))
+
+    @property
     def nodes(self) -> set[str]:
         """The groups, arrays and slices that emdiffuse wrote in a folder; none if that was not recorded."""
         return {line for line in self._lines if "\t" not in line}
@@ -88,12 +115,11 @@ class Manifest:
         return next((file for file in existing if _checksum_of(file) != files[file]), None)
 
     def missing(self) -> Path | None:
-        """Return a part that is gone, if there is any. This opens no file but the manifest."""
-        if not (self.path / MANIFEST if self.path.is_dir() else self.path).exists():
-            return self.path
-        lost = self._pieces.keys() - _files_in(self.path) - self.nodes
-        lost |= {node for node in self.nodes if not (self.path / node).exists()}
-        return self.path / min(lost) if lost else None
+        """Return a part of a folder that is gone, if there is any. This reads no voxels."""
+        if not self._pieces and any((self.path / name).exists() for name in (METADATA, KEPT)):
+            return first_missing(self.path)
+        unseen = (self._pieces.keys() or self.nodes) - set(_files_in(self.path))
+        return next((self.path / name for name in sorted(unseen) if not (self.path / name).exists()), None)
 
     @cached_property
     def _text(self) -> str | None:
@@ -108,7 +134,7 @@ class Manifest:
         file = self.path / MANIFEST
         return file.read_text(encoding="utf-8").splitlines()[1:] if file.is_file() else []
 
-    @property
+    @cached_property
     def _pieces(self) -> dict[str, str]:
         return dict(line.split("\t") for line in self._lines if "\t" in line)
 

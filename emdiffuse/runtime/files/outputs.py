@@ -16,7 +16,7 @@ from collections.abc import Collection, Hashable, Iterable, Iterator
 from pathlib import Path
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.additions import NO_GRID, Grid, additions, grid_of, refusal, remove_ours
+from emdiffuse.runtime.files.additions import NO_GRID, Grid, grid_of, refusal, remove_ours
 from emdiffuse.runtime.files.manifest import Manifest, is_marked, mark
 from emdiffuse.runtime.paths import absolute
 
@@ -78,14 +78,8 @@ def require_own_folder(
         )
     old_grid = grid_of(folder)
     same_grid = old_grid is not None and (grid is None or old_grid.same(grid))
-    addition = None if same_grid or overwrite else first_addition(folder)
-    if addition is not None:
-        raise refusal(addition, folder, overwrite)
-
-
-def first_addition(folder: Path) -> Path | None:
-    """Return a group, array or file that a user has added to a result, if there is any."""
-    return next(additions(folder, Manifest(folder).nodes), None)
+    if not (same_grid or overwrite) and (added := Manifest(folder).additions):
+        raise refusal(added[0], folder, overwrite)
 
 
 def prepare_output_folder(
@@ -112,17 +106,18 @@ def require_free(file: Path, inputs: Iterable[Path | str] = (), overwrite: bool 
     if file.is_dir() or not file.name:
         raise OutputError(f"{file}: a folder is in the way; choose another output")
     if os.path.lexists(file) and not overwrite and not is_own(file):
-        raise OutputError(f"{file}: this file was not written by emdiffuse; {_remedy(overwrite)}")
+        raise OutputError(f"{file}: this file was not written by emdiffuse; {remedy(overwrite)}")
     require_unchanged(file, overwrite)
 
 
 def require_unchanged(output: Path, overwrite: bool | None = False) -> None:
     """Raise `OutputError` if an output of emdiffuse was edited, unless the user allows it to be replaced."""
     if not overwrite and (file := Manifest(output).changed()):
-        raise OutputError(f"{file}: this was changed after emdiffuse wrote it; {_remedy(overwrite)}")
+        raise OutputError(f"{file}: this was changed after emdiffuse wrote it; {remedy(overwrite)}")
 
 
-def _remedy(overwrite: bool | None) -> str:
+def remedy(overwrite: bool | None) -> str:
+    """Return what to do about a file that is in the way; for `overwrite` see `require_free`."""
     first = "move it" if overwrite is None else "add `--overwrite` to replace it"
     return f"{first}, or choose another output"
 

@@ -11,6 +11,7 @@ import torch
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.enhance.one_file import Enhancement, enhance
+from emdiffuse.readers import open_source
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
@@ -64,7 +65,7 @@ def test_factor_comes_from_the_file_or_is_required(specimen, small_model, tmp_pa
     enhance(raw, tmp_path / "out.tif", settings)  # 45 nm slices of 8 nm pixels: a factor of 45/8
     assert tifffile.imread(tmp_path / "out.tif").shape == (12, 40, 40)
     facts = tiff_facts(tmp_path / "out.tif")
-    assert facts.kind == "imagej" and (facts.pixel, facts.spacing) == pytest.approx((8, 8))
+    assert facts.kind == "imagej" and open_source(tmp_path / "out.tif").voxel_size == pytest.approx((8, 8, 8))
 
 
 @pytest.mark.parametrize(("task", "scale"), [("emdiffuse-n", 1), ("emdiffuse-r", 2)])
@@ -82,13 +83,13 @@ def test_image_metadata_are_preserved(specimen, image_models, tmp_path, task, sc
         "ome": {"ome": True, "metadata": {"axes": "YX", "PhysicalSizeX": 5.0, "PhysicalSizeXUnit": "nm"}},
     }[kind]  # fmt: skip
     tifffile.imwrite(raw, image, **options)
-    assert tiff_facts(raw).pixel == pytest.approx(5)
+    assert open_source(raw).voxel_size[2] == pytest.approx(5)
     enhance(raw, tmp_path / "out.tif", Enhancement(image_models / task, Sampler(steps=2), device="cpu"))
     restored = tifffile.imread(tmp_path / "out.tif")
     assert restored.shape == (40 * scale, 56 * scale) and restored.dtype == np.uint16
     assert np.corrcoef(restored[::scale, ::scale].ravel(), image.ravel())[0, 1] > 0.5
     facts = tiff_facts(tmp_path / "out.tif")
-    assert facts.kind == kind and facts.pixel == pytest.approx(5 / scale)
+    assert facts.kind == kind and open_source(tmp_path / "out.tif").voxel_size[2] == pytest.approx(5 / scale)
     if kind == "plain":
         assert facts.description == "a cell"
         # the microscope's metadata describe the original pixels; the operator is always kept
@@ -109,7 +110,7 @@ def test_unknown_pixel_size_stays_unknown(specimen, image_models, tmp_path):
     enhance(
         tmp_path / "raw.tif", tmp_path / "out.tif", Enhancement(image_models / "emdiffuse-n", device="cpu")
     )
-    assert tiff_facts(tmp_path / "out.tif").pixel is None
+    assert open_source(tmp_path / "out.tif").voxel_size is None
 
 
 MISTAKES = {

@@ -10,8 +10,8 @@ from direct_project import ACQUIRED, LABELS, REGISTERED, RESTORED
 from emdiffuse.project.exports import export_result, reason_to_export
 from emdiffuse.project.rules import Incomplete
 from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.completeness import first_missing
 
 NAMES = {"acquire": {"dataset": "a"}, "register": {"dataset": "a"}, "plan": {"dataset": "a", "model": "m"}}
 FIRST_SHARD = "0/c/0/0/0"
@@ -48,7 +48,7 @@ def test_every_lost_file_of_a_store_is_noticed_without_reading_voxels(monkeypatc
     for store in (ACQUIRED, REGISTERED, RESTORED):
         for file in set(visible_files(store)) - {store / "zarr.json"}:
             hidden = file.rename(file.with_name(".hidden"))
-            assert first_missing(store) == file
+            assert Manifest(store).missing() == file
             hidden.rename(file)
 
 

@@ -28,7 +28,7 @@ from emdiffuse.project.running.data.remaking import Remaking
 from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import added_attributes
-from emdiffuse.runtime.files.outputs import first_addition
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.progress import progress
 
 TRASH = ".deleted-"
@@ -171,8 +171,8 @@ def _irreplaceable_content(store: Path) -> str | None:
     """Return why a store holds more than the workflow could make again, if it does."""
     if store.is_symlink():
         return "it is a link"
-    if addition := first_addition(store):
-        return f"emdiffuse did not write {addition.relative_to(store)}"
+    if added := Manifest(store).additions:
+        return f"emdiffuse did not write {added[0].relative_to(store)}"
     if attribute := next(iter(added_attributes(store)), None):
         return f"emdiffuse did not write its attribute '{attribute}'"
     return None

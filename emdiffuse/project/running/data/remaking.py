@@ -15,9 +15,9 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.folder import entered
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.completeness import first_missing
 from emdiffuse.stores.provenance import file_or_copy, read_link, read_record
 
 NO_TRANSFORMS = "the transforms of its alignment are not saved anywhere else"
@@ -123,4 +123,4 @@ def _has_transforms(store: Path, quality: Path) -> bool:
 
 def _is_complete(store: Path) -> bool:
     """Return whether a store is finished and has all its shards; a purge may have reached it too."""
-    return (store / "zarr.json").is_file() and not first_missing(store)
+    return (store / "zarr.json").is_file() and not Manifest(store).missing()

@@ -1,7 +1,7 @@
-"""Tell whether a finished store still has all its files, as after a purge of a scratch file system.
+"""The files that the metadata of a store call for, which a purge of a scratch file system may take.
 
-The metadata of a store are its manifest: they name its images and levels, and the shape of each level gives
-its shards. Only these metadata are read, and each row of shards is listed once. What users added is ignored.
+The metadata stand in for a list in the `manifest`: they name the images and levels, and the shape of each
+level gives its shards. Each row of shards is listed once, and what users added is ignored.
 """
 
 from __future__ import annotations
