@@ -192,13 +192,15 @@ def draw_check() -> None:
 
 
 def draw_report() -> None:
-    """Take a screenshot of the top of the demo's report, which shows only simulated tissue."""
+    """Take a screenshot of the top of the demo's report, without the pictures of other people's data."""
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
         page = browser.new_page(viewport={"width": 1280, "height": 1300})
         page.goto((HERE.parents[1] / "results" / "report.html").as_uri())
+        of_islet = page.locator(".gallery figure", has_text="islet")
+        of_islet.evaluate_all("figures => figures.forEach(figure => figure.remove())")
         page.screenshot(path=HERE / "report.png")
 
 

@@ -31,7 +31,7 @@ def training_sentences(folder: Path) -> Iterator[str]:
     optimizer = OPTIMIZERS[str(settings.get("optimizer", "adamw"))]
     size = patches.settings["size"]
     yield (
-        f"The network was {start} as {description.task} for {plural(metrics['steps'], 'step')} "
+        f"The network of the task {description.task} was {start} for {plural(metrics['steps'], 'step')} "
         f"({optimizer}, peak learning rate {settings['learning_rate']:g}, batches of {settings['batch']} "
         f"patches of {size} x {size} pixels), and the weights that did best on held-out data were kept."
     )

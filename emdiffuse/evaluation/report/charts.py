@@ -96,8 +96,8 @@ def depth_bands(slices: Iterable[int], count: int) -> list[tuple[float, float]]:
     return [(round(100 * first / bins, 1), round(100 * (last + 1 - first) / bins, 1)) for first, last in runs]
 
 
-def depth_ticks(count: int) -> dict[int, float]:
-    """Return some round slice numbers, each with its position in percent."""
+def depth_ticks(count: int, most: int) -> dict[int, float]:
+    """Return at `most` so many round slice numbers, each with its position in percent."""
     power = 10 ** max(len(str(count)) - 2, 0)
-    step = next(power * n for n in (1, 2, 5, 10, 20) if count <= 8 * power * n)
+    step = next(power * n for n in (1, 2, 5, 10, 20, 50) if count <= most * power * n)
     return {z: round(100 * (z + 0.5) / count, 2) for z in range(0, count, step)}

@@ -107,7 +107,7 @@ def soundness(findings: dict[str, list[Finding]]) -> str:
     if not findings:
         return ""
     if names := [name for name in findings if any(finding.is_open for finding in findings[name])]:
-        return f"Look at the open findings of {first_few(names, 5)}: these defects are still in the result."
+        return f"Some defects of {first_few(names, 5)} are still in the result; see the open findings below."
     if any(findings.values()):
         return "There are findings about the slices, but none is open."
     return "No defect was found in the slices."

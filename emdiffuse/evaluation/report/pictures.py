@@ -138,7 +138,9 @@ class View:
         return np.nan_to_num(values.astype(np.float32))
 
     def plane(self, name: str, axis: int) -> NDArray[np.float32]:
-        """Return the plane of the region that is perpendicular to an axis."""
+        """Return the plane of the region that is perpendicular to an axis; a sample has only xy."""
+        if name == "sample" and self.sample is not None:
+            return self.sample
         position = self.middle[axis]
         box = tuple(range(position, position + 1) if a == axis else r for a, r in enumerate(self.box))
         return self.read(name, box).squeeze(axis)
@@ -229,29 +231,30 @@ def side_by_side(view: View, names: Sequence[str], budget: int) -> dict[str, Any
 
 
 def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
-    """Return the input, the baseline with the best PSNR or else a usual one, the result and the truth."""
+    """Return the input, the best baseline or else a usual one, the result, a sample and the truth."""
     baseline = evaluation["best"]["psnr"]["method"] if evaluation else view.baseline
     if baseline in ("input", "bm3d"):  # one is shown anyway, and the other may not be installed
         baseline = view.baseline
     truth = ["truth"] if "truth" in view.volumes else []
-    return side_by_side(view, ["input", baseline, "restored", *truth], CARD_BYTES)
+    sample = ["sample"] if view.images and view.sample is not None else []
+    return side_by_side(view, ["input", baseline, "restored", *sample, *truth], CARD_BYTES)
 
 
 def panels(
-    view: View, names: list[str], budget: int, versions: dict[str, NDArray[np.float32] | None]
+    view: View, names: list[str], budget: int, hatched: NDArray[np.float32] | None
 ) -> tuple[list[dict[str, Any]], float]:
     """Return rows of images, and the difference that is shown as white.
 
-    The rows are three planes; with ground truth, the differences and the structures in xy; and other
-    `versions` of the restored xy plane, if they exist: one with "empty" regions hatched, and a "sample".
+    The rows are three planes; with ground truth, the differences and the structures in xy; and, if they
+    exist, the restored xy plane with its empty regions `hatched`, and a sample of it.
     """
     lateral = _row_of_plane(view, names, 0)
     rows = [lateral]
-    if versions["empty"] is not None:
-        rows.append(lateral._replace(kind="empty", cells={"restored": versions["empty"]}))
-    if versions["sample"] is not None:
+    if hatched is not None:
+        rows.append(lateral._replace(kind="empty", cells={"restored": hatched}))
+    if view.sample is not None:
         beside = {name: lateral.cells[name] for name in names if name in ("restored", "truth")}
-        rows.append(lateral._replace(kind="sample", cells={"sample": versions["sample"], **beside}))
+        rows.append(lateral._replace(kind="sample", cells={"sample": view.sample, **beside}))
     top = 0.0
     if "truth" in lateral.cells:
         differences = _row_of_differences(view, lateral)

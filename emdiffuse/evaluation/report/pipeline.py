@@ -95,7 +95,7 @@ def _models(config: Config) -> Work:
         start = model.training.init_from
         for dataset in model.datasets:
             yield "Patches", f"Cut training patches of {side} x {side} pixels from {{}}.", dataset
-        yield "Train", "Fine-tuned {}." if start else "Trained {} from scratch.", name
+        yield "Train", "Fine-tuned the model {}." if start else "Trained the model {} from scratch.", name
 
 
 def _restorations(config: Config) -> Work:

@@ -76,7 +76,7 @@ def gather(
     if len(items) > DETAILED:
         step = math.ceil(len(items) * THUMBNAIL_BYTES / (budget // 2))
         for index, entry in enumerate(entries):
-            view = _thumbnail_view(config, items[index], results, entry["result"], index in detailed)
+            view = _view(config, items[index], results, entry["result"], THUMBNAIL_SIDE)
             entries[index]["procedure"] = procedure_shown(config, items[index], view)
             if index % step == 0:
                 entry["thumbnails"] = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
@@ -89,7 +89,7 @@ def gather(
     for done, index in enumerate(sorted(detailed, key=voxels)):  # small ones leave budget for the rest
         share = budget // (len(detailed) - done)
         side = pictures.affordable_side(share)
-        view = _detailed_view(config, items[index], results, entries[index]["result"], side)
+        view = _view(config, items[index], results, entries[index]["result"], side)
         entries[index]["procedure"] = procedure_shown(config, items[index], view)
         entries[index] |= _details(config, items[index], results, entries[index], view, share)
         budget -= entries[index]["bytes"]
@@ -101,27 +101,13 @@ def urgent_first(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return sorted(entries, key=lambda entry: (not entry["warns"], not entry["is_open"]))
 
 
-def _thumbnail_view(
-    config: Config, item: Restoration, results: Path, scores: dict[str, Any], is_detailed: bool
-) -> View:
-    """Return a small view of a restoration. It is kept as the excerpt, unless a larger one follows."""
-    if needs_excerpt(config, item, results):
-        return open_excerpt(config, item, results, scores, THUMBNAIL_SIDE)
-    view = open_view(config, item, results, scores, THUMBNAIL_SIDE)
-    if not is_detailed:
-        with suppress(*NOT_WRITABLE):
-            keep_excerpt(config, item, results, view)
-    return view
-
-
-def _detailed_view(
-    config: Config, item: Restoration, results: Path, scores: dict[str, Any], side: int
-) -> View:
-    """Return the view for the section of a restoration, and keep it as the excerpt."""
+def _view(config: Config, item: Restoration, results: Path, scores: dict[str, Any], side: int) -> View:
+    """Return the view of a restoration, and keep it as the excerpt; a thumbnail needs no sample."""
     if needs_excerpt(config, item, results):
         return open_excerpt(config, item, results, scores, side)
     view = open_view(config, item, results, scores, side)
-    view = replace(view, sample=diffusion_sample(view))
+    if side > THUMBNAIL_SIDE:
+        view = replace(view, sample=diffusion_sample(view))
     with suppress(*NOT_WRITABLE):
         keep_excerpt(config, item, results, view)
     return view
@@ -163,8 +149,7 @@ def _details(
     others = [name for name in view.volumes if is_beside(name)][:MAX_BESIDE]
     after = names.index("restored") + 1
     names[after:after] = others
-    versions = {"empty": hatched(view), "sample": view.sample}
-    rows, white = pictures.panels(view, names, (budget - used) // 4, versions)
+    rows, white = pictures.panels(view, names, (budget - used) // 4, hatched(view))
     used += sum(picture_bytes(cell["image"]) for panel in rows for cell in panel["cells"])
     task = config.models[item.model].task
     viewer_data = viewer(view, task, white if "truth" in view.volumes else None, budget - used)

@@ -45,6 +45,8 @@ CURVES = {
     "Movement": ("move", "shift"),
 }
 """The columns of the table of slices that each chart shows."""
+ASPECTS = (0.8, 8)
+"""Ratios of width to height between which a side view has its true proportions and its curves are legible."""
 Findings = dict[str, list[Finding]]
 
 
@@ -130,6 +132,7 @@ class Stack:
             "tally": tally(self.findings),
             "is_open": any(finding.is_open for finding in self.findings),
             "is_corrected": self.facts.corrected or self.facts.destriped or self.facts.evened,
+            "has_missing": bool(self.facts.missing),
             "is_older": self.facts.findings is None and not self.is_derived,
             "alignment": self.quality.get("conclusion", "").replace("`", ""),
             "table": layout.slice_table(layout.RESULTS, self.name).as_posix(),
@@ -138,7 +141,8 @@ class Stack:
         if self.portrait:
             section["header"] = self.portrait.header
             section["views"] = encode_within(self._side_views(self.portrait), budget // 3)
-            section["ticks"] = depth_ticks(self.grid.slices)
+            section |= self._proportions(self.portrait)
+            section["ticks"] = depth_ticks(self.grid.slices, most=8 if section["aspect"] < 3 else 3)
             section["bands"] = depth_bands(slices_of(self.findings), self.grid.slices)
             section["curves"] = {
                 title: depth_profile([self.columns[key] for key in keys]) for title, keys in CURVES.items()
@@ -146,6 +150,14 @@ class Stack:
         section["findings"] = self._cards(budget - sum(map(picture_bytes, section["views"])))
         section["unlisted"] = len(self.findings) - len(section["findings"])
         return section
+
+    def _proportions(self, portrait: Portrait) -> dict[str, float]:
+        """Return the aspect ratio of the side views, and how much that stretches them along z."""
+        first, last = portrait.header.columns
+        depth, _, width = np.multiply(self.result.array.shape, self.result.voxel_size)
+        true_aspect = width / depth * (last - first) / portrait.header.shape[2]
+        aspect = np.clip(true_aspect, *ASPECTS)
+        return {"aspect": aspect, "stretch": true_aspect / aspect}
 
     def _side_views(self, portrait: Portrait) -> list[NDArray[np.uint8]]:
         """Return the stack as acquired and as restored, with the same contrast."""

@@ -96,6 +96,7 @@ def write_report(
     }
     detailed = [item for item in urgent_first(restorations) if "card" in item]
     used_models = [(item["name"], item["procedure"].model.name) for item in restorations]
+    table_first = len({item.dataset for item in config.restorations}) > 1
     page = _template().render(
         title=config.title,
         failures=failures,
@@ -107,7 +108,8 @@ def write_report(
         summary=summary(restorations),
         caveats=faulty_versions(used_models) + caveats(config),
         warnings=[row for row in restorations if row["warns"]],
-        cards=_cards(detailed, findings),
+        table_first=table_first,
+        cards=_cards(detailed, findings) or (detailed[:1] if table_first else []),
         restorations=detailed,
         alignments=aligned,
         more_alignments=len(alignable(config)) > LISTED,
@@ -144,7 +146,7 @@ def _cards(restorations: list[dict[str, Any]], stacks: Collection[str]) -> list[
     for item in restorations:
         if item["name"] not in stacks or "truth" in item["card"]["pictures"]:
             cards.setdefault(item["name"], item)
-    return list(cards.values())[:CARDS]
+    return sorted(cards.values(), key=lambda item: item["number"])[:CARDS]
 
 
 def _bytes_left(used: int) -> int:

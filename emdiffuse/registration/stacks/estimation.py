@@ -88,7 +88,7 @@ class StackAlignment:
         if not moved and self.drift:
             return "No slice is displaced from its neighbours, so all were left as they are."
         if not moved:
-            return "The slices are aligned, and were left as they are."
+            return "The slices were left as they are."
         sizes = {z: self.transforms.largest_move(z) for z in moved}
         worst = max(sizes, key=lambda z: sizes[z])
         bent = [z for z in moved if self.transforms.bends[z].any()]

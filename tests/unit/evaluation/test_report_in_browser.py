@@ -92,6 +92,7 @@ def test_long_report_has_all_rows_few_sections_and_a_filter(browser, tmp_path, m
     with opened(browser, tmp_path / "report.html") as page:
         assert page.locator(".viewer").count() == page.locator(".overview th a").count() == 2
         assert page.locator(".thumbnails img").count() == 14
+        assert page.locator(".gallery img").first.bounding_box()["y"] < 600
         page.locator(".filter input").fill("STACK5")
         assert page.locator(".overview tbody tr:visible").count() == 1
         assert page.messages == []

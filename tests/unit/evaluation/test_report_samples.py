@@ -1,6 +1,7 @@
 """The diffusion sample of the report is the one that `texture: 1` restores."""
 
 import shutil
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -33,7 +34,7 @@ def test_sample_is_that_of_the_restoration(tmp_path, name):
     assert np.abs(sample - drawn.plane("restored", 0)).mean() < 0.1
     assert np.abs(sample - mean.plane("restored", 0)).mean() > 1
     assert diffusion_sample(drawn) is None
-    rows, _ = panels(mean, ["restored"], 10**6, {"empty": None, "sample": sample})
+    rows, _ = panels(replace(mean, sample=sample), ["restored"], 10**6, None)
     assert [cell["name"] for cell in rows[1]["cells"]] == ["sample", "restored"]
 
 

@@ -188,5 +188,5 @@ def test_report_shows_empty_regions(gap):
             changed = shown != view.plane("restored", 0)
             layer = Array(restored.path / EMPTY_LAYER / "0")[:, :, :][2].repeat(BLOCK, 0).repeat(BLOCK, 1)
             assert not changed[layer[3:, 6:-5] < 128].any() and changed.any()
-            (first, *_), _ = panels(view, ["input", "restored"], 10**6, {"empty": shown, "sample": None})
+            (first, *_), _ = panels(view, ["input", "restored"], 10**6, shown)
             assert "was interpolated" in message[0] and first["kind"] == "xy"
